@@ -3,49 +3,19 @@
 //! The agent runs a [`primacy_core::Node`] on one thread and executes its effects on etcd, PostgreSQL and the
 //! guard. Started as `primacy guard`, the same executable is the guard process that fences PostgreSQL.
 //!
-//! Each module imports only modules from the rows below it.
-//!
-//! | Modules | Responsibility |
-//! |---|---|
-//! | [`cli`], [`daemon`] | subcommands; startup, reload and shutdown of the agent |
-//! | [`proxy`] | routing of clients to the primary and the standbys |
-//! | [`api`] | the REST API |
-//! | [`setup`] | the files of a new member |
-//! | [`doctor`] | health checks of hosts, cluster and etcd |
-//! | [`rotation`] | replacing the CA and the passwords |
-//! | [`pki`] | the cluster CA, certificate renewal and join tokens |
-//! | [`control`] | switchovers, restarts, maintenance mode and their schedules |
-//! | [`pgbouncer`] | pausing, repointing and resuming PgBouncer |
-//! | [`instance`], [`peer`] | operations on the local PostgreSQL; requests to other members |
-//! | [`patroni`] | Patroni's documents, metrics and command lines |
-//! | [`store`] | the cluster's records in etcd |
-//! | [`http`], [`telemetry`], [`status`] | the HTTP client; log and journal; state shared with the event loop |
-//! | [`config`], [`host`] | settings; clocks, directories and systemd |
+//! This crate has the subcommands in [`cli`], and the agent's startup, reload and shutdown in [`daemon`]. The layers below are,
+//! from the top: [`primacy_service`], [`primacy_instance`], [`primacy_store`] and [`primacy_base`]. Each crate imports the
+//! modules of the lower ones at its root, so a module has the same path everywhere.
 
-mod api;
 mod cli;
-mod config;
-mod control;
 mod daemon;
-mod doctor;
-#[cfg(test)]
-mod fuzz;
-mod host;
-mod http;
-mod instance;
-mod patroni;
-mod peer;
-mod pgbouncer;
-mod pki;
-mod proxy;
-mod rotation;
-mod setup;
-mod status;
-mod store;
-mod telemetry;
 
 use clap::Parser;
 use cli::{Cli, Command};
+use primacy_base::{config, host, http, status, telemetry};
+use primacy_instance::instance;
+use primacy_service::{api, control, doctor, pgbouncer, pki, proxy, rotation, setup};
+use primacy_store::{patroni, peer, store};
 use std::ffi::OsString;
 use std::process::ExitCode;
 
@@ -56,7 +26,7 @@ fn main() -> ExitCode {
     if arguments.get(1).is_some_and(|first| first == "guard") {
         return primacy_guard::main(&arguments[2..]);
     }
-    let cli = Cli::parse_from(patroni::arguments(arguments.clone()));
+    let cli = Cli::parse_from(cli::arguments::arguments(arguments.clone()));
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => {

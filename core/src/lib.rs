@@ -61,6 +61,8 @@ mod compat;
 #[cfg(feature = "serde")]
 pub mod journal;
 
+pub mod policy;
+
 mod node;
 
 mod machine;
@@ -73,10 +75,13 @@ mod query;
 
 mod state;
 
-pub mod policy;
+mod rules;
 
 mod protocol;
 
 mod types;
+
+#[cfg(test)]
+mod models;
 
 pub use exports::*;

@@ -1,7 +1,6 @@
 //! The public interface of one member's state machine.
 
 use crate::machine;
-use crate::policy::routing::Offer;
 use crate::protocol::effect::Effect;
 use crate::protocol::event::{Eligibility, NeedsOperator};
 use crate::protocol::input::Input;
@@ -19,6 +18,7 @@ use crate::protocol::visitor::StateVisitor;
 use crate::query::{
     early_failover, election, failsafe, lease, maintenance, operator, rejoin, routing, status, successor,
 };
+use crate::rules::offer::Offer;
 use crate::state::State;
 use crate::state::lease::Lease;
 use crate::state::role::Role;

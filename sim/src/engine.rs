@@ -4,7 +4,7 @@ use crate::plan::{self, Plan};
 use crate::reconfiguration::{self, Reconfiguration};
 use crate::recording::Recording;
 use crate::run::{Outcome, Run};
-use crate::{checkout, policies, run};
+use crate::{checkout, run};
 use serde::{Deserialize, Serialize};
 
 /// A way to run a plan.
@@ -36,14 +36,13 @@ impl Engine {
     /// One seed in four is then run a second time, with configuration changes for the running nodes, one in eight
     /// with cascading standbys, and some with inquiries. If only such a run fails, its outcome is returned.
     pub fn run(self, seed: u64, plan: &Plan, with_trace: bool) -> Outcome {
-        let mut outcome = self.run_cluster(seed, plan, with_trace);
-        check_models(seed, &mut outcome);
-        outcome
+        self.run_both(seed, Run::new(seed, plan, self == Engine::Driver, with_trace))
     }
 
-    /// Like [`Engine::run`], without the policy checks that have models of their own and never see the cluster.
+    /// The same as [`Engine::run`].
+    #[doc(hidden)]
     pub fn run_cluster(self, seed: u64, plan: &Plan, with_trace: bool) -> Outcome {
-        self.run_both(seed, Run::new(seed, plan, self == Engine::Driver, with_trace))
+        self.run(seed, plan, with_trace)
     }
 
     /// Runs a seed. Also returns its plan, which for a [biased](plan::BIASED_SEEDS) seed includes the faults that the run added.
@@ -58,8 +57,7 @@ impl Engine {
         let (run, added) = new_run(&plan).with_bias(seed);
         let first = self.finish(seed, run);
         plan.troubles.append(&mut added.lock().expect("no holder of the lock panics"));
-        let mut outcome = self.run_variants(seed, variants(seed, &new_run(&plan)), first);
-        check_models(seed, &mut outcome);
+        let outcome = self.run_variants(seed, variants(seed, &new_run(&plan)), first);
         (plan, outcome)
     }
 
@@ -130,13 +128,6 @@ fn variants(seed: u64, run: &Run) -> Vec<Run> {
     let reconfigured = Reconfiguration::applies_to(seed).then(|| run.clone().with_config_changes(seed));
     let asking = reconfigured.as_ref().unwrap_or(run).with_inquiries(seed);
     reconfigured.into_iter().chain(run.with_cascade(seed)).chain(asking).collect()
-}
-
-/// Runs the policies' own models for as long as the cluster's run has lasted, unless that has failed.
-fn check_models(seed: u64, outcome: &mut Outcome) {
-    if outcome.violation.is_none() && outcome.world.setup.remote_site().is_none() {
-        outcome.violation = policies::check_models(seed, outcome.world.now).err();
-    }
 }
 
 #[cfg(test)]

@@ -250,9 +250,19 @@ pub(crate) fn check_settled(world: &World, any_resumed: bool) -> Result<(), Stri
 }
 
 fn is_in_effect(actual: &Config, wanted: &Config, ignore_timings: bool) -> bool {
-    let Config { ttl, drift, beat_every, demote_lead, .. } = *if ignore_timings { actual } else { wanted };
+    let Config { ttl, drift, beat_every, demote_lead, suspect_after, .. } =
+        *if ignore_timings { actual } else { wanted };
     // Maintenance mode changes by a command; the field only holds its value at the agent's start.
-    *actual == Config { ttl, drift, beat_every, demote_lead, paused: actual.paused, ..wanted.clone() }
+    *actual
+        == Config {
+            ttl,
+            drift,
+            beat_every,
+            demote_lead,
+            suspect_after,
+            paused: actual.paused,
+            ..wanted.clone()
+        }
 }
 
 #[cfg(test)]

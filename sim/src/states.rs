@@ -14,10 +14,7 @@ const SEEDS: u64 = 600;
 pub fn observed_transitions() -> BTreeSet<Transition> {
     let mut counts = Counts::default();
     for seed in 0..SEEDS {
-        report::add(
-            &mut counts,
-            &Engine::World.run_cluster(seed, &plan::from_seed(seed, 300_000), false).counts,
-        );
+        report::add(&mut counts, &Engine::World.run(seed, &plan::from_seed(seed, 300_000), false).counts);
     }
     counts.moves.into_keys().collect()
 }

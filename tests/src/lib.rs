@@ -14,6 +14,7 @@
 //! | [`cases`] | Regression cases for the whole agent, each on its own cluster |
 //! | [`chaos`] | Random, overlapping faults generated from a seed |
 //! | [`faults`] | The catalogue of named faults, and the code that runs and reports them |
+//! | [`cluster`] | The fixture of cases, faults, benchmarks and Patroni checks: a cluster and its nodes |
 //! | [`analysis`] | Pure functions that find outages, data loss and split brain in the clients' history |
 //! | [`client`] | Continuous writers and readers, a health check poller, and HTTP and etcd clients |
 //! | [`lab`] | The handle to a running lab, commands on its hosts, a WAL archive and the agents' logs |
@@ -27,6 +28,7 @@ pub mod bench;
 pub mod cases;
 pub mod chaos;
 pub mod client;
+pub mod cluster;
 pub mod demo;
 pub mod deploy;
 pub mod faults;

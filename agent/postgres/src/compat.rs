@@ -12,63 +12,53 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-#[doc(hidden)]
-#[deprecated(note = "use `SyncStandbys`")]
-pub type Acks = SyncStandbys;
+macro_rules! renamed_types {
+    ($($old:ident = $new:ident, $note:literal;)*) => {$(
+        #[doc(hidden)]
+        #[deprecated(note = $note)]
+        pub type $old = $new;
+    )*};
+}
 
-#[doc(hidden)]
-#[deprecated(note = "use `QuarantineInfo`")]
-pub type Aside = QuarantineInfo;
+/// Each entry is the old signature without `&self`, the method that it calls, and the deprecation note.
+macro_rules! renamed_methods {
+    ($(fn $old:ident($($name:ident: $type:ty),*) -> $result:ty = $new:ident, $note:literal;)*) => {$(
+        #[doc(hidden)]
+        #[deprecated(note = $note)]
+        pub fn $old(&self, $($name: $type),*) -> $result {
+            self.$new($($name),*)
+        }
+    )*};
+    ($(async fn $old:ident($($name:ident: $type:ty),*) $(-> $result:ty)? = $new:ident, $note:literal;)*) => {$(
+        #[doc(hidden)]
+        #[deprecated(note = $note)]
+        pub async fn $old(&self, $($name: $type),*) $(-> $result)? {
+            self.$new($($name),*).await
+        }
+    )*};
+}
 
-#[doc(hidden)]
-#[deprecated(note = "use `QuarantinedDir`")]
-pub type SetAside = QuarantinedDir;
-
-#[doc(hidden)]
-#[deprecated(note = "use `ExternalDir`")]
-pub type Part = ExternalDir;
+renamed_types! {
+    Acks = SyncStandbys, "use `SyncStandbys`";
+    Aside = QuarantineInfo, "use `QuarantineInfo`";
+    SetAside = QuarantinedDir, "use `QuarantinedDir`";
+    Part = ExternalDir, "use `ExternalDir`";
+    Present = DataDirInfo, "use `DataDirInfo`";
+    Keep = RetentionPolicy, "use `RetentionPolicy`";
+    Pruned = PruneReport, "use `PruneReport`";
+    Space = DiskSpace, "use `DiskSpace`";
+    Standing = ServerStatus, "use `ServerStatus`";
+    Probe = ServerStatus, "use `ServerStatus`";
+    Moment = Timestamp, "use `Timestamp`";
+    Forks = TimelineHistory, "use `TimelineHistory`";
+    Wishes = DesiredConfig, "use `DesiredConfig`";
+}
 
 #[doc(hidden)]
 pub use crate::DataDirState as Found;
 
 #[doc(hidden)]
 pub use crate::ForeignData as Foreign;
-
-#[doc(hidden)]
-#[deprecated(note = "use `DataDirInfo`")]
-pub type Present = DataDirInfo;
-
-#[doc(hidden)]
-#[deprecated(note = "use `RetentionPolicy`")]
-pub type Keep = RetentionPolicy;
-
-#[doc(hidden)]
-#[deprecated(note = "use `PruneReport`")]
-pub type Pruned = PruneReport;
-
-#[doc(hidden)]
-#[deprecated(note = "use `DiskSpace`")]
-pub type Space = DiskSpace;
-
-#[doc(hidden)]
-#[deprecated(note = "use `ServerStatus`")]
-pub type Standing = ServerStatus;
-
-#[doc(hidden)]
-#[deprecated(note = "use `ServerStatus`")]
-pub type Probe = ServerStatus;
-
-#[doc(hidden)]
-#[deprecated(note = "use `Timestamp`")]
-pub type Moment = Timestamp;
-
-#[doc(hidden)]
-#[deprecated(note = "use `TimelineHistory`")]
-pub type Forks = TimelineHistory;
-
-#[doc(hidden)]
-#[deprecated(note = "use `DesiredConfig`")]
-pub type Wishes = DesiredConfig;
 
 #[doc(hidden)]
 #[deprecated(note = "use `PLACEHOLDER_STANDBY`")]
@@ -147,233 +137,62 @@ impl Postgres {
         &self.initial_settings
     }
 
-    #[doc(hidden)]
-    #[deprecated(note = "use `set_sync_standbys`")]
-    pub async fn require(&self, acks: &SyncStandbys, by: Instant) -> Result<(), Error> {
-        self.set_sync_standbys(acks, by).await
+    renamed_methods! {
+        fn asides() -> Result<Vec<QuarantinedDir>, Error> = quarantined_dirs, "use `quarantined_dirs`";
+        fn short_of(bytes: u64) -> Result<Option<String>, Error> = space_shortage, "use `space_shortage`";
+        fn space() -> Result<DiskSpace, Error> = disk_space, "use `disk_space`";
+        fn log() -> PathBuf = log_path, "use `log_path`";
+        fn interrupt() -> Result<(), Error> = request_shutdown, "use `request_shutdown`";
+        fn wanted() -> DesiredConfig = desired_config, "use `desired_config`";
+        fn has_taken(wishes: &DesiredConfig) -> bool = is_applied, "use `is_applied`";
+        fn overridden() -> Vec<String> = overridden_parameters, "use `overridden_parameters`";
+        fn postmaster() -> Option<i32> = postmaster_pid, "use `postmaster_pid`";
     }
 
-    #[doc(hidden)]
-    #[deprecated(note = "use `adopt_sync_mode`")]
-    pub async fn take_over_acks(&self, by: Instant) -> Result<(), Error> {
-        self.adopt_sync_mode(by).await
-    }
-
-    #[doc(hidden)]
-    #[deprecated(note = "use `async_commit_overrides`")]
-    pub async fn opted_out(&self, by: Instant) -> Result<Vec<String>, Error> {
-        self.async_commit_overrides(by).await
-    }
-
-    #[doc(hidden)]
-    #[deprecated(note = "use `quarantine`")]
-    pub async fn set_aside(
-        &self,
-        aside: &QuarantineInfo,
-        may: impl Fn() -> bool,
-        by: Instant,
-    ) -> Result<PathBuf, Error> {
-        self.quarantine(aside, may, by).await
-    }
-
-    #[doc(hidden)]
-    #[deprecated(note = "use `quarantined_dirs`")]
-    pub fn asides(&self) -> Result<Vec<QuarantinedDir>, Error> {
-        self.quarantined_dirs()
-    }
-
-    #[doc(hidden)]
-    #[deprecated(note = "use `prune_quarantine`")]
-    pub async fn prune_aside(&self, keep: RetentionPolicy, by: Instant) -> Result<PruneReport, Error> {
-        self.prune_quarantine(keep, by).await
-    }
-
-    #[doc(hidden)]
-    #[deprecated(note = "use `remove_quarantined`")]
-    pub async fn remove_aside(&self, copy: &QuarantinedDir, by: Instant) -> Result<(), Error> {
-        self.remove_quarantined(copy, by).await
-    }
-
-    #[doc(hidden)]
-    #[deprecated(note = "use `space_shortage`")]
-    pub fn short_of(&self, bytes: u64) -> Result<Option<String>, Error> {
-        self.space_shortage(bytes)
-    }
-
-    #[doc(hidden)]
-    #[deprecated(note = "use `disk_space`")]
-    pub fn space(&self) -> Result<DiskSpace, Error> {
-        self.disk_space()
-    }
-
-    #[doc(hidden)]
-    #[deprecated(note = "use `run_hook`")]
-    pub async fn call(&self, name: &'static str, words: &[String], by: Instant) -> Result<(), Error> {
-        self.run_hook(name, words, by).await
-    }
-
-    #[doc(hidden)]
-    #[deprecated(note = "use `run_hook_with_dsn`")]
-    pub async fn call_with_dsn(
-        &self,
-        name: &'static str,
-        words: &[String],
-        by: Instant,
-    ) -> Result<(), Error> {
-        self.run_hook_with_dsn(name, words, by).await
-    }
-
-    #[doc(hidden)]
-    #[deprecated(note = "use `refresh_hba`")]
-    pub async fn admit_members(&self) -> Result<bool, Error> {
-        self.refresh_hba().await
-    }
-
-    #[doc(hidden)]
-    #[deprecated(note = "use `wait_for_hba_access`")]
-    pub async fn await_admission(&self, source: &Upstream, by: Instant) {
-        self.wait_for_hba_access(source, by).await
-    }
-
-    #[doc(hidden)]
-    #[deprecated(note = "use `has_insufficient_limits`")]
-    pub async fn is_outgrown(&self, by: Instant) -> Result<bool, Error> {
-        self.has_insufficient_limits(by).await
-    }
-
-    #[doc(hidden)]
-    #[deprecated(note = "use `probe_or_inspect`")]
-    pub async fn look(
-        &self,
-        runner: &impl Runner,
-        by: Instant,
-    ) -> Result<Result<Box<ServerStatus>, DataDirState>, Error> {
-        self.probe_or_inspect(runner, by).await
-    }
-
-    #[doc(hidden)]
-    #[deprecated(note = "use `stop_wal_sources`")]
-    pub async fn close_sources(&self, by: Instant) -> Result<(), Error> {
-        self.stop_wal_sources(by).await
-    }
-
-    #[doc(hidden)]
-    #[deprecated(note = "use `enable_archiving`")]
-    pub async fn open_archive(&self, by: Instant) -> Result<(), Error> {
-        self.enable_archiving(by).await
-    }
-
-    #[doc(hidden)]
-    #[deprecated(note = "use `start_primary`")]
-    pub async fn start_in_place(&self, runner: &impl Runner, by: Instant) -> Result<(), Error> {
-        self.start_primary(runner, by).await
-    }
-
-    #[doc(hidden)]
-    #[deprecated(note = "use `log_path`")]
-    pub fn log(&self) -> PathBuf {
-        self.log_path()
-    }
-
-    #[doc(hidden)]
-    #[deprecated(note = "use `request_shutdown`")]
-    pub fn interrupt(&self) -> Result<(), Error> {
-        self.request_shutdown()
-    }
-
-    #[doc(hidden)]
-    #[deprecated(note = "use `apply_primary_config`")]
-    pub async fn lead(&self, by: Instant) -> Result<(), Error> {
-        self.apply_primary_config(by).await
-    }
-
-    #[doc(hidden)]
-    #[deprecated(note = "use `desired_config`")]
-    pub fn wanted(&self) -> DesiredConfig {
-        self.desired_config()
-    }
-
-    #[doc(hidden)]
-    #[deprecated(note = "use `is_applied`")]
-    pub fn has_taken(&self, wishes: &DesiredConfig) -> bool {
-        self.is_applied(wishes)
-    }
-
-    #[doc(hidden)]
-    #[deprecated(note = "use `has_stale_config`")]
-    pub async fn goes_by_others(&self) -> bool {
-        self.has_stale_config().await
-    }
-
-    #[doc(hidden)]
-    #[deprecated(note = "use `validate_config`")]
-    pub async fn fits(&self, by: Instant) -> Result<(), Error> {
-        self.validate_config(by).await
-    }
-
-    #[doc(hidden)]
-    #[deprecated(note = "use `validate_parameters`")]
-    pub async fn try_parameters(&self, all: &DesiredConfig, by: Instant) -> Result<(), Error> {
-        self.validate_parameters(all, by).await
-    }
-
-    #[doc(hidden)]
-    #[deprecated(note = "use `kill_orphans`")]
-    pub async fn end_leftovers(&self, by: Instant) -> Result<(), Error> {
-        self.kill_orphans(by).await
-    }
-
-    #[doc(hidden)]
-    #[deprecated(note = "use `ensure_primary_slots`")]
-    pub async fn keep_slots(&self, members: &BTreeSet<String>, by: Instant) -> Result<(), Error> {
-        self.ensure_primary_slots(members, by).await
-    }
-
-    #[doc(hidden)]
-    #[deprecated(note = "use `members_with_slot`")]
-    pub async fn with_slot(&self, members: BTreeSet<String>, by: Instant) -> Result<BTreeSet<String>, Error> {
-        self.members_with_slot(members, by).await
-    }
-
-    #[doc(hidden)]
-    #[deprecated(note = "use `sync_permanent_slots`")]
-    pub async fn follow_slots(&self, source: &Upstream, by: Instant) -> Result<(), Error> {
-        self.sync_permanent_slots(source, by).await
-    }
-
-    #[doc(hidden)]
-    #[deprecated(note = "use `is_responsive`")]
-    pub async fn answers(&self, by: Instant) -> bool {
-        self.is_responsive(by).await
-    }
-
-    #[doc(hidden)]
-    #[deprecated(note = "use `measure_loss`")]
-    pub async fn loss(&self, fork: Position, end: Position, by: Instant) -> Result<Loss, Error> {
-        self.measure_loss(fork, end, by).await
-    }
-
-    #[doc(hidden)]
-    #[deprecated(note = "use `overridden_parameters`")]
-    pub fn overridden(&self) -> Vec<String> {
-        self.overridden_parameters()
-    }
-
-    #[doc(hidden)]
-    #[deprecated(note = "use `postmaster_pid`")]
-    pub fn postmaster(&self) -> Option<i32> {
-        self.postmaster_pid()
-    }
-
-    #[doc(hidden)]
-    #[deprecated(note = "use `write_epoch_marker`")]
-    pub async fn mark_epoch(&self, epoch: u32, nonce: u64, by: Instant) -> Result<(), Error> {
-        self.write_epoch_marker(epoch, nonce, by).await
-    }
-
-    #[doc(hidden)]
-    #[deprecated(note = "use `maintain_sessions`")]
-    pub async fn review_sessions(&self, by: Instant) {
-        self.maintain_sessions(by).await
+    renamed_methods! {
+        async fn require(acks: &SyncStandbys, by: Instant) -> Result<(), Error>
+            = set_sync_standbys, "use `set_sync_standbys`";
+        async fn take_over_acks(by: Instant) -> Result<(), Error> = adopt_sync_mode, "use `adopt_sync_mode`";
+        async fn opted_out(by: Instant) -> Result<Vec<String>, Error>
+            = async_commit_overrides, "use `async_commit_overrides`";
+        async fn set_aside(aside: &QuarantineInfo, may: impl Fn()
+            -> bool, by: Instant) -> Result<PathBuf, Error> = quarantine, "use `quarantine`";
+        async fn prune_aside(keep: RetentionPolicy, by: Instant) -> Result<PruneReport, Error>
+            = prune_quarantine, "use `prune_quarantine`";
+        async fn remove_aside(copy: &QuarantinedDir, by: Instant) -> Result<(), Error>
+            = remove_quarantined, "use `remove_quarantined`";
+        async fn call(name: &'static str, words: &[String], by: Instant) -> Result<(), Error>
+            = run_hook, "use `run_hook`";
+        async fn call_with_dsn(name: &'static str, words: &[String], by: Instant) -> Result<(), Error>
+            = run_hook_with_dsn, "use `run_hook_with_dsn`";
+        async fn admit_members() -> Result<bool, Error> = refresh_hba, "use `refresh_hba`";
+        async fn await_admission(source: &Upstream, by: Instant)
+            = wait_for_hba_access, "use `wait_for_hba_access`";
+        async fn is_outgrown(by: Instant) -> Result<bool, Error>
+            = has_insufficient_limits, "use `has_insufficient_limits`";
+        async fn look(runner: &impl Runner, by: Instant)
+            -> Result<Result<Box<ServerStatus>, DataDirState>, Error> = probe_or_inspect, "use `probe_or_inspect`";
+        async fn close_sources(by: Instant) -> Result<(), Error> = stop_wal_sources, "use `stop_wal_sources`";
+        async fn open_archive(by: Instant) -> Result<(), Error> = enable_archiving, "use `enable_archiving`";
+        async fn start_in_place(runner: &impl Runner, by: Instant) -> Result<(), Error>
+            = start_primary, "use `start_primary`";
+        async fn lead(by: Instant) -> Result<(), Error> = apply_primary_config, "use `apply_primary_config`";
+        async fn goes_by_others() -> bool = has_stale_config, "use `has_stale_config`";
+        async fn fits(by: Instant) -> Result<(), Error> = validate_config, "use `validate_config`";
+        async fn try_parameters(all: &DesiredConfig, by: Instant) -> Result<(), Error>
+            = validate_parameters, "use `validate_parameters`";
+        async fn end_leftovers(by: Instant) -> Result<(), Error> = kill_orphans, "use `kill_orphans`";
+        async fn keep_slots(members: &BTreeSet<String>, by: Instant) -> Result<(), Error>
+            = ensure_primary_slots, "use `ensure_primary_slots`";
+        async fn with_slot(members: BTreeSet<String>, by: Instant) -> Result<BTreeSet<String>, Error>
+            = members_with_slot, "use `members_with_slot`";
+        async fn follow_slots(source: &Upstream, by: Instant) -> Result<(), Error>
+            = sync_permanent_slots, "use `sync_permanent_slots`";
+        async fn answers(by: Instant) -> bool = is_responsive, "use `is_responsive`";
+        async fn loss(fork: Position, end: Position, by: Instant) -> Result<Loss, Error>
+            = measure_loss, "use `measure_loss`";
+        async fn mark_epoch(epoch: u32, nonce: u64, by: Instant) -> Result<(), Error>
+            = write_epoch_marker, "use `write_epoch_marker`";
+        async fn review_sessions(by: Instant) = maintain_sessions, "use `maintain_sessions`";
     }
 }

@@ -10,7 +10,8 @@
 //!
 //! # Layers
 //!
-//! A module uses only the layers below it. Most modules add methods to [`Postgres`].
+//! A module uses only the layers below it. Those above `handle` add operations to [`Postgres`]. The state belongs
+//! to the parts below it, which cannot call these operations.
 //!
 //! | module | purpose |
 //! |---|---|
@@ -20,12 +21,15 @@
 //! | [`archive`] | the WAL archive, and the spool of unarchived WAL |
 //! | `server` | start, stop, status, configuration files and roles of the local server |
 //! | `datadir` | the files of the data directory: `pg_control`, WAL, creation, quarantine, loss reports |
-//! | `handle`, `sql` | the shared state, and the pool of sessions |
+//! | `handle` | [`Postgres`], which holds one of each part |
+//! | `config` | `Requested` configuration, `Hba`, `Sockets`, `Slots` and `Binaries` |
+//! | `process`, `sql` | `Postmaster`, which inspects and signals processes; the `Sessions` for SQL |
 //! | `util` and the remaining files | settings, errors, [`names`] of files, durable writes, child processes, quoting |
 
 pub mod adoption;
 pub mod archive;
 mod compat;
+mod config;
 mod datadir;
 mod error;
 pub mod format;
@@ -34,11 +38,13 @@ mod fuzz;
 mod handle;
 mod lsn;
 pub mod names;
+mod process;
 mod recovery;
 mod replication;
 mod runner;
 mod server;
 mod settings;
+mod setup;
 mod sql;
 mod update;
 mod util;
@@ -52,6 +58,7 @@ pub mod files {
 }
 
 pub use compat::*;
+pub use config::sockets::runs_as;
 pub use datadir::backup::is_unidentified_backup;
 pub use datadir::inspect::{DataDirInfo, DataDirState, ForeignData};
 pub use datadir::loss::{Commit, Gap, Loss};
@@ -63,6 +70,7 @@ pub use datadir::transit::finish_move;
 pub use error::Error;
 pub use handle::Postgres;
 pub use lsn::Position;
+pub use process::activity::Activity;
 pub use recovery::script::RestoreScript;
 pub use recovery::space::{CopySpace, SpaceSurvey, VolumeSpace};
 pub use replication::delay::DelayStatus;
@@ -76,33 +84,18 @@ pub use replication::wal_contents::LocalSegment;
 pub use runner::Runner;
 pub use server::checksums::ChecksumStatus;
 pub use server::config::defaults::WALSENDER_DEFAULTS;
-pub use server::config::parser::parameters_in;
-pub use server::config::sockets::runs_as;
 pub use server::config::sources::slot_name;
 pub use server::config::sync_standbys::{PLACEHOLDER_STANDBY, SyncStandbys, requires_sync_standbys};
 pub use server::limits::is_hot_standby_limit;
 pub use server::observe::Observation;
-pub use server::process::activity::Activity;
 pub use server::status::{ServerStatus, Timestamp};
 pub use settings::{DesiredConfig, Options, Settings, SlotSettings, Upstream, User};
 pub use tokio::time::Instant;
 pub use util::bytes::Bytes;
 pub use util::layout;
+pub use util::parser::parameters_in;
 pub use util::permissions;
 pub use util::programs;
 pub use util::progress::{Progress, STALL_TIMEOUT};
 pub use util::quoting::conninfo;
 pub use version::{Feature, Version};
-
-impl Postgres {
-    /// Creates a handle with the default [`Options`].
-    pub fn new(settings: Settings) -> Postgres {
-        Postgres::with_options(settings, Options::default())
-    }
-
-    /// Creates a handle. It neither starts nor changes the instance.
-    pub fn with_options(settings: Settings, options: Options) -> Postgres {
-        let clients_rejected = settings.hba_rejects_clients();
-        Postgres::from_parts(settings, options, clients_rejected)
-    }
-}

@@ -1,6 +1,7 @@
 //! WAL positions, and the names of segment files.
 
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::fmt;
 
 /// A position in the WAL: a timeline and an LSN.
@@ -23,6 +24,12 @@ impl fmt::Display for Position {
 pub(crate) fn parse_lsn(text: &str) -> Option<u64> {
     let (high, low) = text.split_once('/')?;
     Some(u64::from(u32::from_str_radix(high, 16).ok()?) << 32 | u64::from(u32::from_str_radix(low, 16).ok()?))
+}
+
+/// Parses lines of the form `NAME=LSN`.
+pub(crate) fn parse_named_lsns(text: &str) -> BTreeMap<String, u64> {
+    let pairs = text.lines().filter_map(|line| line.rsplit_once('='));
+    pairs.filter_map(|(name, lsn)| Some((name.to_owned(), parse_lsn(lsn)?))).collect()
 }
 
 /// Formats an LSN as `0/30000A0`.

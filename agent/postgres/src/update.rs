@@ -24,7 +24,7 @@ impl Postgres {
     /// call to update the files.
     pub async fn update_settings(&self, new: &Settings) -> Result<(), Error> {
         let old = self.current_settings();
-        self.edit_settings(|settings| {
+        self.setup.edit(|settings| {
             update_role(&mut settings.superuser, &new.superuser);
             update_role(&mut settings.replication, &new.replication);
             update_role(&mut settings.rewind, &new.rewind);
@@ -54,12 +54,12 @@ impl Postgres {
     /// # Errors
     /// As [`Postgres::adopt_sync_mode`]. The fields are replaced nevertheless; repeat the call to update the server.
     pub async fn switch_sync_mode(&self, new: &Settings, deadline: Instant) -> Result<(), Error> {
-        self.edit_settings(|settings| {
+        self.setup.edit(|settings| {
             settings.synchronous = new.synchronous;
             settings.chosen = new.chosen;
             settings.ends_synchronous = new.ends_synchronous;
         });
-        if self.postmaster_pid().is_none() || self.identity().is_none() {
+        if !self.postmaster.is_managed() {
             return Ok(());
         }
         self.adopt_sync_mode(deadline).await

@@ -3,7 +3,6 @@
 use super::args::{Cluster, Members, Role};
 use super::failure::{Code, Failure};
 use crate::config::{ClientOptions, Endpoint, Settings, Source};
-use crate::patroni;
 use crate::store::StoreClient;
 use crate::store::directory::{Contents, Member};
 use crate::store::snapshot::{ReadError, Snapshot};
@@ -16,8 +15,8 @@ pub fn source(cluster: &Cluster) -> Source {
         store_variable: std::env::var("DCS_URL").ok().filter(|url| !url.is_empty()),
         insecure: cluster.insecure,
     };
-    let path = cluster.config.clone().or_else(patroni::ctl_file);
-    Source::for_command(path.as_deref(), patroni::default_ctl_file(), options)
+    let path = cluster.config.clone().or_else(super::arguments::ctl_file);
+    Source::for_command(path.as_deref(), super::arguments::default_ctl_file(), options)
 }
 
 /// Refuses a client configuration. Other errors in the configuration are left to the command.
@@ -84,14 +83,9 @@ pub async fn read_cluster(settings: &Settings) -> Result<Snapshot, Failure> {
     Ok(snapshot)
 }
 
-/// Whether Patroni's `leader` key names this member.
-fn is_leader(contents: &Contents, name: &str) -> bool {
-    contents.leader.as_ref().is_some_and(|(leader, _)| leader == name)
-}
-
 /// Whether the member has `role` according to the store.
 pub fn has_role(contents: &Contents, name: &str, role: Role) -> bool {
-    role == Role::Any || is_leader(contents, name) == (role == Role::Primary)
+    role == Role::Any || (contents.leader_name() == Some(name)) == (role == Role::Primary)
 }
 
 /// The REST endpoint of a member whose agent is running.
@@ -117,7 +111,7 @@ pub fn members(
     if members.is_empty() {
         return Err(no_matching_member());
     }
-    members.sort_by_key(|(name, _)| is_leader(contents, name));
+    members.sort_by_key(|(name, _)| contents.leader_name() == Some(name));
     Ok(members)
 }
 

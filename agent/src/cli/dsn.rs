@@ -37,10 +37,7 @@ fn dsn(snapshot: &Snapshot, name: Option<&str>, role: Role) -> Result<String, Fa
         |member: &str| name.map_or_else(|| has_role(&snapshot.contents, member, role), |name| name == member);
     let members = snapshot.contents.members.iter().filter(|(name, _)| fits(name));
     let address = members.min_by_key(|(_, one)| one.state != "running").and_then(|(_, one)| one.address());
-    match address {
-        Some((host, port)) => Ok(format!("host={host} port={port}")),
-        None => Err(no_matching_member()),
-    }
+    address.map(|it| format!("host={} port={}", it.host, it.port)).ok_or_else(no_matching_member)
 }
 
 #[cfg(test)]

@@ -1,18 +1,17 @@
 //! `primacy show-config` and `primacy edit-config`.
 
-use super::args::{EditArgs, FormatArgs, Output};
+use super::args::{Cluster, EditArgs, FormatArgs, Output};
 use super::cluster::{settings, source, store_client};
 use super::failure::Failure;
-use super::terminal::{confirmed, notify, print, tsv, yaml};
-use crate::config::{Section, document, patch};
+use super::terminal::{confirm, notify, print, read_input, tsv, yaml};
+use crate::config::{Section, Settings, document, patch};
 use crate::control::{ignored_in_dynamic, validate_dynamic};
 use crate::store::StoreClient;
 use crate::store::dynamic_config::{Change, ChangeError, Stored, change, read};
 use serde_json::Value;
 use std::collections::BTreeMap;
-use std::io::{Read as _, Write as _};
+use std::io::Write as _;
 use std::os::unix::fs::OpenOptionsExt as _;
-use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 use std::{env, fs};
@@ -42,9 +41,7 @@ pub async fn edit(args: &EditArgs) -> Result<(), Failure> {
     if !args.quiet {
         lines.iter().for_each(|line| notify(line));
     }
-    if !args.force && !confirmed("Apply these changes?") {
-        return Err(Failure::unconfirmed("--force"));
-    }
+    confirm(args.force, "Apply these changes?")?;
     let source = source(&args.cluster);
     let replace = Change::Replace(after, Some(before.revision));
     let after = change(&client, replace, |before, after| validate_dynamic(&source, before, after)).await?;
@@ -63,7 +60,7 @@ async fn stored(client: &StoreClient) -> Result<Stored, Failure> {
 fn edited_config(args: &EditArgs, before: &Section) -> Result<Section, Failure> {
     let mut after = before.clone();
     if let Some(path) = &args.replace {
-        let text = text_of(path)?;
+        let text = read_input(path)?;
         // A failed `primacy show-config >FILE` leaves such a file.
         if text.trim().is_empty() {
             let message = format!(
@@ -75,7 +72,7 @@ fn edited_config(args: &EditArgs, before: &Section) -> Result<Section, Failure> 
         after = section(&text)?;
     }
     if let Some(path) = &args.apply {
-        patch(&mut after, section(&text_of(path)?)?);
+        patch(&mut after, section(&read_input(path)?)?);
     }
     for pair in &args.set {
         patch(&mut after, pair_as_section(pair, |path| path.split('.').collect())?);
@@ -100,16 +97,6 @@ fn pair_as_section(pair: &str, names: impl Fn(&str) -> Vec<&str>) -> Result<Sect
     Ok(value.as_object().cloned().unwrap_or_default())
 }
 
-fn text_of(path: &Path) -> Result<String, Failure> {
-    let mut text = String::new();
-    let read = if path == Path::new("-") {
-        std::io::stdin().read_to_string(&mut text).map(|_| text)
-    } else {
-        fs::read_to_string(path)
-    };
-    read.map_err(|error| Failure::not_done(format!("could not read {}: {error}", path.display())))
-}
-
 fn section(text: &str) -> Result<Section, Failure> {
     match document(text).map_err(Failure::not_done)? {
         Value::Object(section) => Ok(section),
@@ -120,7 +107,6 @@ fn section(text: &str) -> Result<Section, Failure> {
 
 /// Opens the configuration in `$VISUAL`, `$EDITOR` or `vi`, and returns the result.
 fn open_editor(before: &Section) -> Result<Section, Failure> {
-    let failed = |why: String| Failure::not_done(why);
     let editor = ["VISUAL", "EDITOR"]
         .into_iter()
         .find_map(|name| env::var(name).ok().filter(|editor| !editor.is_empty()));
@@ -130,16 +116,16 @@ fn open_editor(before: &Section) -> Result<Section, Failure> {
     // `create_new` refuses a file or symbolic link that another user has put there.
     let file = fs::File::options().write(true).create_new(true).mode(0o600).open(&path);
     let written = file.and_then(|mut file| file.write_all(text.as_bytes()));
-    written.map_err(|error| failed(format!("{}: {error}", path.display())))?;
+    written.map_err(|error| Failure::not_done(format!("{}: {error}", path.display())))?;
     // The shell is needed because the variable may contain arguments.
     let ended = Command::new("sh").args(["-c", &format!("{editor} \"$1\""), "sh"]).arg(&path).status();
-    let text = text_of(&path);
+    let text = read_input(&path);
     // A leftover file is harmless: only this user can read it.
     let _ = fs::remove_file(&path);
     match ended {
         Ok(status) if status.success() => section(&text?),
-        Ok(status) => Err(failed(format!("{editor}: {status}; nothing was done"))),
-        Err(error) => Err(failed(format!("{editor}: {error}; set EDITOR, or use --set"))),
+        Ok(status) => Err(Failure::not_done(format!("{editor}: {status}; nothing was done"))),
+        Err(error) => Err(Failure::not_done(format!("{editor}: {error}; set EDITOR, or use --set"))),
     }
 }
 
@@ -170,6 +156,13 @@ fn flat(section: &Section) -> BTreeMap<String, String> {
         }
     }
     all
+}
+
+/// Validates `changes`, and merges them into the dynamic configuration.
+pub(super) async fn store(cluster: &Cluster, settings: &Settings, changes: Section) -> Result<(), Failure> {
+    let source = source(cluster);
+    let validate = |before, after| validate_dynamic(&source, before, after);
+    Ok(change(&store_client(settings)?, Change::Patch(changes), validate).await.map(drop)?)
 }
 
 #[cfg(test)]

@@ -71,9 +71,9 @@ pub enum EtcdCommand {
 /// Parses a host name or an IP address.
 pub fn host(text: &str) -> Result<String, &'static str> {
     let host = text.trim().trim_matches(['[', ']']);
-    let is_name = !host.is_empty() && host.chars().all(|c| c.is_ascii_alphanumeric() || "-._".contains(c));
-    let is_valid = is_name || host.parse::<std::net::IpAddr>().is_ok();
-    is_valid.then(|| host.to_owned()).ok_or("expected a host name or an IP address, without a port")
+    crate::config::is_host(host)
+        .then(|| host.to_owned())
+        .ok_or("expected a host name or an IP address, without a port")
 }
 
 /// The option that selects the configuration.

@@ -96,15 +96,13 @@ async fn request(
 
 /// Whether the leader reports that its PostgreSQL is not running normally, so that it cannot perform a switchover.
 fn leader_is_unresponsive(contents: &Contents) -> bool {
-    let leader = contents.leader.as_ref().and_then(|(name, _)| contents.members.get(name));
-    leader.is_some_and(|leader| leader.state == "unknown")
+    contents.leader_name().and_then(|name| contents.members.get(name)).is_some_and(|it| it.state == "unknown")
 }
 
 /// The running standby with the most WAL according to its answer, or else to its member key. Members excluded from failover
 /// are the last choice.
 fn best(contents: &Contents, answers: &Contacts) -> Option<String> {
-    let leader = contents.leader.as_ref().map(|(name, _)| name);
-    let others = contents.members.iter().filter(|(name, _)| Some(*name) != leader);
+    let others = contents.members.iter().filter(|(name, _)| contents.leader_name() != Some(name));
     let rank = |(name, member): &(&String, &Member)| {
         let published = member.number("timeline").zip(member.number("xlog_location"));
         let answered =

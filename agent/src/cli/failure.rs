@@ -31,11 +31,6 @@ impl Failure {
         Failure(Code::NotDone, format!("{message:#}"))
     }
 
-    /// The operator has not confirmed the action. `flag` skips the question.
-    pub fn unconfirmed(flag: &str) -> Failure {
-        Failure::not_done(format!("not confirmed, nothing was done; pass {flag} to skip the question"))
-    }
-
     /// A read from the store has failed.
     pub fn unreachable(error: StoreError) -> Failure {
         Failure(Code::Unreachable, format!("cannot read from the store: {error}"))

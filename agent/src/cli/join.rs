@@ -9,7 +9,7 @@ use crate::pki::Token;
 use crate::setup::Options;
 use crate::setup::join::{self, Application};
 use crate::setup::protocol::Ports;
-use crate::store::etcd_health;
+use crate::store::etcd::etcd_health;
 use std::path::PathBuf;
 
 /// The arguments of `join`.

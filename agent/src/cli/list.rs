@@ -58,8 +58,7 @@ async fn render(args: &ListArgs, order: Order) -> Result<String, Failure> {
     let text = match shown.output {
         Output::Pretty => {
             let scheduled = snapshot.contents.switchover.as_ref().map(switchover_footer).unwrap_or_default();
-            let dynamic = snapshot.contents.dynamic.borrow();
-            let paused = dynamic.as_ref().map(|stored| pause_footer(&stored.section)).unwrap_or_default();
+            let paused = snapshot.contents.section().map(pause_footer).unwrap_or_default();
             let source = if from_agents { FROM_AGENTS } else { "" };
             table(&settings.scope, &rows, order) + source + &problems(&rows) + &paused + &scheduled
         }
@@ -132,7 +131,7 @@ const OPTIONAL_FIELDS: [(&str, &str); 6] = [
 
 /// One object for each member, with patronictl's column names as keys. Lags are in MiB, rounded up.
 fn rows(scope: &str, snapshot: &Snapshot, order: Order) -> Vec<Value> {
-    let leader = snapshot.contents.leader.as_ref().map(|(name, _)| name.as_str());
+    let leader = snapshot.contents.leader_name();
     let cluster = patroni::cluster(scope, &snapshot.contents, &snapshot.view, leader, Some(snapshot.wal_end));
     let members = cluster["members"].as_array().cloned().unwrap_or_default();
     let is_leader = |member: &Value| member["role"] == "leader" || member["role"] == "standby_leader";

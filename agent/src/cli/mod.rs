@@ -4,6 +4,7 @@
 mod adopt;
 mod adopt_args;
 mod args;
+pub mod arguments;
 mod cluster;
 mod doctor;
 mod dsn;

@@ -1,13 +1,11 @@
 //! `primacy pause` and `primacy resume`.
 
 use super::args::{Cluster, PauseArgs};
-use super::cluster::{read_cluster, settings, source, store_client};
+use super::cluster::{read_cluster, settings};
 use super::failure::{Code, Failure};
 use super::terminal::print;
+use crate::config::Settings;
 use crate::config::pause::{disable, enable};
-use crate::config::{Section, Settings};
-use crate::control::validate_dynamic;
-use crate::store::dynamic_config::{Change, change};
 use primacy_core::pause::FOREVER;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -18,23 +16,18 @@ const CONFIRMATION_TIMEOUT: Duration = Duration::from_secs(15);
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 pub async fn pause(args: &PauseArgs) -> Result<(), Failure> {
-    let settings = write(&args.cluster, enable(args.until, args.reason.as_deref())).await?;
+    let settings = settings(&args.cluster)?;
+    super::dynamic::store(&args.cluster, &settings, enable(args.until, args.reason.as_deref())).await?;
     wait_for_members(&settings, true).await?;
     let end = args.until.map_or_else(|| "`primacy resume`".to_owned(), |until| until.to_string());
     print(&format!("maintenance mode is on: no automatic failover, start or stop of PostgreSQL until {end}"))
 }
 
 pub async fn resume(cluster: &Cluster) -> Result<(), Failure> {
-    let settings = write(cluster, disable()).await?;
+    let settings = settings(cluster)?;
+    super::dynamic::store(cluster, &settings, disable()).await?;
     wait_for_members(&settings, false).await?;
     print("maintenance mode is off: automatic failover is active")
-}
-
-async fn write(cluster: &Cluster, patch: Section) -> Result<Settings, Failure> {
-    let (settings, source) = (settings(cluster)?, source(cluster));
-    let validate = |before, after| validate_dynamic(&source, before, after);
-    change(&store_client(&settings)?, Change::Patch(patch), validate).await?;
-    Ok(settings)
 }
 
 /// Waits until every running member reports the new mode.

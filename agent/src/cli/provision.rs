@@ -151,12 +151,6 @@ pub fn ask_token() -> Result<String, Failure> {
 
 /// Reads a secret from a file, or from stdin if the path is `-`. A byte order mark and the final line break are dropped.
 pub fn read_secret(path: &Path) -> Result<String, Failure> {
-    let text = if path == Path::new("-") {
-        std::io::read_to_string(std::io::stdin())
-    } else {
-        std::fs::read_to_string(path)
-    };
-    let text =
-        text.map_err(|error| Failure::not_done(format!("could not read {}: {error}", path.display())))?;
+    let text = super::terminal::read_input(path)?;
     Ok(text.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']).to_owned())
 }

@@ -83,11 +83,8 @@ async fn check(args: &ProxyArgs, ignore_ports: bool, strict: bool) -> Result<(),
             }
         }
     }
-    if problems.is_empty() {
-        print(&format!("valid: proxy for cluster {}", settings.scope))
-    } else {
-        Err(Failure::not_done(problems.join("\n")))
-    }
+    crate::config::refuse(problems)?;
+    print(&format!("valid: proxy for cluster {}", settings.scope))
 }
 
 /// Replaces the remedies that apply only to agents and to other commands.

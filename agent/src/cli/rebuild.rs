@@ -148,7 +148,7 @@ impl Plan {
 /// Returns the continuation of the warning, and the section that keeps a demoted cluster from becoming writable.
 fn compare_configuration(settings: &Settings, snapshot: &Snapshot) -> (String, Option<Value>) {
     // Without a stored configuration, the agent uses its copy.
-    let Some(stored) = snapshot.contents.dynamic.borrow().clone().map(|stored| stored.section) else {
+    let Some(stored) = snapshot.contents.section().cloned() else {
         return (String::new(), None);
     };
     let run_dir = settings.postgres.run_dir();

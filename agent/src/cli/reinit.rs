@@ -6,7 +6,7 @@ use super::events;
 use super::failure::{Code, Failure};
 use super::survey::contact_members;
 use super::switchover::report;
-use super::terminal::{confirm_loss, confirmed, notify, print_line};
+use super::terminal::{confirm, confirm_loss, notify, print_line};
 use crate::config::{Endpoint, Rest};
 use crate::http::{self, Answer};
 use serde_json::json;
@@ -35,9 +35,7 @@ async fn reinit(args: &ReinitArgs, rest: &Rest, name: &str, address: &Endpoint) 
         "is kept in quarantine"
     };
     notify(&format!("{name} stops serving clients until it is cloned. Its present data directory {fate}."));
-    if !args.force && !args.accept_loss && !confirmed(&format!("Re-clone {name}?")) {
-        return Err(Failure::unconfirmed("--force"));
-    }
+    confirm(args.force || args.accept_loss, &format!("Re-clone {name}?"))?;
     let request = async |consent: bool| {
         let body = json!({"consent": consent, "from_leader": args.from_leader, "delete_old_data": args.delete_old_data}).to_string();
         let response = http::command(rest, address, "/reinitialize", &body, http::RESPONSE_TIMEOUT).await;

@@ -99,7 +99,7 @@ async fn announce_restore(
     if let Some(choice) = intent.timeline_choice(Default::default()) {
         notify(&format!("This cluster was restored before. To use a backup from before that, {choice}."));
     }
-    let dynamic = removed.contents.dynamic.borrow().clone().map(|stored| pause::without(stored.section));
+    let dynamic = removed.contents.dynamic.clone().map(|stored| pause::without(stored.section));
     intent.announce(client, dynamic.as_ref(), members).await.map_err(|error| {
         let message = format!(
             "the cluster was removed, but the restore could not be recorded: {error}. Copy DATA_DIR.run/dynamic.json into \

@@ -4,10 +4,10 @@ use super::args::{RestartArgs, Role};
 use super::cluster::{members, read_cluster, settings_and_names, source, store_client};
 use super::failure::{Code, Failure};
 use super::switchover::report;
-use super::terminal::{confirmed, notify, print_line};
+use super::terminal::{confirm, notify, print_line};
 use crate::config::{Endpoint, Rest, Settings};
 use crate::control::restart::parse_version;
-use crate::control::rolling::{Rollout, Selection, Stopped};
+use crate::control::rolling::{Rollout, Selection, Stopped, lowered_limits};
 use crate::http::{self, Answer, Outcome};
 use crate::status::upstream::is_detached_by_design;
 use crate::store::directory::{Contents, Member};
@@ -44,21 +44,20 @@ pub async fn run(args: &RestartArgs) -> Result<(), Failure> {
     }
     let names: Vec<_> = members.iter().map(|(name, _)| name.as_str()).collect();
     let when = args.scheduled.map(|at| format!(" at {at}")).unwrap_or_default();
-    if !args.force && !confirmed(&format!("Restart PostgreSQL on {}{when}?", names.join(", "))) {
-        return Err(Failure::unconfirmed("--force"));
-    }
+    confirm(args.force, &format!("Restart PostgreSQL on {}{when}?", names.join(", ")))?;
     restart_in_order(args, &settings, &members).await
 }
 
 async fn roll(args: &RestartArgs, contents: &Contents, names: Vec<String>) -> Result<(), Failure> {
     args.pg_version.as_deref().map(parse_version).transpose().map_err(Failure::not_done)?;
-    let dynamic = contents.dynamic.borrow().clone().map(|stored| stored.section);
-    let (settings, _) = source(&args.of.cluster).read(dynamic.as_ref()).map_err(Failure::not_done)?;
+    let (settings, _) = source(&args.of.cluster).read(contents.section()).map_err(Failure::not_done)?;
     let question =
         format!("Restart PostgreSQL on {}, with a switchover if the primary restarts?", names.join(", "));
-    if !args.force && !confirmed(&question) {
-        return Err(Failure::unconfirmed("--force"));
-    }
+    confirm(args.force, &question)?;
+    let done = format!(
+        "rolling restart complete; running and replicating: {}",
+        Vec::from_iter(contents.members.keys().cloned()).join(", ")
+    );
     let (names, older_than) = (Some(names.into_iter().collect()), args.pg_version.clone());
     let (store, selection) =
         (store_client(&settings)?, Selection { names, pending: args.pending, older_than });
@@ -66,7 +65,7 @@ async fn roll(args: &RestartArgs, contents: &Contents, names: Vec<String>) -> Re
     // A failure to print must not interrupt the restart.
     match rollout.run(|step| drop(print_line(step))).await {
         Ok(0) => print_line("no member needs a restart"),
-        Ok(_) => print_line("rolling restart complete: all members are running and replicating"),
+        Ok(_) => print_line(&done),
         Err(Stopped { reason, outcome_unknown }) => Err(Failure(
             if outcome_unknown { Code::Unknown } else { Code::NotDone },
             format!("{reason}. The rolling restart has stopped; run it again to continue"),
@@ -130,12 +129,7 @@ pub async fn flush(settings: &Settings, names: &[String]) -> Result<(), Failure>
 /// Whether this is a primary whose pending changes only lower limits. It must restart first, because a
 /// standby cannot run with lower limits than its primary.
 fn only_lowers_limits(member: &Member) -> bool {
-    let pending = member.more.get("pending_restart_reason").and_then(Value::as_object);
-    let number = |value: &Value| value.as_str()?.parse::<u64>().ok();
-    let limits =
-        pending.into_iter().flatten().filter(|(name, _)| primacy_postgres::is_hot_standby_limit(name));
-    let lowered: Vec<_> =
-        limits.map(|(_, values)| number(&values["new_value"]) < number(&values["old_value"])).collect();
+    let lowered = member.more.get("pending_restart_reason").map(lowered_limits).unwrap_or_default();
     member.role == "primary" && !lowered.is_empty() && !lowered.contains(&false)
 }
 

@@ -3,17 +3,15 @@
 mod risks;
 
 use super::args::{DemoteArgs, PromoteArgs};
-use super::cluster::{read_cluster, settings, source, store_client};
+use super::cluster::{read_cluster, settings};
 use super::failure::{Code, Failure};
 use super::survey::contact_members;
-use super::terminal::{confirm_loss, confirmed, notify, print_line, printable};
-use crate::config::{Address, Section, Settings, StandbyCluster, pause};
+use super::terminal::{confirm_loss, notify, print_line, printable};
+use crate::config::{Section, Settings, StandbyCluster};
 use crate::control::stopped_demotion::{self, Request};
-use crate::control::validate_dynamic;
 use crate::instance::offline;
 use crate::instance::other_site::{self, OtherSite, Server};
 use crate::peer::contact::{Contact, Contacts};
-use crate::store::dynamic_config::{Change, change};
 use crate::store::snapshot::Snapshot;
 use primacy_core::instance::Data;
 use primacy_core::policy::standby_cluster::{has_written, is_standby_cluster};
@@ -36,7 +34,7 @@ pub async fn promote(args: &PromoteArgs) -> Result<(), Failure> {
     check_state(&snapshot, false)?;
     let members = contact_members(&settings, &snapshot, None).await;
     // Without the section, an earlier command has begun the promotion.
-    if let Some(upstream) = stored_upstream(&snapshot).transpose() {
+    if let Some(upstream) = snapshot.contents.standby_cluster().transpose() {
         let risk = match (upstream, OtherSite::new(&settings).await) {
             (Ok(upstream), Ok(site)) => promotion_risk(&settings, &site, &upstream, &members).await?,
             (Err(invalid), _) => Risk::Loss(format!("The other site cannot be checked: {invalid}")),
@@ -68,11 +66,7 @@ async fn promotion_risk(
         let (Some(system), Some(heartbeat), Some(leader)) = (system, &view.beat, leader) else {
             return Err(no_history());
         };
-        let own = match site
-            .servers(leader.address().map(|(host, port)| Address { host, port }).as_slice())
-            .await
-            .pop()
-        {
+        let own = match site.servers(leader.address().as_slice()).await.pop() {
             Some((_, Server::Standby(own))) => Some(own),
             _ => None,
         };
@@ -134,13 +128,9 @@ async fn demote_in_store(
 ) -> Result<(), Failure> {
     check_state(snapshot, true)?;
     let is_running = contact_members(settings, snapshot, None).await.0.iter().any(Contact::is_running);
+    let is_upstream = |address| upstream.hosts.contains(&address);
     let mut members = snapshot.contents.members.iter();
-    let own = members.find(|(_, member)| {
-        member
-            .address()
-            .is_some_and(|(host, port)| upstream.hosts.iter().any(|it| (&it.host, it.port) == (&host, port)))
-    });
-    if let Some((name, _)) = own {
+    if let Some((name, _)) = members.find(|(_, member)| member.address().is_some_and(is_upstream)) {
         return Err(Failure::not_done(format!(
             "--host names {name}, a member of this cluster; run the command at the site that is to become the standby"
         )));
@@ -273,8 +263,7 @@ fn confirm(args: &PromoteArgs, risk: Risk, question: &str) -> Result<(), Failure
     match risk {
         Risk::None(effect) => {
             report(&effect);
-            let is_confirmed = args.force || args.accept_loss || confirmed(question);
-            if is_confirmed { Ok(()) } else { Err(Failure::unconfirmed("--force")) }
+            super::terminal::confirm(args.force || args.accept_loss, question)
         }
         Risk::Pending(warning) | Risk::Loss(warning) => {
             if args.accept_loss {
@@ -288,29 +277,18 @@ fn confirm(args: &PromoteArgs, risk: Risk, question: &str) -> Result<(), Failure
 
 /// Writes the `standby_cluster` section.
 async fn store(args: &PromoteArgs, settings: &Settings, section: Value) -> Result<(), Failure> {
-    let (source, patch) =
-        (source(&args.cluster), Section::from_iter([("standby_cluster".to_owned(), section)]));
-    let validate = |before, after| validate_dynamic(&source, before, after);
-    change(&store_client(settings)?, Change::Patch(patch), validate).await?;
-    Ok(())
-}
-
-fn stored_upstream(snapshot: &Snapshot) -> Result<Option<StandbyCluster>, String> {
-    let dynamic = snapshot.contents.dynamic.borrow();
-    StandbyCluster::parse(
-        dynamic.as_ref().and_then(|stored| stored.section.get("standby_cluster")).unwrap_or(&Value::Null),
-    )
+    let patch = Section::from_iter([("standby_cluster".to_owned(), section)]);
+    super::dynamic::store(&args.cluster, settings, patch).await
 }
 
 fn check_state(snapshot: &Snapshot, standby: bool) -> Result<(), Failure> {
-    let is_configured = stored_upstream(snapshot).is_ok_and(|cluster| cluster.is_some() == standby);
-    let dynamic = snapshot.contents.dynamic.borrow();
+    let is_configured = snapshot.contents.standby_cluster().is_ok_and(|cluster| cluster.is_some() == standby);
     let refusal = if is_configured && is_standby_cluster(&snapshot.view) == standby {
         match standby {
             true => "this is a standby cluster already; change its upstream with `primacy edit-config`",
             false => "this is not a standby cluster",
         }
-    } else if dynamic.as_ref().is_some_and(|stored| pause::details(&stored.section).is_some()) {
+    } else if snapshot.contents.is_paused() {
         "the cluster is in maintenance mode; run `primacy resume` first"
     } else if snapshot.contents.leader.is_none() && !standby {
         "the cluster has no leader; start its agents, or run `primacy failover`"

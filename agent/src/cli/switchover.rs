@@ -3,7 +3,7 @@
 use super::args::SwitchoverArgs;
 use super::cluster::{read_cluster, settings, store_client};
 use super::failure::{Code, Failure};
-use super::terminal::{confirmed, notify, print_line, printable};
+use super::terminal::{confirm, notify, print_line, printable};
 use crate::config::{Endpoint, Rest, Settings};
 use crate::control::unreplicated;
 use crate::http::{self, Answer, Outcome};
@@ -35,9 +35,7 @@ pub async fn run(args: &SwitchoverArgs) -> Result<(), Failure> {
     let to = args.candidate.as_deref().unwrap_or("the best standby");
     let when = args.scheduled.map(|at| format!(" at {at}")).unwrap_or_default();
     warn_of_losses(&contents, &settings.rest, &leader, args.candidate.as_deref()).await;
-    if !args.force && !confirmed(&format!("Switch the primary from {leader} to {to}{when}?")) {
-        return Err(Failure::unconfirmed("--force"));
-    }
+    confirm(args.force, &format!("Switch the primary from {leader} to {to}{when}?"))?;
     let at = args.scheduled.map(|at| at.to_string());
     let body = json!({"leader": leader, "candidate": args.candidate, "scheduled_at": at}).to_string();
     let mut addresses = members(&contents, &leader);

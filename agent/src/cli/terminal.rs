@@ -9,6 +9,7 @@ use comfy_table::{Table, presets};
 use serde::Serialize;
 use serde_json::Value;
 use std::io::{BufRead as _, ErrorKind, IsTerminal as _, Write as _};
+use std::path::Path;
 
 /// Prints text of any number of lines to stdout. Values in it that may contain a newline must be [`printable`].
 pub fn print(text: &str) -> Result<(), Failure> {
@@ -99,6 +100,22 @@ pub fn prompt(question: &str) -> Option<String> {
     let mut answer = String::new();
     std::io::stdin().lock().read_line(&mut answer).ok()?;
     Some(answer.trim().to_owned())
+}
+
+/// Reads a file that the command line names; `-` is the standard input.
+pub fn read_input(path: &Path) -> Result<String, Failure> {
+    let is_stdin = path == Path::new("-");
+    let text =
+        if is_stdin { std::io::read_to_string(std::io::stdin()) } else { std::fs::read_to_string(path) };
+    text.map_err(|error| Failure::not_done(format!("could not read {}: {error}", path.display())))
+}
+
+/// Asks `question`, unless `--force` has answered it.
+pub fn confirm(force: bool, question: &str) -> Result<(), Failure> {
+    if force || confirmed(question) {
+        return Ok(());
+    }
+    Err(Failure::not_done("not confirmed, nothing was done; pass --force to skip the question"))
 }
 
 #[cfg(test)]

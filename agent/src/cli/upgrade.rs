@@ -7,7 +7,6 @@ use super::terminal::{notify, print};
 use crate::config::Source;
 use crate::daemon::upgrade::preflight;
 use crate::daemon::upgrade::socket::{self, Report, Request};
-use crate::patroni;
 use clap::Parser as _;
 use primacy_guard::socket::ShortPath;
 use rustix::fs::{Mode, OFlags};
@@ -28,7 +27,9 @@ const REPORT_BYTES_MAX: u64 = 1 << 20;
 
 pub async fn run(args: &UpgradeArgs) -> Result<(), Failure> {
     if args.preflight {
-        return match Cli::try_parse_from(patroni::arguments(args.agent.clone())).map(|cli| cli.command) {
+        return match Cli::try_parse_from(super::arguments::arguments(args.agent.clone()))
+            .map(|cli| cli.command)
+        {
             Ok(Command::Agent { config }) => print(&preflight::answer(&Source::of(config.as_deref())).await?),
             _ => Err(Failure::not_done("it does not accept the agent's command line")),
         };

@@ -32,9 +32,7 @@ pub async fn run(path: Option<&Path>, ignore_ports: bool, strict: bool) -> Resul
             notify(&format!("warning: ignoring {warning}"));
         }
     }
-    if !problems.is_empty() {
-        return Err(Failure::not_done(problems.join("\n")));
-    }
+    crate::config::refuse(problems)?;
     if settings.witness {
         return print(&format!("valid: witness {} of cluster {}", settings.name, settings.scope));
     }

@@ -3,20 +3,23 @@
 //! The answer comes from the `config` key itself rather than from the settings, which stay behind if a reload fails on this member.
 //! A member with outdated settings would otherwise reverse a promotion or a demotion.
 
-use crate::config::{Settings, StandbyCluster};
+use crate::config::Settings;
+use crate::status::Overview;
 use crate::store::directory::Directory;
 use primacy_core::store::Key;
 use primacy_core::{Node, Options, Revision};
-use serde_json::Value;
 
 /// The options for `node`. The directory receives each change of the store before the node, so it is at least as current.
-pub(super) fn options(settings: &Settings, directory: &Directory, node: Option<&Node>) -> Options {
+pub(super) fn options(
+    settings: &Settings,
+    status: &Overview,
+    directory: &Directory,
+    node: Option<&Node>,
+) -> Options {
     let mut options = settings.options();
-    let stored = match &*directory.lock().dynamic.borrow() {
-        Some(stored) => {
-            let section = stored.section.get("standby_cluster").unwrap_or(&Value::Null);
-            StandbyCluster::parse(section).ok().map(|cluster| cluster.is_some())
-        }
+    let contents = directory.get();
+    let stored = match contents.dynamic {
+        Some(_) => contents.standby_cluster().ok().map(|cluster| cluster.is_some()),
         // The store was rebuilt. The next leader restores the key from its own settings.
         None => options.standby_cluster.then_some(true),
     };
@@ -24,9 +27,8 @@ pub(super) fn options(settings: &Settings, directory: &Directory, node: Option<&
     let revision = node.filter(|_| stored.is_some()).map(|node| node.view().revision(&Key::Initialize));
     options.standby_cluster_as_of = revision.unwrap_or(Revision(0));
     // The directory has the configuration once the node has a lease record.
-    let contents = directory.lock();
     options.awaits_configuration =
-        contents.demotion_pending || node.is_none_or(|node| node.view().reign.is_none());
-    options.archived_timeline = contents.archived_timeline;
+        status.demotion_pending || node.is_none_or(|node| node.view().reign.is_none());
+    options.archived_timeline = status.archived_timeline;
     options
 }

@@ -3,7 +3,7 @@
 #[cfg(test)]
 mod init_tests;
 #[cfg(test)]
-pub mod tests;
+mod tests;
 
 use crate::control::restart;
 use crate::instance::state_file;

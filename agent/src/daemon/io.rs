@@ -1,15 +1,17 @@
-//! Connects the event loop to the log, the journal, the status snapshot, the member key, operators and other members.
+//! Connects the event loop to the log, the journal, the status, the member key, operators and other members.
 
 use super::callbacks::Callbacks;
 use super::cluster_mode;
 use super::reload::ConfigChange;
 use crate::config::live::LiveSettings;
 use crate::host::clock::{now, tick};
+use crate::host::tasks::receive;
+use crate::instance::CloneRequest;
 use crate::patroni;
 use crate::peer::client::PeerClient;
 use crate::peer::inquiries::Peers;
 use crate::status::elections::Elections;
-use crate::status::{Commands, StatusHandle};
+use crate::status::{CloneOptions, Commands, Shared, StatusHandle};
 use crate::store::Published;
 use crate::store::directory::Directory;
 use crate::telemetry;
@@ -26,14 +28,11 @@ use primacy_core::successor::BACKLOG_MARGIN;
 use primacy_core::{Command, Config, Event, Input, Message, Node, Notice, Options, RequestId, Time};
 use primacy_core::{Revision, Span, Status};
 use primacy_driver::ExternalIo;
-use primacy_postgres::Timestamp;
 use serde_json::json;
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::convert::Infallible;
-use std::future::poll_fn;
 use std::sync::Arc;
-use std::task::Poll;
 use std::time::Duration;
 use tokio::sync::mpsc::UnboundedReceiver;
 use tokio::sync::{Notify, oneshot, watch};
@@ -45,9 +44,14 @@ const PUBLISHED_AGE: Span = Span::secs(1);
 
 type LeaderRevisions = Option<[Revision; 2]>;
 
+/// The receiver of a reply, and the options with which it has asked for a re-clone.
+type Caller = (oneshot::Sender<Reply>, Option<CloneOptions>);
+
 /// The agent's implementation of [`ExternalIo`].
 pub(super) struct AgentIo {
     status: StatusHandle,
+    node: Shared<Option<Arc<Node>>>,
+    last_input: Shared<Time>,
     directory: Directory,
     settings: LiveSettings,
     peers: Peers,
@@ -56,7 +60,8 @@ pub(super) struct AgentIo {
     backlog_changed: Notify,
     commands: RefCell<Commands>,
     /// The reply channels of commands that the node has not answered yet.
-    pending_replies: RefCell<BTreeMap<RequestId, oneshot::Sender<Reply>>>,
+    pending_replies: RefCell<BTreeMap<RequestId, Caller>>,
+    clone_request: CloneRequest,
     last_request: Cell<u64>,
     config_changes: RefCell<UnboundedReceiver<ConfigChange>>,
     /// Confirms the change that the driver is passing to the node.
@@ -79,13 +84,7 @@ pub(super) struct AgentIo {
     unreported: Cell<Option<NeedsOperator>>,
     /// The node is finding its role after a live upgrade. Callbacks and the member key keep the previous state meanwhile.
     resuming: Cell<bool>,
-    /// The start time of the postmaster to which the snapshot's pending parameters apply.
-    postmaster: RefCell<Option<Timestamp>>,
-    /// The value of [`StatusHandle::leaving_sync`] that was last passed to the node.
-    is_leaving_sync: Cell<bool>,
-    /// The value of [`StatusHandle::suspends_early_failover`] that was last passed to the node.
-    suspends_early_failover: Cell<bool>,
-    /// The configuration that was last passed to the node, without that suspension.
+    /// The configuration that was last passed to the node.
     last_config: RefCell<Arc<Config>>,
     /// Notified when the node's options no longer match the store.
     options_outdated: Notify,
@@ -98,7 +97,7 @@ impl AgentIo {
         directory: Directory,
         settings: LiveSettings,
         peers: PeerClient,
-        (commands, config_changes): (Commands, UnboundedReceiver<ConfigChange>),
+        (commands, config_changes, clone_request): (Commands, UnboundedReceiver<ConfigChange>, CloneRequest),
         journal: Option<Journal>,
         (published, resumed): (watch::Sender<Published>, Option<ServiceRole>),
     ) -> AgentIo {
@@ -116,6 +115,9 @@ impl AgentIo {
             peers: Peers::new(peers, directory.clone()),
             backlog: Cell::new(0),
             backlog_changed: Notify::new(),
+            node: status.node.claim(),
+            last_input: status.last_input.claim(),
+            clone_request,
             status,
             directory,
             settings,
@@ -134,17 +136,13 @@ impl AgentIo {
             failsafe_logged: Cell::new(false),
             unreported: Cell::new(None),
             resuming: Cell::new(resumed.is_some()),
-            postmaster: RefCell::default(),
-            is_leaving_sync: Cell::new(false),
-            suspends_early_failover: Cell::new(false),
         }
     }
 
     /// Publishes the node's state again after a live upgrade.
     pub(super) fn stop_resuming(&self) {
         self.resuming.set(false);
-        let node = self.status.lock().node.clone();
-        if let Some(node) = node {
+        if let Some(node) = self.status.node() {
             self.emit_role_change(None, node.role().label());
             self.publish(now(), &node);
         }
@@ -154,11 +152,7 @@ impl AgentIo {
     pub(super) async fn publish_during_operations(&self) -> Infallible {
         loop {
             tick(OPERATION_PUBLISH_INTERVAL).await;
-            let node = {
-                let snapshot = self.status.lock();
-                snapshot.activity.and_then(|_| snapshot.node.clone())
-            };
-            if let Some(node) = node {
+            if let Some(node) = self.status.work.get().activity.and_then(|_| self.status.node()) {
                 self.publish(now(), &node);
             }
         }
@@ -170,10 +164,9 @@ impl AgentIo {
     }
 
     /// Makes `node` the state that REST and the other tasks see, and returns the previous one.
-    fn store_node(&self, now: Time, node: &Node) -> Option<Node> {
-        let mut snapshot = self.status.lock();
-        snapshot.last_input = now;
-        snapshot.node.replace(node.clone())
+    fn store_node(&self, now: Time, node: &Node) -> Option<Arc<Node>> {
+        self.last_input.set(now);
+        Arc::unwrap_or_clone(self.node.set(Some(Arc::new(node.clone()))))
     }
 
     /// Whether everything that is derived from the node is recent, and would stay the same.
@@ -186,27 +179,22 @@ impl AgentIo {
 
     /// The options that `node` should have now.
     fn options(&self, node: Option<&Node>) -> Options {
-        let mut options = cluster_mode::options(&self.settings.get(), &self.directory, node);
-        options.commit_free_wal = self.status.lock().commit_free_wal;
+        let status = self.status.overview();
+        let mut options = cluster_mode::options(&self.settings.get(), &status, &self.directory, node);
+        options.commit_free_wal = status.kept_wal.commit_free;
         options
     }
 
     /// Publishes the node's new state to REST, the event feed, callbacks and the member key.
     fn publish(&self, now: Time, node: &Node) {
         let previous = self.store_node(now, node);
-        let mut snapshot = self.status.lock();
-        if let Some(started) = &snapshot.details.postmaster_start_time
-            && self.postmaster.replace(Some(started.clone())).is_some_and(|before| before != *started)
-        {
-            snapshot.pending_restart = None;
-        }
+        let snapshot = self.status.overview();
         let member = patroni::member(&snapshot, &self.settings.get(), now);
-        let notes = snapshot.notes.clone();
+        let notes = Arc::unwrap_or_clone(self.status.notes.get());
         let backlog = Some(snapshot.replay_backlog()).filter(|bytes| *bytes > BACKLOG_MARGIN).unwrap_or(0);
         if self.backlog.replace(backlog) != backlog {
             self.backlog_changed.notify_one();
         }
-        drop(snapshot);
         self.status.node_changed.send_replace(());
 
         if self.options(Some(node)) != *node.options() {
@@ -217,7 +205,7 @@ impl AgentIo {
         self.last_published.replace(is_settled.then(|| (now, status.clone(), leader_revisions(node))));
         // A view that is only partly read can lack the lease, as it does after a loss of etcd's data.
         let verified = |node: &Node| node.needs_operator().filter(|_| !node.is_store_stale());
-        let known = previous.as_ref().and_then(verified);
+        let known = previous.as_deref().and_then(verified);
         if let Some(reason) = self.unreported.replace(verified(node).filter(|reason| known != Some(*reason)))
         {
             tracing::warn!("needs an operator: {reason}");
@@ -236,6 +224,15 @@ impl AgentIo {
             *published = latest;
             changed
         });
+    }
+
+    /// Passes the options of an accepted re-clone on, before its first operation begins, and sends the reply.
+    fn answer(&self, (sender, options): Caller, reply: Reply) {
+        if let Some(options) = options.filter(|_| reply == Reply::Reinitializes) {
+            self.clone_request.accept(options);
+        }
+        // The client may have disconnected.
+        let _ = sender.send(reply);
     }
 
     fn emit_role_change(&self, before: Option<&str>, role: &str) {
@@ -284,15 +281,6 @@ fn leader_revisions(node: &Node) -> LeaderRevisions {
     node.lease().map(|_| [Key::Reign, Key::Rule].map(|key| node.view().revision(&key)))
 }
 
-/// Receives the next message without holding the borrow across polls. Never completes if the channel is closed.
-async fn receive<T>(receiver: &RefCell<UnboundedReceiver<T>>) -> T {
-    poll_fn(|cx| match receiver.borrow_mut().poll_recv(cx) {
-        Poll::Ready(Some(message)) => Poll::Ready(message),
-        Poll::Ready(None) | Poll::Pending => Poll::Pending,
-    })
-    .await
-}
-
 impl ExternalIo for AgentIo {
     fn tell(&self, now: Time, event: &Event) {
         if matches!(event, Event::Froze { .. } | Event::Deserted { .. }) {
@@ -301,7 +289,7 @@ impl ExternalIo for AgentIo {
         let is_standby = |node: &Node| {
             node.options().standby_cluster && !matches!(node.instance(), Instance::Primary { .. })
         };
-        let is_standby = self.status.lock().node.as_ref().is_some_and(is_standby);
+        let is_standby = self.status.node_is(is_standby);
         let message = is_standby
             .then(|| event.standby_cluster_message())
             .flatten()
@@ -344,18 +332,25 @@ impl ExternalIo for AgentIo {
         if reply == Reply::Restarted {
             self.callbacks.restarted();
         }
-        if let Some(sender) = self.pending_replies.borrow_mut().remove(&request) {
-            // The client may have disconnected.
-            let _ = sender.send(reply);
+        if let Some(caller) = self.pending_replies.borrow_mut().remove(&request) {
+            self.answer(caller, reply);
         }
     }
 
     async fn next_command(&self) -> (RequestId, Command) {
-        let (command, reply) = receive(&self.commands).await;
+        let (command, caller) = loop {
+            match receive(&self.commands).await {
+                // The clone is waiting for space, and needs only the new options.
+                (_, sender, options @ Some(_)) if self.status.work.get().space_wait.is_some() => {
+                    self.answer((sender, options), Reply::Reinitializes)
+                }
+                (command, sender, options) => break (command, (sender, options)),
+            }
+        };
         let request = RequestId(self.last_request.get() + 1);
         self.last_request.set(request.0);
-        if !reply.is_closed() {
-            self.pending_replies.borrow_mut().insert(request, reply);
+        if !caller.0.is_closed() || caller.1.is_some() {
+            self.pending_replies.borrow_mut().insert(request, caller);
         }
         (request, command)
     }
@@ -377,38 +372,22 @@ impl ExternalIo for AgentIo {
     }
 
     async fn next_message(&self) -> Message {
-        let mut leaving_sync = self.status.leaving_sync.subscribe();
-        let mut suspension = self.status.suspends_early_failover.subscribe();
-        let mut change = tokio::select! {
+        tokio::select! {
             biased;
-            change = receive(&self.config_changes) => change,
-            true = async { leaving_sync.wait_for(|leaving| *leaving != self.is_leaving_sync.get()).await.is_ok() } => {
-                let mut config = self.settings.get().core.clone();
-                self.is_leaving_sync.set(!self.is_leaving_sync.get());
-                if self.is_leaving_sync.get() {
-                    config.sync_priority = 0;
-                }
-                ConfigChange { config: Arc::new(config), applied: oneshot::channel().0 }
+            change = receive(&self.config_changes) => {
+                self.last_config.replace(change.config);
+                self.applied.set(Some(change.applied));
             }
-            true = async { suspension.wait_for(|wanted| *wanted != self.suspends_early_failover.get()).await.is_ok() } => {
-                self.suspends_early_failover.set(!self.suspends_early_failover.get());
-                ConfigChange { config: self.last_config.borrow().clone(), applied: oneshot::channel().0 }
-            }
+            Some(message) = self.status.next_message() => return message,
             () = self.backlog_changed.notified() => return Message::ReplayBacklog(self.backlog.get()),
-            () = self.options_outdated.notified() => {
-                ConfigChange { config: self.last_config.borrow().clone(), applied: oneshot::channel().0 }
-            }
-        };
-        self.last_config.replace(Arc::clone(&change.config));
-        if self.suspends_early_failover.get() {
-            let config = Arc::make_mut(&mut change.config);
-            config.suspect_after = Span::ZERO;
-            if config.health_age == config.default_health_age() {
-                config.health_age = Config { acks: 0, ..config.clone() }.default_health_age();
-            }
+            () = self.options_outdated.notified() => {}
         }
-        self.applied.set(Some(change.applied));
-        let node = self.status.lock().node.clone();
-        Message::Configure(change.config, Some(self.options(node.as_ref())))
+        Message::Configure(
+            self.last_config.borrow().clone(),
+            Some(self.options(self.status.node().as_deref())),
+        )
     }
 }
+
+#[cfg(test)]
+mod tests;

@@ -4,15 +4,13 @@ use super::io::AgentIo;
 use super::reload::{AgentReloader, PostgresReloader, ReloadTargets};
 use super::signals::{Signals, shut_down_on};
 use super::startup::{self, HostResources};
-use super::upgrade::{Held, LeaseExtension, Member, Upgrader};
+use super::upgrade::{Held, Member, Upgrader};
 use crate::api::{self, Api};
 use crate::config::live::LiveSettings;
-use crate::config::{Settings, Source};
-use crate::control::pause::PauseWatcher;
+use crate::config::{Section, Settings, Source};
 use crate::control::restart::RestartScheduler;
-use crate::control::rolling::AutomaticRestart;
-use crate::control::stopped_demotion;
 use crate::control::switchover::SwitchoverScheduler;
+use crate::control::{Handles, pause, rolling, stopped_demotion};
 use crate::host::clock::{BootClock, now};
 use crate::host::{machine, random, systemd};
 use crate::instance::{InstanceManager, adoption, preflight, previous_cluster};
@@ -99,19 +97,20 @@ async fn run_member(
     }
     let live = LiveSettings::new(settings);
     let (core, config_changes) = mpsc::unbounded_channel();
-    let lease =
-        LeaseExtension::new(live.clone(), core.clone(), before.as_ref().and_then(|it| it.lease_needed));
+    let absence = before.as_ref().and_then(|it| it.lease_needed);
+    status.tell(primacy_core::Message::Absence(absence));
     let settings = live.get();
     etcd.connect(&client, &status);
-    spawn_schedulers(&client, &live, &status, &directory);
-    stopped_demotion::start(&client, &status, &directory, &run_dir, dynamic.as_ref())?;
+    let handles = Handles::new(&client, &live, &status, &directory);
+    spawn_schedulers(&handles, &run_dir, dynamic.as_ref())?;
     let resumed = before.as_ref().map(|before| before.role());
     let member =
-        before.map_or_else(|| patroni::member(&status.lock(), &settings, now()), |before| before.key);
+        before.map_or_else(|| patroni::member(&status.overview(), &settings, now()), |before| before.key);
     let Membership { store, published, publisher } = client.join(&live, &directory, member);
     crate::instance::credential_files::start(live.clone(), directory.clone(), run_dir.clone()).await;
     let instance =
-        InstanceManager::start(live.clone(), run_dir.clone(), status.clone(), directory.clone()).await?;
+        InstanceManager::start(live.clone(), run_dir.clone(), status.clone(), directory.clone(), absence)
+            .await?;
     let (node, journal) = create_node(&settings, &instance, &run_dir)?;
     let restarts = RestartScheduler::load(status.clone(), &run_dir);
     tokio::spawn(restarts.clone().run());
@@ -139,10 +138,9 @@ async fn run_member(
     tokio::spawn(shut_down_on(signals.shutdown, status.clone(), directory.clone()));
 
     announce_start(&settings);
-    let (inputs, published) = ((commands, config_changes), (published, resumed));
+    let (inputs, published) = ((commands, config_changes, instance.clone_request()), (published, resumed));
     let io = AgentIo::new(status.clone(), directory, live.clone(), peers, inputs, journal, published);
-    let member =
-        Member { status, settings: live, store: client, io: &io, guard: instance.guard_client(), lease };
+    let member = Member { status, settings: live, store: client, io: &io, guard: instance.guard_client() };
     let exit = tokio::select! {
         exit = primacy_driver::run(node, &BootClock, &store, &instance, &io) => exit,
         never = io.publish_during_operations() => match never {},
@@ -195,29 +193,21 @@ fn on_this_host(as_read: &Settings, has_dynamic: bool, held: &Held) -> anyhow::R
     Ok(settings)
 }
 
-/// Starts the tasks that run scheduled switchovers and automatic restarts, follow maintenance mode, run the proxy, and control PgBouncer.
-fn spawn_schedulers(client: &StoreClient, live: &LiveSettings, status: &StatusHandle, directory: &Directory) {
-    let (client, status, directory) = (client.clone(), status.clone(), directory.clone());
+/// Starts the tasks that run scheduled switchovers and automatic restarts, follow maintenance mode, run the proxy, control
+/// PgBouncer, and finish the demotion of a stopped cluster.
+fn spawn_schedulers(agent: &Handles, run_dir: &Path, dynamic: Option<&Section>) -> anyhow::Result<()> {
+    let Handles { client, settings: live, status, directory } = agent;
     let settings = live.get();
-    let restart = AutomaticRestart {
-        client: client.clone(),
-        settings: live.clone(),
-        status: status.clone(),
-        directory: directory.clone(),
-    };
-    tokio::spawn(restart.run());
+    tokio::spawn(rolling::automatic::run(agent.clone()));
     tokio::spawn(super::checks::repeat_failed(live.clone()));
     crate::proxy::embed(live);
     tokio::spawn(crate::pgbouncer::run(live.clone(), status.clone()));
     tokio::spawn(crate::control::slot_restart::run(settings.name.clone(), status.clone(), directory.clone()));
     tokio::spawn(pki::revocation::keep_saved(live.clone(), client.clone(), directory.clone()));
     tokio::spawn(clear_removal(client.clone(), settings.name.to_string()));
-    let pause = PauseWatcher { client: client.clone(), directory: directory.clone(), status: status.clone() };
-    tokio::spawn(pause.run(settings.core.paused));
-    tokio::spawn(
-        SwitchoverScheduler { client, me: settings.name.clone(), settings: live.clone(), status, directory }
-            .run(),
-    );
+    tokio::spawn(pause::run(agent.clone(), settings.core.paused));
+    tokio::spawn(SwitchoverScheduler { agent: agent.clone(), me: settings.name.clone() }.run());
+    stopped_demotion::start(agent, run_dir, dynamic)
 }
 
 /// Undoes an earlier `primacy forget` of this member, as soon as etcd answers.

@@ -1,11 +1,13 @@
 //! Signal handling: `SIGTERM` and `SIGINT` shut the agent down, and `SIGHUP` reloads the configuration.
 
-use crate::control::await_standby;
 use crate::host::systemd;
+use crate::peer::contact::Port;
 use crate::status::StatusHandle;
-use crate::store::directory::Directory;
+use crate::store::directory::{Directory, Member};
 use anyhow::Context as _;
-use primacy_core::Command;
+use primacy_core::{Command, Message};
+use std::collections::BTreeMap;
+use std::time::Duration;
 use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// The installed handlers. A signal that arrives before its stream is read stays pending.
@@ -38,14 +40,42 @@ pub(super) async fn shut_down_on(
     status: StatusHandle,
     directory: Directory,
 ) {
+    let mut running = BTreeMap::new();
     loop {
         let name = tokio::select! {
             _ = terminate.recv() => "SIGTERM",
             _ = interrupt.recv() => "SIGINT",
+            name = first_exit(&running, &directory) => {
+                running.remove(&name);
+                status.tell(running_members(&running));
+                continue;
+            }
         };
         tracing::info!("received {name}; shutting down");
         systemd::notify_stopping();
-        await_standby(&status, &directory).await;
+        running = directory.get().members.clone();
+        running.retain(|_, member| ["running", "starting", "restarting"].contains(&member.state.as_str()));
+        status.tell(running_members(&running));
         status.send(Command::Shutdown);
     }
+}
+
+fn running_members(members: &BTreeMap<String, Member>) -> Message {
+    Message::RunningMembers(members.keys().map(|name| name.as_str().into()).collect())
+}
+
+/// Waits until the agent of one of `members` has exited. The key of a member that is merely cut off expires too, but its host
+/// refuses no connection.
+async fn first_exit(members: &BTreeMap<String, Member>, directory: &Directory) -> String {
+    while !members.is_empty() {
+        tokio::time::sleep(Duration::from_millis(100)).await;
+        for (name, member) in members {
+            if let Some(agent) = member.api_endpoint().filter(|_| !directory.get().members.contains_key(name))
+                && Port::probe(&agent.address).await == Port::Closed
+            {
+                return name.clone();
+            }
+        }
+    }
+    std::future::pending().await
 }

@@ -5,7 +5,6 @@
 
 use super::output::Output;
 use super::{restart, store};
-use crate::policy::standby_cluster::REMOTE;
 use crate::protocol::effect::Reply;
 use crate::protocol::event::Event;
 use crate::protocol::input::Command;
@@ -13,6 +12,7 @@ use crate::protocol::instance::Instance;
 use crate::protocol::operation::Op;
 use crate::protocol::records::{Key, Record, Refusal, Switchover};
 use crate::query::{failsafe, lease, operator, rejoin, standby_cluster};
+use crate::rules::standby_cluster::REMOTE;
 use crate::state::State;
 use crate::state::election::GivenGrant;
 use crate::state::requests::{AcceptedLoss, LeaderChange};

@@ -2,10 +2,10 @@
 
 use super::operation;
 use super::output::Output;
-use crate::policy::copied;
 use crate::protocol::instance::Instance;
 use crate::protocol::operation::Op;
 use crate::query::{replication, startup};
+use crate::rules::copied;
 use crate::state::State;
 use crate::types::DataDirId;
 

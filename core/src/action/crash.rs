@@ -2,10 +2,10 @@
 
 use super::output::Output;
 use super::{demote, inquiry};
-use crate::policy::crash::{Crash, STANDBY_TIMEOUT};
 use crate::protocol::inquiry::{Answer, Question};
 use crate::protocol::notice::Notice;
 use crate::query::crash;
+use crate::rules::crash::{Crash, STANDBY_TIMEOUT};
 use crate::state::State;
 use crate::state::inquiries::Purpose;
 use crate::types::{Span, Time};

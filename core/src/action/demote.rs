@@ -5,8 +5,9 @@ use super::{operation, restart};
 use crate::protocol::event::Event;
 use crate::protocol::instance::Instance;
 use crate::protocol::operation::{Failure, Op};
-use crate::query::{health, lease, maintenance, replication};
+use crate::query::{crash, health, lease, maintenance, replication};
 use crate::state::State;
+use crate::state::operations::Escalation;
 use crate::state::role::{DemotionReason, Role};
 use crate::types::Name;
 
@@ -14,8 +15,17 @@ pub(crate) fn begin(state: &mut State, out: &mut Output, reason: DemotionReason)
     if reason == DemotionReason::GivenUp && state.role.is_promoting() {
         state.election.note_promotion_failed(out.now, state.settings.config());
     }
-    state.role.begin_demotion(reason);
+    let is_planned = matches!(reason, DemotionReason::HandOver(_) | DemotionReason::Exit);
+    state.role.begin_demotion(reason, is_planned && !state.lease.is_standby());
     stop_postgres(state, out);
+}
+
+/// Keeps the lease if the shutdown for a switchover or an exit has ended in a crash. The standbys may lack commits then, so the
+/// server recovers and shuts down again.
+pub(crate) fn on_stopped(state: &mut State) {
+    if crash::recovers_before_release(state) && state.lease.is_held() {
+        state.role.cancel_demotion();
+    }
 }
 
 /// Demotes a leader whose PostgreSQL cannot run as the primary.
@@ -33,6 +43,10 @@ pub(crate) fn stop_postgres(state: &mut State, out: &mut Output) {
     let clean = match reason {
         DemotionReason::Exit if state.lease.is_standby() => {
             matches!(state.instance(), Instance::Standby { .. })
+        }
+        // One failed probe is no reason to withhold the remaining WAL from the standbys.
+        DemotionReason::HandOver(_) | DemotionReason::Exit if *state.instance() == Instance::Unknown => {
+            state.operations.escalation() == Escalation::Untried && !health::is_hung(state, out.now)
         }
         // A shutdown cancels the waits for standbys, which would show clients commits that were never replicated.
         DemotionReason::LeaseEnds if replication::is_synchronous(state) => false,

@@ -18,5 +18,6 @@ pub(crate) mod output;
 pub(crate) mod peers;
 pub(crate) mod reconfigure;
 pub(crate) mod restart;
+pub(crate) mod space;
 pub(crate) mod store;
 pub(crate) mod switchover;

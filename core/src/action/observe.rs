@@ -2,11 +2,11 @@
 
 use super::output::Output;
 use super::{demote, restart, switchover};
-use crate::policy::lineage;
 use crate::protocol::event::Event;
 use crate::protocol::instance::{Data, Instance, Observation};
 use crate::protocol::operation::{Failure, Op, OperationResult};
 use crate::query::{lease, maintenance, replication, startup};
+use crate::rules::lineage;
 use crate::state::State;
 use crate::state::operations::Escalation;
 use crate::types::{OpId, Span, Time};
@@ -18,7 +18,8 @@ pub(crate) fn on_probe(state: &mut State, now: Time, observation: Observation) {
     }
 }
 
-fn apply(state: &mut State, now: Time, observation: Observation) {
+fn apply(state: &mut State, now: Time, mut observation: Observation) {
+    observation.full |= super::space::is_unfit(state, now);
     // WAL of an unknown epoch means a stale view or a manual promotion. Only a new read can tell which.
     let is_remote =
         |data: &Data| state.store.is_standby_cluster() && lineage::is_known(state.local.persistent(), data);
@@ -32,13 +33,17 @@ fn apply(state: &mut State, now: Time, observation: Observation) {
             state.health.reset_disk_full_backoff();
         }
     }
-    if let Instance::Primary { followers, .. } = &observation.instance {
-        state.health.note_healthy(now, state.settings.config());
-        if state.config().forget_after > Span::ZERO {
-            state.replication.note_streaming(followers.keys(), now);
-        }
+    if let Instance::Primary { followers, .. } = &observation.instance
+        && state.config().forget_after > Span::ZERO
+    {
+        state.replication.note_streaming(followers.keys(), now);
     }
-    if state.lease.is_standby() && matches!(observation.instance, Instance::Standby { .. }) {
+    let works = match observation.instance {
+        Instance::Primary { .. } => true,
+        Instance::Standby { .. } => state.lease.is_standby(),
+        _ => false,
+    };
+    if works {
         state.health.note_healthy(now, state.settings.config());
     }
     state.local.observe(observation);
@@ -107,7 +112,8 @@ fn on_success(state: &mut State, out: &mut Output, op: &Op) {
                 state.maintenance.end_recovery();
             }
         }
-        Op::Look | Op::Initdb | Op::Clone(_) | Op::SetAside | Op::Checkpoint | Op::Stop => {}
+        Op::Stop => demote::on_stopped(state),
+        Op::Look | Op::Initdb | Op::Clone(_) | Op::SetAside | Op::Checkpoint => {}
     }
 }
 

@@ -1,12 +1,12 @@
 //! Starts PostgreSQL operations, one at a time.
 
 use super::output::Output;
-use crate::policy::lineage;
 use crate::protocol::effect::Effect;
 use crate::protocol::instance::PersistentState;
 use crate::protocol::operation::{Op, Operation};
 use crate::protocol::quorum::SyncStandbys;
 use crate::query::{health, lease, maintenance, rejoin, replication};
+use crate::rules::lineage;
 use crate::state::State;
 use crate::types::{DataDirId, Epoch, Span, Time};
 

@@ -3,12 +3,12 @@
 use super::failsafe;
 use super::inquiry::ask;
 use super::output::Output;
-use crate::policy::retry::{FAILSAFE_DELAY, FAILSAFE_TIMEOUT, PROBE_DELAY, PROBE_TIMEOUT, SUCCESSOR_TIMEOUT};
 use crate::protocol::inquiry::{Answer, Inquiry, Question};
 use crate::protocol::notice::Notice;
 use crate::protocol::peer::{FailsafeGrant, FailsafeRequest, ProbeResult};
 use crate::protocol::timer::{Timer, Timers};
 use crate::query::{self, early_failover, health, successor};
+use crate::rules::retry::{FAILSAFE_DELAY, FAILSAFE_TIMEOUT, PROBE_DELAY, PROBE_TIMEOUT, SUCCESSOR_TIMEOUT};
 use crate::state::State;
 use crate::state::inquiries::Purpose;
 use crate::types::{Name, Span, Time};

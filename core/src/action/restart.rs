@@ -8,9 +8,10 @@ use super::output::Output;
 use crate::protocol::effect::Reply;
 use crate::protocol::event::Event;
 use crate::protocol::instance::Instance;
+use crate::protocol::notice::Notice;
 use crate::protocol::operation::{Failure, Op};
 use crate::protocol::records::Refusal;
-use crate::query::{maintenance, rejoin, switchover};
+use crate::query::{early_failover, maintenance, rejoin, replication, switchover};
 use crate::state::State;
 use crate::state::requests::RestartStep;
 use crate::state::role::Role;
@@ -18,6 +19,9 @@ use crate::types::{RequestId, Span, Time};
 
 /// How long a restart may wait for its next step before it is dropped.
 const STEP_TIMEOUT: Span = Span::secs(20);
+
+/// How long a synchronous standby waits for the leader to replace it before its restart.
+const LEAVE_SYNC_TIMEOUT: Span = Span::secs(5);
 
 /// Accepts or refuses a restart. A stopped server is started, even in maintenance mode or after failed starts.
 pub(crate) fn on_request(state: &mut State, out: &mut Output, request: RequestId) {
@@ -47,6 +51,54 @@ pub(crate) fn on_request(state: &mut State, out: &mut Output, request: RequestId
         state.operations.reset_backoff();
     }
     out.emit(Event::Restarts);
+    // Commits would otherwise wait until the leader has noticed that this standby is gone.
+    if replication::commits_need_me(state) && replication::has_substitute(state) {
+        state.requests.leave_sync(out.now + LEAVE_SYNC_TIMEOUT);
+    }
+}
+
+/// Begins a restart that loads the copies of logical slots, unless an election or an operator may need the running server.
+pub(crate) fn on_slot_copy(state: &mut State, out: &mut Output) {
+    let streams =
+        state.role.is_standby() && matches!(state.instance(), Instance::Standby { streaming: true, .. });
+    let is_undisturbed = !state.requests.is_restarting() && !maintenance::is_paused(state);
+    if streams && is_undisturbed && early_failover::is_leader_current(state, out.now) {
+        on_request(state, out, RequestId(0));
+        state.requests.make_restart_optional();
+    }
+}
+
+/// Begins a restart with the primary's limits, unless the operator is in charge.
+pub(crate) fn on_limits_too_low(state: &mut State, out: &mut Output) {
+    let is_undisturbed = !state.requests.is_restarting() && !state.maintenance.is_requested();
+    if matches!(state.instance(), Instance::Standby { .. }) && is_undisturbed {
+        on_request(state, out, RequestId(0));
+        if state.requests.is_restarting() {
+            out.report(Notice::LimitsRestart);
+        }
+    }
+}
+
+/// Stops a standby for its restart, once the leader has replaced it as a synchronous standby or has had time to.
+pub(crate) fn stop_standby(state: &mut State, out: &mut Output) {
+    if state.requests.restart_step() == Some(RestartStep::Requested)
+        && operation::can_start(state, out.now, &Op::Stop)
+    {
+        let is_listed = state.store.view().sync_role(state.me()).is_some();
+        match state.requests.leaves_sync() {
+            Some(until) if is_listed && out.now < until => return,
+            Some(_) if !is_listed => out.report(Notice::LeftSync),
+            _ => {}
+        }
+        if state.requests.is_restart_optional() {
+            let postponed = replication::commits_need_me(state);
+            out.report(Notice::SlotRestart { postponed });
+            if postponed {
+                return finish(state, out, Reply::Busy);
+            }
+        }
+    }
+    stop_server(state, out);
 }
 
 /// Whether the node would not start the server again, because it is halted or maintenance mode prevents a needed repair.

@@ -55,8 +55,8 @@ pub(crate) fn publish_member(state: &mut State, out: &mut Output) {
     }
     let config = state.config();
     let priority = if state.local.is_disk_full() { 0 } else { config.priority };
-    let (name, sync_priority) = (config.me.clone(), config.sync_priority);
-    let member = Member { name, copy: state.local.data_dir(), priority, sync_priority };
+    let sync_priority = if state.requests.leaves_sync().is_some() { 0 } else { config.sync_priority };
+    let member = Member { name: config.me.clone(), copy: state.local.data_dir(), priority, sync_priority };
     if state.store.member(state.me()).is_none_or(|stored| *stored.value != member) {
         write(state, out, &[], vec![Record::Member(member)]);
     }

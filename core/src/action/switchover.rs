@@ -3,6 +3,7 @@
 use super::output::Output;
 use super::{demote, operation, restart};
 use crate::protocol::event::Event;
+use crate::protocol::notice::Notice;
 use crate::protocol::operation::Op;
 use crate::protocol::records::{Record, Refusal, Switchover};
 use crate::query::{heartbeat, maintenance, replication, switchover};
@@ -12,6 +13,10 @@ use crate::types::{Name, Span, Time};
 
 /// How long the target of a switchover may take to receive the WAL that existed when the switchover was requested.
 const CATCH_UP_TIMEOUT: Span = Span::secs(5);
+
+/// How long an exit waits for a running standby while no other has the last commits. A standby reconnects only once it has
+/// replayed its WAL, which a query can delay for `max_standby_streaming_delay`.
+const ONLY_SUCCESSOR_TIMEOUT: Span = Span::secs(36);
 
 /// Takes the next step of a requested switchover, or refuses it.
 pub(crate) fn advance(state: &mut State, out: &mut Output, request: &Switchover) {
@@ -53,6 +58,21 @@ fn wait_for_catch_up(state: &mut State, now: Time, request: &Switchover) -> bool
     state.role.catch_up().is_some_and(|(_, until)| now < until)
 }
 
+/// Begins or continues the wait of an exiting primary for its successor. A shutdown sends the remaining WAL only to connected
+/// standbys. The limit exceeds PostgreSQL's default `wal_retrieve_retry_interval`.
+pub(crate) fn wait_for_successor(state: &mut State, out: &mut Output) -> bool {
+    let Some((standby, is_only)) = switchover::awaited_successor(state) else { return false };
+    let standby = standby.clone();
+    if state.role.exit_wait().is_none() {
+        let is_last_chance = is_only && state.requests.is_running(&standby);
+        let timeout =
+            if is_last_chance { ONLY_SUCCESSOR_TIMEOUT } else { state.config().handover_patience.times(6) };
+        state.role.begin_exit_wait(out.now + timeout);
+        out.report(Notice::AwaitsStandby { standby, timeout });
+    }
+    state.role.exit_wait().is_some_and(|until| out.now < until)
+}
+
 fn refuse(state: &mut State, out: &mut Output, request: &Switchover, reason: Refusal) {
     out.emit(Event::SwitchoverRefused { why: reason });
     state.role.refuse_switchover(Switchover { refused: Some(reason), ..request.clone() });
@@ -84,7 +104,12 @@ pub(crate) fn on_checkpoint(state: &mut State, out: &mut Output) {
     }
     let Some(target) = target else {
         // In maintenance mode PostgreSQL keeps running without its agent.
-        if exiting && !maintenance::will_be_unfenced(state) && !lists_new_standby(state, out.now) {
+        let stops = exiting && !maintenance::will_be_unfenced(state);
+        let expects_standbys = state.store.view().members.keys().any(|name| state.requests.is_running(name));
+        if let Some(data) = state.local.data().filter(|_| stops && expects_standbys) {
+            state.role.note_exit_end(data.position.lsn);
+        }
+        if stops && !wait_for_successor(state, out) && !lists_new_standby(state, out.now) {
             demote::begin(state, out, DemotionReason::Exit);
         }
         return;

@@ -3,6 +3,9 @@
 //! Its connections to the store come from the new address, so its lease would never expire. Silent standbys alone prove
 //! nothing, because clients may still reach a primary that is cut off from them.
 
+#[cfg(test)]
+mod model;
+
 use crate::types::{Span, Time};
 
 /// An address may be missing for this long, as while the network service restarts.

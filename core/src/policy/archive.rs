@@ -3,27 +3,23 @@
 //! Segments are identified by number, which is their first LSN divided by the segment size. Each number belongs to
 //! exactly one timeline of a [`History`], so a set of numbers and a timeline describe a set of files.
 
+mod acceptance;
 mod segments;
 #[cfg(test)]
 mod tests;
 
+pub use crate::rules::reservation::*;
+pub use acceptance::{Claim, Found, claim};
 pub use segments::Segments;
 
-use super::{lineage, standby_cluster};
-use crate::protocol::records::WalSeal;
+use super::{lineage, rebuild, standby_cluster};
 use crate::protocol::view::View;
-use crate::types::{DataDirId, Epoch, Lsn, Name, Nonce, Position};
+use crate::types::{Epoch, Lsn, Name, Nonce, Position};
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
 /// The most history files that are archived concurrently.
 pub const BATCH_MAX: usize = 16;
-
-/// The most timeline numbers that a [`reservation`] makes an election skip.
-pub const RESERVED_MAX: u32 = 1_000;
-
-/// The name under which a [`reservation`] is stored.
-pub const RESERVATION: &str = "@archive";
 
 /// A timeline and its ancestors.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -32,6 +28,8 @@ pub struct History {
     steps: Vec<(Epoch, Position)>,
     timeline: Epoch,
     nonce: Nonce,
+    /// The epoch that the last rebuild of the store has skipped to.
+    rebuilt: Epoch,
 }
 
 impl History {
@@ -46,6 +44,7 @@ impl History {
         Some(History {
             steps,
             timeline,
+            rebuilt: rebuild::last_epoch(view),
             nonce: view.epochs.get(&timeline).filter(|_| timeline != Epoch(0))?.nonce,
         })
     }
@@ -69,11 +68,12 @@ impl History {
         owner.map_or(Epoch(0), |(epoch, _)| *epoch)
     }
 
-    /// The first segment that is not the same file in both histories.
-    fn shared(&self, other: &History, size: u64) -> u64 {
+    /// The last timeline that both histories have, and the first segment that is not the same file in both.
+    fn shared(&self, other: &History, size: u64) -> (Epoch, u64) {
         let common = self.steps.iter().zip(&other.steps).take_while(|(ours, theirs)| ours == theirs).count();
         let rest = self.steps[common..].iter().chain(&other.steps[common..]);
-        rest.map(|(_, fork)| fork.lsn.0 / size).min().unwrap_or(u64::MAX)
+        let last = self.steps[..common].last().map_or(Epoch(0), |(timeline, _)| *timeline);
+        (last, rest.map(|(_, fork)| fork.lsn.0 / size).min().unwrap_or(u64::MAX))
     }
 
     /// The lines of the history file for `number`: each ancestor and where it ends.
@@ -140,6 +140,9 @@ pub struct Ledger {
     pub histories: Epoch,
     /// The first segment that a leader has accounted for. Earlier ones may be archived without being listed.
     pub since: Option<u64>,
+    /// The last timeline whose history file the archive has [accepted](Ledger::accept). Older agents omit it.
+    #[cfg_attr(feature = "serde", serde(skip_serializing_if = "Option::is_none"))]
+    pub accepted: Option<Epoch>,
 }
 
 impl Ledger {
@@ -152,25 +155,36 @@ impl Ledger {
     ) -> Ledger {
         let (timeline, nonce) = (history.timeline, history.nonce);
         let mut merged = Ledger { timeline, nonce, histories: Epoch(1), ..Ledger::default() };
+        // The first timeline has no history file.
+        merged.accepted = Some(timeline).filter(|timeline| *timeline == Epoch(1));
         // The ledgers usually name the same timeline.
-        let mut last = None;
+        let (mut last, mut highest) = (None, None);
         for ledger in ledgers {
             last.take_if(|(known, _)| *known != ledger.timeline);
             let (_, theirs) =
                 last.get_or_insert_with(|| (ledger.timeline, History::of(view, ledger.timeline)));
             let theirs = theirs.as_ref().filter(|theirs| theirs.nonce == ledger.nonce);
-            let Some(shared) = theirs.map(|theirs| history.shared(theirs, size)) else { continue };
+            let Some((common, shared)) = theirs.map(|theirs| history.shared(theirs, size)) else {
+                highest = highest.max(ledger.accepted);
+                continue;
+            };
+            highest =
+                highest.max(ledger.accepted.filter(|accepted| *accepted > ledger.timeline.min(timeline)));
             for range in ledger.segments.ranges() {
                 merged.segments.insert(range.start..range.end.min(shared));
             }
             merged.histories = merged.histories.max(ledger.histories.min(timeline));
+            merged.accepted = merged.accepted.max(ledger.accepted.map(|accepted| accepted.min(common)));
             merged.since = merged.since.into_iter().chain(ledger.since).min();
         }
+        // A restored or rebuilt store may not know a ledger's timeline. That must neither raise doubts about it nor end those about
+        // later ones. The record is carried on, because a member with that timeline may still be elected.
+        merged.accepted = merged.accepted.max(highest);
         merged
     }
 
     /// Records the progress of the archiver that ran on the primary of `timeline`. It works in order, so it has
-    /// archived everything up to segment `last` except the `skipped` segments.
+    /// archived the history file, and everything up to segment `last` except the `skipped` segments.
     pub fn record(
         &mut self,
         history: &History,
@@ -181,6 +195,7 @@ impl Ledger {
     ) {
         let begin = history.begin(timeline).filter(|_| history.owner(last, size) == timeline);
         let Some(mut from) = begin.map(|begin| begin.0 / size) else { return };
+        self.accept(history, size, timeline);
         self.since = Some(self.since.map_or(from, |since| since.min(from)));
         for segment in skipped.range(from..=last) {
             self.segments.insert(from..*segment);
@@ -227,18 +242,4 @@ pub fn is_responsible(me: &Name, leader: &Name, segment: u64, others: &[(Name, S
 pub fn retain_from(oldest: Option<u64>, current: u64, free: u64) -> u64 {
     let retained = current.saturating_sub(oldest.unwrap_or(current));
     current - retained.min(retained.midpoint(free))
-}
-
-/// The record that makes elections skip the timeline numbers up to `used`, which another server has archived.
-///
-/// It has the form of a withdrawn WAL seal, which agents of every version can read and no election counts.
-pub fn reservation(used: Epoch) -> WalSeal {
-    let (member, position) = (RESERVATION.into(), Position::default());
-    WalSeal { member, epoch: used, held: false, position, copy: DataDirId(0) }
-}
-
-/// The highest timeline number that a [`reservation`] excludes from elections; 0 without one.
-pub fn reserved(view: &View) -> Epoch {
-    let used = view.pledges.get(&Name::from(RESERVATION)).map(|record| record.epoch);
-    used.filter(|used| used.0.saturating_sub(view.epoch().0) <= RESERVED_MAX).unwrap_or_default()
 }

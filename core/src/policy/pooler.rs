@@ -11,6 +11,8 @@
 //! A pause without a marker is an operator's, and is left alone. Each agent has one [`Controller`] for each pooler.
 
 #[cfg(test)]
+mod model;
+#[cfg(test)]
 mod tests;
 
 use crate::types::{Epoch, Span, Time};

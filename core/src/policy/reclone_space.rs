@@ -3,6 +3,9 @@
 //! A copy is moved to another volume in preference to being deleted, and is deleted only with the operator's consent.
 //! Nothing is moved or deleted unless that makes enough room.
 
+#[cfg(test)]
+mod model;
+
 use alloc::vec::Vec;
 
 /// The old data directories that the operator allows the agent to delete when a clone needs their space.

@@ -6,6 +6,9 @@
 //! A standby runs with at least its primary's value of limits such as `max_connections`, and keeps that value when it is
 //! promoted. A switchover therefore cannot lower a limit. The primary restarts in place instead, before the standbys.
 
+#[cfg(test)]
+mod model;
+
 use core::cmp::Reverse;
 
 /// The state of one member.

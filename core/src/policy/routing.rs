@@ -8,11 +8,10 @@
 //! - **A session is cut only on evidence** that its server is deposed: a later epoch, or a released lease. Silence cuts nothing,
 //!   because an agent may be restarting or overloaded, and fencing stops an isolated primary anyway.
 
-mod offer;
 #[cfg(test)]
 mod tests;
 
-pub use offer::{Answer, LONGEST_CONFIRMATION, LONGEST_WAIT, Offer};
+pub use crate::rules::offer::{Answer, LONGEST_CONFIRMATION, LONGEST_WAIT, Offer};
 
 use crate::protocol::records::LeaseRecord;
 use crate::types::{Epoch, FOREVER, Lsn, NEVER, Name, Span, Time};

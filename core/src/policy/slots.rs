@@ -4,6 +4,8 @@
 //! its slot after `member_slots_ttl`. [`super::rejoin`] limits how much WAL a slot may retain.
 
 pub mod logical;
+#[cfg(test)]
+mod model;
 pub mod placement;
 pub mod restart;
 pub mod unknown;

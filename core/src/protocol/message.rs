@@ -1,12 +1,14 @@
 //! The argument and the result of [`Node::step`](crate::Node::step). Unlike [`Input`] and [`Effect`], these types can gain variants.
 
+use super::conditions::Conditions;
 use super::effect::Effect;
 use super::input::Input;
 use super::inquiry::{Answer, Inquiry};
 use super::notice::Notice;
-use crate::types::{Config, OpId, Options};
+use crate::types::{Config, Name, OpId, Options, Span};
 use alloc::string::{String, ToString};
 use alloc::sync::Arc;
+use alloc::vec::Vec;
 
 /// Anything that can change a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -26,6 +28,21 @@ pub enum Message {
     /// The bytes of WAL that the standby has received but not replayed. Changes below
     /// [`BACKLOG_MARGIN`](crate::successor::BACKLOG_MARGIN) need not be reported.
     ReplayBacklog(u64),
+    /// Whether the primary has commits that do not wait for a standby, or a slot without a copy. A synchronous leader then suspends
+    /// early failover.
+    Unreplicated(bool),
+    /// For how long no agent will renew the lease, as during a live upgrade; `None` once that is over. The node extends the lease.
+    Absence(Option<Span>),
+    /// The standby must restart to load the copy of a logical slot. The node does that unless commits depend on this member. It
+    /// replies to request 0.
+    SlotCopyAwaitsRestart,
+    /// The standby has paused replay, because a limit such as `max_connections` is lower than on the primary. The node restarts it,
+    /// and replies to request 0.
+    LimitsTooLow,
+    /// New measurements of the host. From the next observation on, they decide whether its disk counts as full.
+    Conditions(Conditions),
+    /// The members whose PostgreSQL is running or starting. An exiting primary gives them time to connect.
+    RunningMembers(Vec<Name>),
 }
 
 impl From<Input> for Message {

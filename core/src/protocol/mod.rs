@@ -1,5 +1,6 @@
 //! The values that cross the core's boundary: inputs, effects, events, store records and status.
 
+pub(crate) mod conditions;
 pub(crate) mod effect;
 pub(crate) mod event;
 mod event_fields;

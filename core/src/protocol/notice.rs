@@ -1,6 +1,6 @@
 //! The events that [`Event`](super::event::Event) has no variant for.
 
-use crate::types::Name;
+use crate::types::{Name, Span};
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt;
@@ -17,6 +17,18 @@ pub enum Notice {
     CrashRecovery { reason: RecoveryReason },
     /// The primary hangs, and is kept because the `live_standbys` cannot elect a successor.
     NoSuccessor { live_standbys: Vec<Name> },
+    /// The lease no longer permits an early failover, because that could lose commits or a slot.
+    EarlyFailoverSuspended,
+    /// The leader has chosen another synchronous standby, so that this one can restart.
+    LeftSync,
+    /// The standby restarts to load the copies of logical slots, or does not, because commits depend on it.
+    SlotRestart { postponed: bool },
+    /// The standby restarts with the primary's limits.
+    LimitsRestart,
+    /// The standby is stopped, because it has used up its part of the disk reserve.
+    StoppedForSpace,
+    /// The exiting primary waits up to `timeout` for `standby` to stream.
+    AwaitsStandby { standby: Name, timeout: Span },
 }
 
 /// The reason why a failover cannot replace crash recovery.
@@ -49,6 +61,12 @@ impl Notice {
             Notice::CrashFailover { .. } => "crash_failover",
             Notice::CrashRecovery { .. } => "crash_recovery",
             Notice::NoSuccessor { .. } => "no_successor",
+            Notice::EarlyFailoverSuspended => "early_failover_suspended",
+            Notice::LeftSync => "left_sync",
+            Notice::SlotRestart { .. } => "slot_restart",
+            Notice::LimitsRestart => "limits_restart",
+            Notice::StoppedForSpace => "stopped_for_space",
+            Notice::AwaitsStandby { .. } => "awaits_standby",
         }
     }
 }
@@ -66,6 +84,29 @@ impl fmt::Display for Notice {
                 "PostgreSQL is not responding, but no other member could be elected; keeping it running. Check its \
                  storage, or start the missing standbys. If neither helps, `primacy failover --accept-loss` promotes a \
                  standby that may lack commits",
+            ),
+            Notice::EarlyFailoverSuspended => {
+                f.write_str("early failover is suspended while a failover could lose commits or a replication slot")
+            }
+            Notice::AwaitsStandby { standby, timeout } => write!(
+                f,
+                "waiting up to {timeout} for {standby} to receive the WAL before shutting down; after that, it can lack \
+                 the last commits"
+            ),
+            Notice::LimitsRestart => f.write_str(
+                "WAL replay is paused because a limit such as max_connections is lower than on the primary; restarting \
+                 PostgreSQL with the primary's values",
+            ),
+            Notice::StoppedForSpace => {
+                f.write_str("the disk is full; stopping this standby until there is space or an election needs it")
+            }
+            Notice::LeftSync => f.write_str("handed the synchronous role over for the restart"),
+            Notice::SlotRestart { postponed: false } => {
+                f.write_str("restarting PostgreSQL to load the copies of logical slots")
+            }
+            Notice::SlotRestart { postponed: true } => f.write_str(
+                "not restarting PostgreSQL to load the copy of a logical slot, because the leader has not chosen another \
+                 synchronous standby; retrying later",
             ),
             Notice::CrashRecovery { reason } => {
                 write!(f, "starting crash recovery instead of a failover, because {reason}")

@@ -1,10 +1,10 @@
 //! Decides whether a failover replaces crash recovery. See [`crate::policy::crash`].
 
-use super::{failsafe, lease, successor};
-use crate::policy::crash::Crash;
+use super::{failsafe, health, lease, successor};
 use crate::protocol::instance::Instance;
 use crate::protocol::notice::RecoveryReason;
 use crate::protocol::quorum::Quorum;
+use crate::rules::crash::Crash;
 use crate::state::State;
 use crate::state::crash::Examination;
 use crate::types::{Position, Time};
@@ -39,4 +39,12 @@ pub(crate) fn judge(state: &State, found: &Examination) -> Result<u64, RecoveryR
         return Err(RecoveryReason::QuorumChanges);
     }
     found.inventory().loss(quorum).map_or(Ok(replay_bytes), Err)
+}
+
+/// Whether a leader that is about to exit or to hand over must first recover its server. Only a clean shutdown sends all WAL to the
+/// standbys. On a full disk the recovery would fail.
+pub(crate) fn recovers_before_release(state: &State) -> bool {
+    matches!(state.instance(), Instance::Stopped { clean: false, .. })
+        && !state.local.is_disk_full()
+        && health::has_listed_successor(state)
 }

@@ -1,10 +1,10 @@
 //! Whether and from when this member may be elected. The rules are tabulated in [`crate::election`].
 
 use super::{early_failover, lease, maintenance, operator, ranking, standby_cluster};
-use crate::policy::lineage;
 use crate::protocol::event::Eligibility;
 use crate::protocol::instance::{Data, Instance};
 use crate::protocol::records::{LeaseRecord, Released};
+use crate::rules::lineage;
 use crate::state::State;
 use crate::types::{Epoch, Position, Time};
 

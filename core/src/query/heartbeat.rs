@@ -3,9 +3,9 @@
 //! All of a leader's writes travel in heartbeats, so they are totally ordered and each one also renews the lease.
 
 use super::{lease, maintenance, replication, standby_cluster, switchover, timing};
-use crate::policy::adopt;
 use crate::protocol::instance::Instance;
 use crate::protocol::records::{EpochRecord, LeaseRecord, Record, Released};
+use crate::rules::adopt;
 use crate::state::State;
 use crate::state::operations::Escalation;
 use crate::state::role::DemotionReason;

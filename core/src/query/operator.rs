@@ -1,11 +1,11 @@
 //! Conditions that need an operator, and the validity of a manual failover.
 
 use super::lease;
-use crate::policy::lineage;
 use crate::protocol::event::NeedsOperator;
 use crate::protocol::instance::Instance;
 use crate::protocol::obstacle::Obstacle;
 use crate::protocol::records::Key;
+use crate::rules::lineage;
 use crate::state::State;
 use crate::state::requests::{AcceptedLoss, LeaderChange};
 use crate::types::Epoch;

@@ -1,10 +1,10 @@
 //! Decides whether a standby can follow the leader as it is, or needs a rewind or a re-clone.
 
 use super::{lease, standby_cluster, startup};
-use crate::policy::{lineage, rebuild};
 use crate::protocol::instance::{Data, Instance};
 use crate::protocol::operation::Operation;
 use crate::protocol::status::KeptWal;
+use crate::rules::{lineage, rebuild};
 use crate::state::State;
 use crate::types::{DataDirId, Epoch, Name, Position, Time};
 

@@ -3,10 +3,10 @@
 //! In synchronous mode a new primary acknowledges no commit until its epoch is activated, by which time enough standbys
 //! have all of the WAL that it started with. In strict mode the former leader can count as one of them. Later changes follow [`crate::policy::quorum`].
 
-use crate::policy::quorum::{self, Step};
 use crate::protocol::instance::Instance;
 use crate::protocol::quorum::{Quorum, SyncStandbys};
 use crate::protocol::records::{Member, QuorumRecord};
+use crate::rules::quorum::{self, Step};
 use crate::state::State;
 use crate::state::replication::VerifiedSetting;
 use crate::types::{DataDirId, Epoch, Lsn, Name, Span, Time};
@@ -278,4 +278,18 @@ fn step_from(state: &State, current: &SyncStandbys, stored: &Quorum, now: Time) 
         _ if !is_verified => Some(Step::Server(current.clone())),
         step => step,
     }
+}
+
+/// Whether every commit waits for this standby.
+pub(crate) fn commits_need_me(state: &State) -> bool {
+    let is_listed = state.role.is_standby() && state.store.view().sync_role(state.me()).is_some();
+    is_listed && state.store.quorum().is_some_and(|quorum| quorum.members.len() <= quorum.acks)
+}
+
+/// Whether the leader could choose another synchronous standby. In quorum mode it lists every standby that streams, so an unlisted
+/// one is down.
+pub(crate) fn has_substitute(state: &State) -> bool {
+    let Some(record) = state.store.quorum_record().filter(|_| state.config().chosen) else { return false };
+    let mut others = state.store.view().members.values().filter(|member| member.name != record.leader);
+    others.any(|member| member.may_acknowledge() && !record.quorum.members.contains_key(&member.name))
 }

@@ -1,9 +1,9 @@
 //! Computes the [`Offer`] that a member makes to proxies.
 
 use super::{early_failover, lease, status};
-use crate::policy::routing::Offer;
 use crate::protocol::instance::Instance;
 use crate::protocol::operation::Op;
+use crate::rules::offer::Offer;
 use crate::state::State;
 use crate::state::role::Role;
 use crate::types::{Lsn, NEVER, Time};

@@ -1,10 +1,10 @@
 //! Decisions in a [standby cluster](crate::policy::standby_cluster), and on the promotion and demotion of a whole cluster.
 
 use super::lease;
-use crate::policy::standby_cluster::{self, REMOTE};
 use crate::protocol::instance::{Data, Instance};
 use crate::protocol::operation::Op;
 use crate::protocol::records::{Key, QuorumRecord, Record, Refusal};
+use crate::rules::standby_cluster::{self, REMOTE};
 use crate::state::State;
 use crate::types::{Epoch, Name, Revision};
 use alloc::vec::Vec;

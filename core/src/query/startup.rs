@@ -1,9 +1,9 @@
 //! Decides what a restarted agent may resume, and whether its data directory belongs to this cluster.
 
 use super::{lease, maintenance};
-use crate::policy::copied;
 use crate::protocol::event::NeedsOperator;
 use crate::protocol::instance::Instance;
+use crate::rules::copied;
 use crate::state::State;
 use crate::types::{DataDirId, Epoch, Span, SystemId, Time};
 

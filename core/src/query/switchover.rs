@@ -77,3 +77,28 @@ fn check_target(state: &State, name: &Name, flushed: Lsn, end: Lsn) -> Result<()
     }
     Ok(())
 }
+
+/// The member that an exiting primary waits for: it is running or was cut off by a crash, and would be a better successor than
+/// every electable standby that streams. In the synchronous modes, a member that is not electable may never become so.
+/// The flag says that none streams.
+pub(crate) fn awaited_successor(state: &State) -> Option<(&Name, bool)> {
+    let Instance::Primary { followers, .. } = state.instance() else { return None };
+    let quorum = state.store.quorum().filter(|_| state.requests.is_exiting())?;
+    let is_electable = |name: &Name| quorum.members.contains_key(name);
+    let is_expected = |name: &Name| {
+        if is_electable(name) {
+            state.requests.is_running(name) || state.role.crash_restarts() > 0
+        } else {
+            state.requests.is_running(name) && quorum.acks == 0
+        }
+    };
+    let others = || state.store.view().members.values().filter(|member| member.name != *state.me());
+    // A stalled standby stays connected for `wal_sender_timeout`, and cannot reconnect during the shutdown.
+    let keeps_up =
+        |name: &Name| followers.get(name).is_some_and(|flushed| Some(*flushed) >= state.role.exit_end());
+    let ready = others().filter(|member| is_electable(&member.name) && keeps_up(&member.name));
+    let best = ready.map(|member| member.priority).max().unwrap_or(0);
+    others()
+        .find(|member| member.priority > best && is_expected(&member.name))
+        .map(|member| (&member.name, best == 0))
+}

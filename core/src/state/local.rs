@@ -1,9 +1,9 @@
 //! The local PostgreSQL instance and the persistent state of its data directory.
 
-use crate::policy::{adopt, lineage, standby_cluster};
 use crate::protocol::instance::{Data, Instance, Observation, PersistentState};
 use crate::protocol::view::View;
 use crate::protocol::visitor::{StateVisitor, visit_persistent_state};
+use crate::rules::{adopt, lineage, standby_cluster};
 use crate::types::{DataDirId, Epoch, Lsn, Name, Nonce};
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]

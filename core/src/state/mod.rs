@@ -8,6 +8,7 @@ pub(crate) mod crash;
 pub(crate) mod election;
 pub(crate) mod fencing;
 pub(crate) mod health;
+pub(crate) mod host;
 pub(crate) mod ids;
 pub(crate) mod inquiries;
 pub(crate) mod lease;
@@ -62,6 +63,8 @@ pub(crate) struct State {
     pub peers: peers::PeerRequests,
     #[cfg_attr(feature = "serde", serde(default))]
     pub crash: crash::CrashState,
+    #[cfg_attr(feature = "serde", serde(default))]
+    pub host: host::Host,
 }
 
 impl State {
@@ -83,6 +86,7 @@ impl State {
             inquiries: inquiries::Inquiries::default(),
             peers: peers::PeerRequests::default(),
             crash: crash::CrashState::default(),
+            host: host::Host::default(),
         }
     }
 

@@ -1,9 +1,9 @@
 //! The pauses between requests to other members, and the answers to the current successor query.
 
-use crate::policy::retry::{FailsafeRetries, PROBE_INTERVAL, SuccessorQueries};
 use crate::protocol::peer::Candidacy;
 use crate::protocol::timer::{Timer, Timers};
 use crate::protocol::visitor::StateVisitor;
+use crate::rules::retry::{FailsafeRetries, PROBE_INTERVAL, SuccessorQueries};
 use crate::types::{Name, Span, Time};
 use alloc::collections::BTreeMap;
 

@@ -4,6 +4,7 @@ use crate::protocol::records::Key;
 use crate::protocol::timer::{Timer, Timers};
 use crate::protocol::visitor::StateVisitor;
 use crate::types::{DataDirId, Epoch, Lsn, Name, RequestId, Revision, Time};
+use alloc::vec::Vec;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
@@ -13,6 +14,9 @@ pub(crate) struct OperatorRequests {
     restart: Option<Restart>,
     /// The agent is shutting down.
     exiting: bool,
+    /// The members that were running when the agent was told to shut down.
+    #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "Vec::is_empty"))]
+    running_members: Vec<Name>,
 }
 
 /// A switchover or manual failover that awaits its reply.
@@ -54,6 +58,12 @@ struct Restart {
     step: RestartStep,
     /// The request is dropped if no operation is running at this time.
     until: Time,
+    /// The standby has asked to be replaced as a synchronous standby, and waits for that until this time.
+    #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "Option::is_none"))]
+    leaves_sync: Option<Time>,
+    /// No operator has asked for the restart, so commits must not wait for it.
+    #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "core::ops::Not::not"))]
+    is_optional: bool,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -78,6 +88,14 @@ impl OperatorRequests {
 
     pub fn is_exiting(&self) -> bool {
         self.exiting
+    }
+
+    pub fn is_running(&self, member: &Name) -> bool {
+        self.running_members.contains(member)
+    }
+
+    pub fn set_running_members(&mut self, names: Vec<Name>) {
+        self.running_members = names;
     }
 
     pub fn restart_step(&self) -> Option<RestartStep> {
@@ -119,7 +137,24 @@ impl OperatorRequests {
     }
 
     pub fn begin_restart(&mut self, request: RequestId, step: RestartStep, until: Time) {
-        self.restart = Some(Restart { request, step, until });
+        self.restart = Some(Restart { request, step, until, leaves_sync: None, is_optional: false });
+    }
+
+    pub fn make_restart_optional(&mut self) {
+        self.restart.iter_mut().for_each(|restart| restart.is_optional = true);
+    }
+
+    pub fn is_restart_optional(&self) -> bool {
+        self.restart.is_some_and(|restart| restart.is_optional)
+    }
+
+    pub fn leave_sync(&mut self, until: Time) {
+        self.restart.iter_mut().for_each(|restart| restart.leaves_sync = Some(until));
+    }
+
+    /// Set from a standby's request to be replaced until the end of its restart: how long it waits for that.
+    pub fn leaves_sync(&self) -> Option<Time> {
+        self.restart?.leaves_sync
     }
 
     pub fn advance_restart(&mut self, step: RestartStep, until: Time) {
@@ -134,10 +169,14 @@ impl OperatorRequests {
     pub fn timers(&self, timers: &mut Timers) {
         self.leader_change.iter().for_each(|change| timers.add(change.until, Timer::Answer));
         self.restart.iter().for_each(|restart| timers.add(restart.until, Timer::Answer));
+        self.leaves_sync().into_iter().for_each(|until| timers.add(until, Timer::Again));
     }
 
     pub fn visit(&mut self, visitor: &mut dyn StateVisitor) {
-        self.restart.iter_mut().for_each(|restart| visitor.due(&mut restart.until));
+        if let Some(restart) = &mut self.restart {
+            visitor.due(&mut restart.until);
+            restart.leaves_sync.iter_mut().for_each(|until| visitor.due(until));
+        }
         let Some(change) = &mut self.leader_change else { return };
         visitor.due(&mut change.until);
         if let Some(accepted) = &mut change.accepted_loss {

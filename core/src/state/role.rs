@@ -166,6 +166,14 @@ pub struct PrimaryState {
     #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "Option::is_none"))]
     catch_up: Option<(Lsn, Time)>,
 
+    /// Until when the exit waits for a successor to stream.
+    #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "Option::is_none"))]
+    exit_wait: Option<Time>,
+
+    /// The end of the WAL at the exit's first checkpoint, which that successor has to receive.
+    #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "Option::is_none"))]
+    exit_end: Option<Lsn>,
+
     /// A primary has begun the checkpoint before the demotion of its cluster, or a standby leader has stopped receiving WAL.
     #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "core::ops::Not::not"))]
     prepared: bool,
@@ -188,6 +196,9 @@ pub struct Demoting {
     /// Processes may have survived a kill, so the lease is left to expire instead of being renewed.
     #[cfg_attr(feature = "serde", serde(rename = "unsure"))]
     kill_failed: bool,
+    /// The primary's recent restarts after a crash, if it recovers in place should its shutdown end uncleanly.
+    #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "Option::is_none"))]
+    restarts: Option<u8>,
 }
 
 /// The reason why a leader stops its PostgreSQL.
@@ -279,8 +290,16 @@ impl RoleState {
         self.halted = Some(reason);
     }
 
-    pub fn begin_demotion(&mut self, reason: DemotionReason) {
-        self.role = Role::Leaving(Demoting { reason, kill_failed: false });
+    pub fn begin_demotion(&mut self, reason: DemotionReason, is_optional: bool) {
+        let restarts = self.primary().filter(|_| is_optional).map(|primary| primary.restarts);
+        self.role = Role::Leaving(Demoting { reason, kill_failed: false, restarts });
+    }
+
+    /// Returns to the primary's role if the demotion is optional.
+    pub fn cancel_demotion(&mut self) {
+        if let Role::Leaving(Demoting { restarts: Some(restarts), .. }) = self.role {
+            self.role = Role::Primary(PrimaryState { restarts, ..PrimaryState::default() });
+        }
     }
 
     pub fn note_kill_failed(&mut self) {
@@ -347,6 +366,26 @@ impl RoleState {
         self.update_primary(|primary| primary.catch_up = primary.catch_up.or(Some((end, until))));
     }
 
+    pub fn exit_wait(&self) -> Option<Time> {
+        self.primary()?.exit_wait
+    }
+
+    pub fn begin_exit_wait(&mut self, until: Time) {
+        self.update_primary(|primary| primary.exit_wait = Some(until));
+    }
+
+    pub fn exit_end(&self) -> Option<Lsn> {
+        self.primary()?.exit_end
+    }
+
+    pub fn note_exit_end(&mut self, end: Lsn) {
+        self.update_primary(|primary| primary.exit_end = primary.exit_end.or(Some(end)));
+    }
+
+    pub fn reset_exit_wait(&mut self) {
+        self.update_primary(|primary| (primary.exit_wait, primary.exit_end) = (None, None));
+    }
+
     pub fn clear_switchover(&mut self) {
         self.update_primary(|primary| (primary.refused, primary.catch_up) = (None, None));
     }
@@ -377,7 +416,10 @@ impl RoleState {
                 claim.base.visit(visitor);
                 claim.electors.iter_mut().for_each(|(key, revision)| visitor.revision(key, revision));
             }
-            Role::Primary(primary) => primary.catch_up.iter_mut().for_each(|(_, until)| visitor.due(until)),
+            Role::Primary(primary) => {
+                primary.catch_up.iter_mut().for_each(|(_, until)| visitor.due(until));
+                primary.exit_wait.iter_mut().for_each(|until| visitor.due(until));
+            }
             Role::Starting
             | Role::Vacant
             | Role::Bootstrap

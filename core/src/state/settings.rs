@@ -2,7 +2,8 @@
 
 use crate::protocol::records::Key;
 use crate::protocol::visitor::StateVisitor;
-use crate::types::{Config, Options, Time};
+use crate::types::{Config, Options, Span, Time};
+use alloc::boxed::Box;
 use alloc::sync::Arc;
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -13,6 +14,20 @@ pub(crate) struct Settings {
     config_changes: Changes,
     #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "Options::is_default"))]
     options: Options,
+    #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "Option::is_none"))]
+    adjustments: Option<Box<Adjustments>>,
+}
+
+/// The conditions under which the node departs from its configuration.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+pub(crate) struct Adjustments {
+    /// The configuration as it was given.
+    pub configured: Config,
+    /// A failover would lose commits or a slot.
+    pub has_unreplicated: bool,
+    /// For how long no agent will renew the lease.
+    pub absence: Option<Span>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -40,7 +55,12 @@ impl Changes {
 
 impl Settings {
     pub fn new(config: Arc<Config>) -> Settings {
-        Settings { config, config_changes: Changes::default(), options: Options::default() }
+        Settings {
+            config,
+            config_changes: Changes::default(),
+            options: Options::default(),
+            adjustments: None,
+        }
     }
 
     pub fn options(&self) -> &Options {
@@ -53,6 +73,18 @@ impl Settings {
 
     pub fn config(&self) -> &Config {
         &self.config
+    }
+
+    pub fn adjustments(&self) -> Adjustments {
+        self.adjustments.as_deref().cloned().unwrap_or_else(|| {
+            let configured = self.pending().unwrap_or(&self.config).clone();
+            Adjustments { configured, has_unreplicated: false, absence: None }
+        })
+    }
+
+    pub fn set_adjustments(&mut self, adjustments: Adjustments) {
+        let applies = adjustments.has_unreplicated || adjustments.absence.is_some();
+        self.adjustments = applies.then(|| Box::new(adjustments));
     }
 
     pub fn pending(&self) -> Option<&Config> {

@@ -1,13 +1,13 @@
 //! The node's cached view of the store, and its request in flight.
 
 use super::version::LeaseVersion;
-use crate::policy::standby_cluster;
 use crate::protocol::event::NeedsOperator;
 use crate::protocol::quorum::Quorum;
 use crate::protocol::records::{Heartbeat, Key, LeaseRecord, Member, QuorumRecord, Record, WalSeal};
 use crate::protocol::timer::{Timer, Timers};
 use crate::protocol::view::{Versioned, View};
 use crate::protocol::visitor::{StateVisitor, visit_record, visit_shared};
+use crate::rules::standby_cluster;
 use crate::types::{Config, DataDirId, Epoch, FOREVER, Name, OpId, Revision, Span, Time};
 use alloc::sync::Arc;
 use alloc::vec::Vec;

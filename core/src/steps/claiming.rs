@@ -5,10 +5,10 @@
 
 use crate::action::output::Output;
 use crate::action::{self, store};
-use crate::policy::{self, archive};
 use crate::protocol::event::{Eligibility, Event};
 use crate::protocol::records::{EpochRecord, Heartbeat, Initialize, Key, LeaseRecord, QuorumRecord, Record};
 use crate::query::{election, lease, ranking, standby_cluster, timing};
+use crate::rules::{self, reservation};
 use crate::state::State;
 use crate::state::role::{Claim, ClaimKind, LeaseKind, PrimaryState, Role};
 use crate::types::{Epoch, FOREVER, Lsn, Nonce, Span};
@@ -82,7 +82,7 @@ fn new_timeline(state: &State, kind: ClaimKind, lease: LeaseKind, own: Epoch) ->
 /// The highest timeline number that the store, this member or the archive has used.
 fn highest_used_epoch(state: &State, written: Epoch) -> Epoch {
     let highest = state.store.epoch().max(state.local.highest_epoch()).max(written);
-    highest.max(archive::reserved(state.store.view()))
+    highest.max(reservation::reserved(state.store.view()))
 }
 
 fn send_claim(state: &mut State, out: &mut Output, claim: &Claim) {
@@ -132,7 +132,7 @@ fn send_claim(state: &mut State, out: &mut Output, claim: &Claim) {
 fn standby_records(state: &State, claim: &Claim) -> Vec<Record> {
     let view = state.store.view();
     let epoch = if let LeaseKind::EndsStandby(timeline) = claim.lease { timeline } else { Epoch(0) };
-    let quorum = policy::standby_cluster::quorum_record(view, state.me(), state.local.data_dir());
+    let quorum = rules::standby_cluster::quorum_record(view, state.me(), state.local.data_dir());
     let mut records = vec![Record::Rule(QuorumRecord { epoch, ..quorum })];
     if state.store.is_standby_cluster() != (claim.lease == LeaseKind::Standby) {
         // The new revision of this record outdates every member's configuration; see `Options::standby_cluster_as_of`.

@@ -64,7 +64,13 @@ fn switch_over_while_stopped(state: &mut State, out: &mut Output) {
 
 /// Restarts the server on the same timeline, which is safe because this node still holds the lease.
 fn restart_in_place(state: &mut State, out: &mut Output) {
-    if state.requests.is_exiting() && !maintenance::must_start_before_exit(state) {
+    // A server that is starting may already have accepted commits.
+    let is_starting =
+        state.operations.running() == Some(&Op::StartInPlace) && health::has_listed_successor(state);
+    let must_start = is_starting
+        || query::crash::recovers_before_release(state)
+        || maintenance::must_start_before_exit(state);
+    if state.requests.is_exiting() && !must_start {
         return demote::begin(state, out, DemotionReason::Exit);
     }
     if !state.operations.is_idle() {
@@ -82,6 +88,7 @@ fn restart_in_place(state: &mut State, out: &mut Output) {
         return;
     }
     state.role.set_promotion_finished(false);
+    state.role.reset_exit_wait();
     if crashed {
         state.role.set_crash_restarts(restarts + 1);
         out.emit(Event::PrimaryDied { restart: restarts + 1 });
@@ -92,6 +99,9 @@ fn restart_in_place(state: &mut State, out: &mut Output) {
 fn serve(state: &mut State, out: &mut Output) {
     if out.now.since(state.replication.grace_start()) >= CRASH_WINDOW {
         state.role.set_crash_restarts(0);
+    }
+    if switchover::wait_for_successor(state, out) {
+        return;
     }
     let exiting = state.requests.is_exiting();
     if !exiting
@@ -172,6 +182,9 @@ pub(super) fn timers(state: &State, timers: &mut Timers) {
         .into_iter()
         .for_each(|deadline| timers.add(deadline, Timer::Fence));
     query::failsafe::entry_without_grants(state).into_iter().for_each(|due| timers.add(due, Timer::Again));
+    if let Some(deadline) = state.role.exit_wait() {
+        timers.add(deadline, Timer::Again);
+    }
     state.role.catch_up().into_iter().for_each(|(_, until)| timers.add(until, Timer::Again));
     if let Some(deadline) = health::hang_deadline(state).filter(|_| health::has_listed_successor(state)) {
         timers.add(deadline, Timer::Health);

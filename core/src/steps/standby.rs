@@ -2,9 +2,7 @@
 
 use super::claiming;
 use crate::action::output::Output;
-use crate::action::{self, exit, operation, restart, store};
-use crate::policy::adopt::derived_lineage;
-use crate::policy::standby_cluster::REMOTE;
+use crate::action::{self, exit, operation, restart, space, store};
 use crate::protocol::event::{Eligibility, Event};
 use crate::protocol::instance::{Data, Instance, PersistentState};
 use crate::protocol::operation::Op;
@@ -12,6 +10,8 @@ use crate::protocol::records::{Key, Record, WalSeal};
 use crate::protocol::timer::{Timer, Timers};
 use crate::protocol::transaction::Request;
 use crate::query::{election, lease, maintenance, rejoin, standby_cluster, startup};
+use crate::rules::adopt::derived_lineage;
+use crate::rules::standby_cluster::REMOTE;
 use crate::state::State;
 use crate::state::role::{Candidate, ClaimKind, Role};
 use crate::types::{DataDirId, Epoch, Name};
@@ -98,7 +98,7 @@ fn stopped(state: &mut State, out: &mut Output, data: &Data) {
         operation::start(state, out, Op::SetAside);
     } else if rejoin::needs_repair(state, out.now, data) || startup::lost_bootstrap(state) {
         repair(state, out, data);
-    } else if !state.local.is_manually_promoted() {
+    } else if !state.local.is_manually_promoted() && !space::keep_standby_stopped(state, out) {
         // A manually promoted server stays down, because standbys could mistake its WAL for that of an elected epoch.
         operation::start(state, out, Op::StartStandby);
     }
@@ -122,7 +122,10 @@ fn in_recovery(
         return Some(role);
     }
     if restarting {
-        restart::stop_server(state, out);
+        restart::stop_standby(state, out);
+        return None;
+    }
+    if space::keep_standby_stopped(state, out) {
         return None;
     }
     if source.is_some_and(|(name, _)| name.as_str() == REMOTE) && !state.store.is_standby_cluster() {

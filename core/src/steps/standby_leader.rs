@@ -3,12 +3,12 @@
 use super::{claiming, primary};
 use crate::action::output::Output;
 use crate::action::{demote, exit, operation, restart, switchover};
-use crate::policy::standby_cluster::REMOTE;
 use crate::protocol::event::Event;
 use crate::protocol::instance::Instance;
 use crate::protocol::operation::Op;
 use crate::protocol::records::Switchover;
 use crate::query::{self, health, maintenance, rejoin, standby_cluster, startup};
+use crate::rules::standby_cluster::REMOTE;
 use crate::state::State;
 use crate::state::role::{CRASH_WINDOW, DemotionReason, LeaseKind, Role};
 use crate::types::{Epoch, Name, Span};

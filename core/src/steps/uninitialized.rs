@@ -2,13 +2,13 @@
 
 use crate::action::output::Output;
 use crate::action::{self, exit, operation, store};
-use crate::policy::standby_cluster::REMOTE;
 use crate::protocol::event::Event;
 use crate::protocol::instance::Instance;
 use crate::protocol::operation::Op;
 use crate::protocol::records::{Initialize, Key, Record};
 use crate::protocol::timer::{Timer, Timers};
 use crate::query::{maintenance, rejoin, standby_cluster, startup};
+use crate::rules::standby_cluster::REMOTE;
 use crate::state::State;
 use crate::state::role::Role;
 use crate::types::{Epoch, Name, Time};

@@ -187,6 +187,18 @@ impl Config {
         self.ttl - self.drift
     }
 
+    /// These settings with a lease that lasts for the `absence` of the agent, if any. It permits no early failover, which only
+    /// PostgreSQL's answer to a probe would then prevent, and a slow host may miss that.
+    #[must_use]
+    pub fn for_absence(self, absence: Option<Span>) -> Config {
+        /// Covers the age of the last heartbeat.
+        const MARGIN: Span = Span::millis(4_500);
+        let Some(absence) = absence else { return self };
+        let ttl = self.ttl.max(absence + self.stop_budget + MARGIN);
+        let drift = Span(self.drift.0.saturating_mul(ttl.0).div_ceil(self.ttl.0));
+        Config { ttl, drift, suspect_after: Span::ZERO, ..self }
+    }
+
     /// These settings with the lease timings of `other`. The timings are validated against each other, so they only change together.
     pub(crate) fn with_lease_timing_of(&self, other: &Config) -> Config {
         Config {

@@ -108,3 +108,53 @@ fn more_wal_or_an_operator_ends_the_examination() {
         assert_eq!((a.step(Message::Answer(id, inventory(Some(190)))), a.role()), (vec![], "primary"));
     }
 }
+
+#[test]
+fn an_exit_after_a_crash_recovers_and_waits_for_a_standby() {
+    for streams in [true, false] {
+        let mut a = examined(leader());
+        a.command(Command::Shutdown);
+        assert_eq!(
+            a.answer(inventory(Some(191))),
+            [Notice::CrashRecovery { reason: RecoveryReason::Commit }]
+        );
+        let start = a.take_operation();
+        assert_eq!((&start.operation.op, a.role()), (&Op::StartInPlace, "primary"));
+        a.postgres = sync_primary(201, &[], sync_standbys(1, &["b", "c"]));
+        a.complete(&start);
+        assert_eq!(a.op(), None, "a shutdown now would send the WAL to nobody");
+        if streams {
+            a.observe(sync_primary(201, &[("c", 190)], sync_standbys(1, &["b", "c"])));
+        } else {
+            a.now = a.now + secs(1);
+            for _ in 0..6 {
+                let next = a.now + secs(1);
+                heartbeat_until(&mut a, next);
+                a.observe(a.postgres.clone());
+            }
+        }
+        assert_eq!(a.op(), Some(&Op::Checkpoint));
+    }
+}
+
+#[test]
+fn a_shutdown_that_keeps_crashing_ends_in_a_failover() {
+    let mut a = leader().with_options(|options| options.crash_failover = false);
+    let running = a.postgres.clone();
+    a.command(Command::Shutdown);
+    let mut starts = 0;
+    while let Some(op) = a.op().filter(|op| **op != Op::Kill) {
+        assert!(starts <= sync_config().restarts_max, "{op:?} after {starts} starts");
+        let next = a.take_operation();
+        starts += u8::from(next.operation.op == Op::StartInPlace);
+        a.postgres = if next.operation.op == Op::Stop { crash_at(200) } else { running.clone() };
+        a.complete(&next);
+        a.acknowledge_arms();
+        if a.op().is_none() {
+            a.observe(running.clone());
+        }
+    }
+    assert_eq!((a.op(), a.role()), (Some(&Op::Kill), "leaving"));
+    assert_eq!(starts, sync_config().restarts_max);
+    assert!(a.take_events().contains(&Event::PrimaryGivenUp));
+}

@@ -1,9 +1,11 @@
 //! Members whose data volume is full.
 
 use crate::host::*;
-use primacy_core::instance::Op;
+use primacy_core::effect::Reply;
+use primacy_core::instance::{Instance, Op};
+use primacy_core::policy::disk_space::Level;
 use primacy_core::store::{Member, Record};
-use primacy_core::{Command, Event, Span, Timer};
+use primacy_core::{Command, Conditions, Event, Message, Notice, Span, Timer};
 
 /// Reports a probe of primary `a` with this disk state and these streaming standbys.
 fn probe(a: &mut Host, full: bool, followers: &[(&str, u64)]) {
@@ -138,4 +140,41 @@ fn manual_failover_can_promote_full_member() {
     b.wake_for(Timer::Election);
     b.settle();
     assert_eq!(b.role(), "primary", "all others may be gone");
+}
+
+fn measure(host: &mut Host, space: Level, other: (&str, Level)) -> Vec<Notice> {
+    let mut conditions = Conditions::default();
+    conditions.space = space;
+    conditions.has_reserve = true;
+    conditions.others.insert(other.0.into(), other.1);
+    host.step(Message::Conditions(conditions))
+}
+
+#[test]
+fn a_primary_counts_as_full_only_after_a_delay_and_beside_ample_space() {
+    for (standby, expected) in [(Level::Ample, Some(&Op::Stop)), (Level::Tight, None)] {
+        let mut a = Host::primary_of(&[("b", 200)]);
+        measure(&mut a, Level::Low, ("b", standby));
+        let due = a.now + Span::secs(3);
+        while a.now <= due {
+            probe(&mut a, false, &[("b", 200)]);
+            assert_eq!(a.op(), None, "a sort may fill the volume briefly");
+            a.wake_for(Timer::Beat);
+            a.settle();
+        }
+        probe(&mut a, false, &[("b", 200)]);
+        assert_eq!(a.op(), expected);
+    }
+}
+
+#[test]
+fn an_exhausted_standby_is_stopped_until_an_election_needs_it() {
+    let mut b = Host::standby();
+    assert_eq!(measure(&mut b, Level::Exhausted, ("a", Level::Ample)), [Notice::StoppedForSpace]);
+    b.settle();
+    assert!(matches!(b.node.instance(), Instance::Stopped { .. }) && b.op().is_none());
+    b.command(Command::Restart);
+    assert!(matches!(b.take_replies()[..], [(_, Reply::NotStarted(_))]));
+    b.wake_at(b.now + b.node.config().ttl.times(2));
+    assert_eq!(b.op(), Some(&Op::StartStandby));
 }

@@ -7,7 +7,9 @@ use primacy_core::effect::Reply;
 use primacy_core::instance::{Failure, Instance, Op};
 use primacy_core::pause::NEVER;
 use primacy_core::store::{EpochRecord, Record, Refusal, Switchover};
-use primacy_core::{Command, Config, Epoch, Event, Guard, Input, MachineId, Name, Nonce, Timer};
+use primacy_core::{
+    Command, Config, Epoch, Event, Guard, Input, MachineId, Message, Name, Nonce, Notice, RequestId, Timer,
+};
 
 fn restarting(mut host: Host) -> Host {
     host.command(Command::Restart);
@@ -654,4 +656,53 @@ fn paused_standby_shutdown_skips_start_after_guard_loss() {
     b.complete(&kill);
     b.settle();
     assert!(b.exited && !b.postgres.is_running());
+}
+
+/// Standby b is the only synchronous one, and c could replace it.
+fn synchronous_standby() -> Host {
+    let mut b = Host::standby_with(Config { acks: 1, chosen: true, ..config("b") });
+    b.write_watched([Record::Rule(sync_quorum(1, &["b"])), Record::Member(member("c", 1))]);
+    let Instance::Standby { data, source, .. } = b.postgres.clone() else { panic!("{:?}", b.postgres) };
+    b.observe(Instance::Standby { data, source, streaming: true, ready: true, starved: false });
+    b.settle();
+    b
+}
+
+fn sync_priority(b: &Host) -> u32 {
+    b.node.view().members[&Name::from("b")].sync_priority
+}
+
+#[test]
+fn synchronous_standby_hands_its_role_over_before_a_restart() {
+    let mut b = restarting(synchronous_standby());
+    let request = b.take_write();
+    b.respond(&request);
+    assert_eq!((sync_priority(&b), b.op()), (0, None));
+    b.write_watched([Record::Rule(sync_quorum(1, &["c"]))]);
+    assert_eq!(b.op(), Some(&Op::Stop));
+    assert_eq!((final_reply(&mut b), sync_priority(&b)), (Reply::Restarted, 1));
+}
+
+#[test]
+fn only_a_requested_restart_proceeds_if_the_leader_keeps_the_standby() {
+    for is_requested in [true, false] {
+        let mut b = synchronous_standby();
+        let restart = Input::Operator(RequestId(1), Command::Restart).into();
+        b.step(if is_requested { restart } else { Message::SlotCopyAwaitsRestart });
+        assert!(b.node.is_restarting());
+        for _ in 0..5 {
+            b.settle();
+            b.advance(secs(1));
+            b.write_watched([heartbeat(2, 100)]);
+        }
+        assert_eq!((b.op() == Some(&Op::Stop), b.node.is_restarting()), (is_requested, is_requested));
+    }
+}
+
+#[test]
+fn low_limits_restart_only_a_standby() {
+    let (mut a, mut b) = (Host::primary(), Host::standby());
+    assert_eq!((a.step(Message::LimitsTooLow), a.op()), (vec![], None));
+    assert_eq!((b.step(Message::LimitsTooLow), b.op()), (vec![Notice::LimitsRestart], Some(&Op::Stop)));
+    assert_eq!(b.step(Message::LimitsTooLow), [], "the agent repeats its report");
 }

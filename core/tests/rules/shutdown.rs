@@ -5,7 +5,7 @@ use primacy_core::instance::{Failure, Foreign, Instance, Op};
 use primacy_core::store::{
     Key, Record, Refusal, Released, Response, Switchover, TxnResult, View, WatchEvent,
 };
-use primacy_core::{Command, Effect, Epoch, Event, Input, Lsn, Timer};
+use primacy_core::{Command, Effect, Epoch, Event, Input, Lsn, Message, Timer};
 
 #[test]
 fn primary_stops_releases_lease_and_exits() {
@@ -336,18 +336,14 @@ fn blocked_member_kills_writable_postgres() {
 }
 
 #[test]
-fn primary_crashing_during_shutdown_is_not_restarted() {
+fn primary_crashing_during_shutdown_recovers_first() {
     let mut a = Host::primary();
     a.command(Command::Shutdown);
     let checkpoint = a.take_operation();
     a.postgres = Instance::Stopped { data: data(at(2, 200)), clean: false, signal: false };
     a.fail(&checkpoint, Failure::TimedOut);
-    a.settle();
-    assert_eq!(
-        a.store.reign.as_ref().and_then(|lease_record| lease_record.released.clone()).map(|left| left.end),
-        Some(None)
-    );
-    assert!(a.exited);
+    a.pass_retry_delay();
+    assert_eq!((a.op(), a.role()), (Some(&Op::StartInPlace), "primary"));
 }
 
 /// A standby whose agent is shutting down while PostgreSQL cannot be probed.
@@ -433,4 +429,31 @@ fn confirmed_kill_allows_exit_without_probe() {
     b.observe(Instance::Unknown);
     b.command(Command::Shutdown);
     assert!(b.exited);
+}
+
+#[test]
+fn exit_waits_for_a_running_standby_that_a_backend_crash_has_disconnected() {
+    for (running, stops) in [("b", false), ("x", true)] {
+        let mut a = Host::primary_of(&[("b", 190)]);
+        a.step(Message::RunningMembers(vec![running.into()]));
+        a.command(Command::Shutdown);
+        let checkpoint = a.take_operation();
+        a.postgres = writable(at(2, 200), &[]);
+        a.complete(&checkpoint);
+        assert_eq!(a.op(), stops.then_some(&Op::Stop));
+        if !stops {
+            let replayed = a.now + secs(31);
+            while a.now < replayed {
+                a.wake_for(Timer::Beat);
+                a.settle();
+                a.observe(writable(at(2, 200), &[]));
+                assert_eq!((a.role(), a.op()), ("primary", None));
+            }
+            a.observe(writable(at(2, 210), &[("b", 190)]));
+            assert_eq!(a.op(), None, "the standby is connected, but stalled");
+            a.observe(writable(at(2, 220), &[("b", 200)]));
+            a.settle_until("leaving");
+            assert_eq!(a.op(), Some(&Op::Stop));
+        }
+    }
 }

@@ -4,9 +4,9 @@ use super::repository::{File, Repository, SEGMENT, history_file};
 use crate::world::event::HostId;
 use crate::world::host::Host;
 use crate::world::postgres::{Data, Process};
-use primacy_core::archive::{History, Ledger, Segments, is_responsible, retain_from};
+use primacy_core::archive::{Claim, History, Ledger, Segments, claim, is_responsible, retain_from};
 use primacy_core::store::View;
-use primacy_core::{DataDirId, Name, Node, Role};
+use primacy_core::{DataDirId, Epoch, Name, Node, Role};
 use std::collections::BTreeSet;
 
 /// The simulated free disk space, in WAL segments. It exceeds what any run writes, so it never limits
@@ -19,6 +19,8 @@ pub struct Member {
     pub ledger: Ledger,
     /// The unarchived segments of ended timelines, as published to the other members.
     pub pending: Segments,
+    /// The timeline whose files this leader asks the operator to move out of the archive.
+    pub conflict: Option<Epoch>,
     /// The segments in `pg_wal`, and those saved before a rewind or re-clone.
     held: BTreeSet<File>,
     /// Segments that were recycled before they reached the archive.
@@ -89,22 +91,42 @@ impl Member {
         let due = self.unarchived(history).find(|file| {
             file.timeline.epoch < history.timeline()
                 && file.timeline.epoch <= self.ledger.histories
+                && self.ledger.admits(history, SEGMENT, file.timeline.epoch)
                 && is_responsible(&node.config().me, &quorum_record.leader, file.segment, others)
         });
         let Some(file) = due else { return false };
-        repository.put_segment(file);
+        repository.put_segment(file, history);
         self.ledger.segments.insert(file.segment..file.segment + 1);
         true
     }
 
-    /// The leader archives one history file or one segment of its own timeline. Returns whether there was one.
-    pub fn archive_current(&mut self, host: &Host, history: &History, repository: &mut Repository) -> bool {
+    /// The leader archives one history file or one segment of its own timeline. Returns whether there was one. If `is_interrupted`, it
+    /// does not learn that the archive has accepted a history file.
+    pub fn archive_current(
+        &mut self,
+        host: &Host,
+        history: &History,
+        repository: &mut Repository,
+        is_interrupted: bool,
+    ) -> bool {
         let (Some(node), Some(data)) = (host.running(), &host.postgres.data) else { return false };
         let leads = matches!(node.role(), Role::Primary(_)) && host.postgres.process == Process::Primary;
         if !leads || data.position().epoch != history.timeline() {
             return false;
         }
-        if self.ledger.may_open(history.timeline()) {
+        self.ledger.lead(history, None);
+        if let Some(timeline) = self.ledger.unconfirmed(history, SEGMENT).first().copied() {
+            let (file, segment) = repository.compare(timeline);
+            let is_own = match claim(file, segment, false) {
+                Claim::Upload => repository.put_history(timeline, history.file(node.view(), timeline)),
+                claim => claim == Claim::Own,
+            };
+            if is_own && !is_interrupted {
+                self.ledger.accept(history, SEGMENT, timeline);
+            }
+            self.conflict = (!is_own).then_some(timeline);
+            true
+        } else if self.ledger.may_open(history.timeline()) {
             self.run_archiver(data, history, repository)
         } else {
             self.archive_history(node.view(), history, repository);
@@ -117,7 +139,7 @@ impl Member {
         missing.retain(|number| repository.history(*number).is_none());
         // A batch may complete in any order; the lowest number first is the worst one.
         match history.next_files(view, &missing).into_iter().min() {
-            Some(number) => repository.put_history(number, history.file(view, number)),
+            Some(number) => drop(repository.put_history(number, history.file(view, number))),
             None => self.ledger.histories = history.timeline(),
         }
     }
@@ -132,7 +154,7 @@ impl Member {
         let Some(file) = self.unarchived(history).find(|file| file.timeline.epoch == timeline) else {
             return false;
         };
-        repository.put_segment(file);
+        repository.put_segment(file, history);
         self.ledger.record(history, SEGMENT, timeline, file.segment, &BTreeSet::new());
         true
     }

@@ -10,9 +10,9 @@ use crate::rng::Rng;
 use crate::world::World;
 use crate::world::event::{HostId, Site};
 use member::Member;
-use primacy_core::Node;
 use primacy_core::archive::{History, Ledger, RESERVATION};
 use primacy_core::store::View;
+use primacy_core::{Epoch, Node};
 use repository::{File, Repository, SEGMENT, history_file};
 
 /// The interval between two runs of `archive_command` on a host, in microseconds.
@@ -31,6 +31,8 @@ pub struct Archive {
     next_round: u64,
     /// Set while a restore lets the members finish. Its world is frozen, so a member with a stale view would never catch up.
     is_draining: bool,
+    /// The last timeline number that elections have been told to skip.
+    reserved: Option<Epoch>,
 }
 
 impl Archive {
@@ -39,14 +41,17 @@ impl Archive {
         let mut rng = Rng::new(!seed);
         let slowness = if rng.permille(500) { 700 } else { 0 };
         let members = vec![Member::default(); hosts];
+        let mut repository = Repository::default();
+        repository.is_readable = rng.permille(500);
         Archive {
-            repository: Repository::default(),
+            repository,
             members,
             rng,
             slowness,
             fails_until: 0,
             next_round: 0,
             is_draining: false,
+            reserved: None,
         }
     }
 
@@ -65,6 +70,10 @@ impl Archive {
         if self.rng.permille(10) {
             self.fails_until = world.now + self.rng.between(1, 40) * INTERVAL_US;
         }
+        // A drill needs a base backup, and so an archived segment.
+        if self.rng.permille(15) && self.members.iter().any(|member| !member.ledger.segments.is_empty()) {
+            self.repository.drill(self.rng.permille(300));
+        }
         let view = &world.store.view;
         // An election after the next heartbeat sees the reserved timeline number, unless etcd is restored
         // from a backup.
@@ -76,6 +85,11 @@ impl Archive {
             && world.record.forgotten.is_none()
         {
             self.repository.put_foreign(used.epoch);
+            self.reserved = Some(used.epoch).filter(|it| !view.epochs.contains_key(it));
+        }
+        let is_intact = world.backup.is_none() && world.record.forgotten.is_none();
+        if let Some(used) = self.reserved.filter(|it| is_intact && world.record.promotions.contains_key(it)) {
+            return Err(format!("an election has taken timeline {used}, which another server has archived"));
         }
         self.round(world).map(drop)
     }
@@ -130,7 +144,7 @@ impl Archive {
     fn turn(&mut self, world: &World, id: HostId) -> bool {
         let (at, host) = (usize::from(id), &world.hosts[usize::from(id)]);
         self.members[at].observe(id, host);
-        let Some(node) = host.running() else { return false };
+        let Some(node) = host.running().filter(|node| node.needs_operator().is_none()) else { return false };
         let Some(history) = History::elected(node.view()) else { return false };
         let online = |id: HostId| {
             let epoch = |view: &View| view.rule.as_ref().map(|quorum_record| quorum_record.epoch);
@@ -154,15 +168,27 @@ impl Archive {
         if world.now < self.fails_until || self.rng.permille(self.slowness) {
             return false;
         }
-        member.archive_current(host, &history, &mut self.repository)
-            | member.archive_pending(node, &history, &others, &mut self.repository)
+        let is_interrupted = !self.is_draining && self.rng.permille(200);
+        let progress = member.archive_current(host, &history, &mut self.repository, is_interrupted);
+        if let Some(timeline) = member.conflict.take()
+            && (self.is_draining || self.rng.permille(50))
+        {
+            self.repository.remove(timeline);
+        }
+        progress | member.archive_pending(node, &history, &others, &mut self.repository)
     }
 
-    /// Checks that a restore's default target is a real timeline, and no older than any archived WAL.
+    /// Checks that a restore's default target is a real timeline, no older than any archived WAL, and that no WAL has joined a
+    /// restore drill's.
     fn check_target(&self, world: &World) -> Result<(), String> {
         let (latest, newest) = (self.repository.latest(), self.repository.newest_wal());
         if !is_covered(world) {
             Ok(())
+        } else if let Some((file, drill)) = self.repository.mixed {
+            Err(format!(
+                "segment {} of timeline {} is archived, although the archive has a restore drill's timeline {drill}",
+                file.segment, file.timeline.epoch
+            ))
         } else if latest < newest {
             Err(format!("a restore ends on timeline {latest}, but commits of timeline {newest} are archived"))
         } else if !world.record.promotions.contains_key(&latest) && !self.repository.is_foreign(latest) {

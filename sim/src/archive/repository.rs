@@ -1,8 +1,9 @@
 //! The contents of the archive, and how PostgreSQL reads them during a restore.
 
 use crate::world::postgres::{Data, Timeline};
+use primacy_core::archive::{Found, History};
 use primacy_core::{Epoch, Lsn, Position};
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// WAL records per segment.
 pub const SEGMENT: u64 = 32;
@@ -32,15 +33,55 @@ pub struct Repository {
     segments: BTreeMap<(Epoch, u64), Timeline>,
     /// The lines of each history file.
     histories: BTreeMap<Epoch, Vec<Position>>,
+    /// The timelines of restore drills that have branched where the cluster's timeline of that number does, and have archived WAL.
+    twins: BTreeSet<Epoch>,
+    /// The agents have a `restore_command`.
+    pub is_readable: bool,
+    /// The first segment of the cluster that a restore would take for part of another server's timeline, or read after that.
+    pub mixed: Option<(File, Epoch)>,
 }
 
 impl Repository {
-    pub fn put_segment(&mut self, file: File) {
+    pub fn put_segment(&mut self, file: File, history: &History) {
         self.segments.entry((file.timeline.epoch, file.segment)).or_insert(file.timeline);
+        let read = (0..=file.segment).map(|segment| history.owner(segment, SEGMENT));
+        let mut drills = self.histories.keys().filter(|number| self.is_foreign(**number));
+        let drill =
+            drills.find(|drill| history.begin(**drill).is_some() && read.clone().any(|it| it == **drill));
+        self.mixed = self.mixed.or(drill.map(|drill| (file, *drill)));
     }
 
-    pub fn put_history(&mut self, number: Epoch, lines: Vec<Position>) {
+    /// Returns false if the archive refuses the file, because it has one of that name.
+    pub fn put_history(&mut self, number: Epoch, lines: Vec<Position>) -> bool {
+        let is_new = !self.histories.contains_key(&number);
         self.histories.entry(number).or_insert(lines);
+        is_new
+    }
+
+    /// A restore drill archives the next timeline, unless a leader is just filling the numbers above it.
+    pub fn drill(&mut self, is_twin: bool) {
+        let next = self.latest().next();
+        if self.histories.range(next..).next().is_none() {
+            self.put_foreign(next);
+            self.twins.extend(is_twin.then_some(next));
+        }
+    }
+
+    /// An operator moves the files of a timeline away, as the leader's error asks.
+    pub fn remove(&mut self, number: Epoch) {
+        self.histories.remove(&number);
+        self.twins.remove(&number);
+    }
+
+    /// What an agent finds out about the history file of its timeline `number`, and about the first segment.
+    pub fn compare(&self, number: Epoch) -> (Found, Found) {
+        match self.history(number) {
+            _ if !self.is_readable => (Found::Unknown, Found::Unknown),
+            None => (Found::Absent, Found::Absent),
+            Some(_) if self.twins.contains(&number) => (Found::Same, Found::Different),
+            Some(_) if self.is_foreign(number) => (Found::Different, Found::Absent),
+            Some(_) => (Found::Same, Found::Absent),
+        }
     }
 
     /// Adds a history file from a server outside the cluster.

@@ -90,7 +90,12 @@ impl Runner {
     fn run(&self, bug: &str, case: Option<&str>) -> Result<Vec<Output>> {
         let arguments = self.checker.arguments_for(case);
         let run = |program: &PathBuf| {
-            let output = Command::new(program).args(&arguments).env(VARIABLE, bug).output();
+            // The property tests find their bugs within some seeds, and each search runs all tests.
+            let output = Command::new(program)
+                .args(&arguments)
+                .env(VARIABLE, bug)
+                .env("PROPTEST_CASES", "128")
+                .output();
             output.with_context(|| format!("could not run {}", program.display()))
         };
         self.programs.iter().map(run).collect()

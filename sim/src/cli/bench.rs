@@ -5,21 +5,17 @@ use primacy_sim::run::Counts;
 use primacy_sim::{plan, report};
 use std::time::Instant;
 
-/// Runs the seeds `0..seeds` with each engine and prints its speed. The line `cluster` is the world engine without the policies'
-/// own models, which simulate no cluster time.
+/// Runs the seeds `0..seeds` with each engine and prints its speed.
 pub fn run(seeds: u64) {
-    let variants =
-        [("world", Engine::World, true), ("cluster", Engine::World, false), ("driver", Engine::Driver, true)];
-    for (name, engine, with_models) in variants {
+    for (name, engine) in [("world", Engine::World), ("driver", Engine::Driver)] {
         if let Err(error) = engine.require() {
             println!("{name:10} {error}");
             continue;
         }
-        let run = if with_models { Engine::run } else { Engine::run_cluster };
         let started = Instant::now();
         let mut total = Counts::default();
         for seed in 0..seeds {
-            let outcome = run(engine, seed, &plan::from_seed(seed, 300_000), false);
+            let outcome = engine.run(seed, &plan::from_seed(seed, 300_000), false);
             report::add(&mut total, &outcome.counts);
         }
         let (wall_s, virtual_s) = (started.elapsed().as_secs_f64(), total.virtual_us as f64 / 1e6);

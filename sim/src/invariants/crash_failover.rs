@@ -1,14 +1,17 @@
 //! I41: a crashed primary gives up its recovery only for a failover that is lossless and shorter, and that leaves the new primary
 //! enough synchronous standbys. It does not wait for a long recovery if it has been told that such a failover is possible.
 //!
-//! This checks the decision against every election that may follow. I4 checks the one that does.
+//! This checks the decision against every election that may follow. I4 checks the one that does. Neither an agent's exit nor a switchover
+//! bypasses the decision.
 
+use crate::plan::HOSTS_MAX;
 use crate::rng::Rng;
 use crate::world::World;
 use crate::world::event::HostId;
-use primacy_core::Name;
 use primacy_core::inquiry::{Answer, Question};
+use primacy_core::instance::Op;
 use primacy_core::quorum::Quorum;
+use primacy_core::{Event, Name};
 use std::collections::{BTreeMap, BTreeSet};
 
 const MIB: u64 = 1 << 20;
@@ -99,6 +102,40 @@ impl Crash {
             return Err(format!("waits for a long recovery: {self:?}"));
         }
         Ok(())
+    }
+}
+
+/// For each host, whether its leader has served clients, and has had no reason since to release the lease without a clean shutdown.
+#[derive(Clone, Default)]
+pub(crate) struct Releases([bool; HOSTS_MAX as usize]);
+
+impl Releases {
+    /// Describes the violation if `event` releases the lease of a crashed server that could have recovered.
+    pub(crate) fn check(&mut self, world: &World, host: HostId, event: &Event) -> Option<String> {
+        let (machine, can_recover) = (&world.hosts[usize::from(host)], &mut self.0[usize::from(host)]);
+        match event {
+            Event::Leads { .. } => *can_recover = !world.is_standby_cluster(),
+            Event::Released { clean: false } if *can_recover && !machine.postgres.full => {
+                let view = machine.node()?.view();
+                let is_promotable = |name| view.members.get(name).is_some_and(|member| member.priority > 0);
+                let successor =
+                    view.rule.as_ref()?.quorum.members.keys().find(|name| is_promotable(*name))?;
+                return Some(format!(
+                    "releases its lease without a recovery, although {successor} may lack commits"
+                ));
+            }
+            Event::Took { .. }
+            | Event::Resumed { .. }
+            | Event::PrimaryGivenUp
+            | Event::PrimaryHangs { .. }
+            | Event::LacksRoom { .. }
+            | Event::LeaseEnds { .. }
+            | Event::LostLease { .. }
+            | Event::GuardLost
+            | Event::Failed { op: Op::Stop, .. } => *can_recover = false,
+            _ => {}
+        }
+        None
     }
 }
 

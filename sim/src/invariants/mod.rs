@@ -23,22 +23,24 @@
 //! | I18 | `needless_failover` | A primary is given up only if it is not working and has a live successor. |
 //! | I19 | `archive` | A default restore of the first backup reaches every archived commit of the elected history. |
 //! | I20 | `retention` | WAL and data directories are discarded only if they are not needed. |
-//! | I21 to I26, I28, I29 | `policies` | The core's pure policies keep their own guarantees. |
+//! | I22 to I26 | `policies` | The core's pure policies keep their own guarantees. |
 //! | I27 | `reconfiguration` | A new configuration applies in place, changes no role and shortens no held lease. |
-//! | I32 | `policies` | A data directory is deleted for a clone only with consent. |
 //! | I33 | [`standby_cluster`] | A standby cluster is never writable, and is promoted only on request and without loss. |
 //! | I34 | `run::restores` | A restored or copied data directory gets a new ID, and is not promoted before it is listed. |
-//! | I36 | `policies` | A logical consumer skips no commit after a failover. |
 //! | I35 | `topology` | Replication connections form no cycle, and cascades are restored after faults. |
 //! | I37 | `failover_settings` | A clean handover follows the priorities, and `retry_timeout` ends failsafe mode. |
 //! | I38, I39 | `policies` | A proxy routes no session to a deposed primary, and keeps serving the current one. |
 //! | I41 | `crash_failover` | A failover that replaces crash recovery loses nothing, and is shorter. |
+//! | I42 | `full_standby` | A standby that has used up its disk reserve is stopped. |
+//! | I44 | `adjusted_lease` | Unreplicated data suspends early failover, and a live upgrade extends the lease. |
 
+pub(crate) mod adjusted_lease;
 pub(crate) mod crash_failover;
 pub mod data_dir_integrity;
 pub mod data_preservation;
 pub mod epoch_owner;
 pub(crate) mod failover_settings;
+pub(crate) mod full_standby;
 pub mod health_endpoint;
 pub mod hung_primary;
 pub mod loss_bound;

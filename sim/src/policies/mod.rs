@@ -2,20 +2,8 @@
 //!
 //! The checks only observe the world, so they add no states to the model checker.
 
-mod address;
-mod adopt;
-mod adopt_running;
 mod clone_source;
-mod disk_space;
-mod etcd_hosts;
-mod etcd_maintenance;
-mod etcd_membership;
-mod etcd_recovery;
-mod logical_slots;
-mod pooler;
-mod reclone_space;
 mod retry;
-mod rolling_restart;
 mod routing;
 mod schedule;
 mod slots;
@@ -75,36 +63,6 @@ impl Policies {
         self.schedule.advance(world, rng).map_err(violated("I25", "schedule"))?;
         self.retry.advance(world, rng).map_err(violated("I26", "peer requests"))
     }
-}
-
-/// Runs the checks that have models of their own, for as many rounds as fit into `length_us`. They depend only on the seed, so
-/// once is enough for all runs of a seed.
-pub(crate) fn check_models(seed: u64, length_us: u64) -> Result<(), Violation> {
-    let repeat = |round: &mut dyn FnMut() -> Result<(), String>| {
-        (0..=length_us / INTERVAL_US).try_for_each(|_| round())
-    };
-    let mut rng = Rng::new(seed.rotate_left(21));
-    repeat(&mut || adopt::check(&mut rng)).map_err(violated("I21", "adoption"))?;
-    let check = adopt_running::Check::new();
-    repeat(&mut || check.advance(&mut rng)).map_err(violated("I31", "running adoption"))?;
-    let mut check = etcd_membership::Check::new(seed);
-    repeat(&mut || check.advance()).map_err(violated("I28", "etcd membership"))?;
-    let mut recoveries = Rng::new(seed.rotate_left(35));
-    repeat(&mut || etcd_recovery::check(&mut recoveries)).map_err(violated("I28", "etcd recovery"))?;
-    repeat(&mut || etcd_hosts::check(&mut recoveries))
-        .map_err(violated("I28", "etcd versions and damage"))?;
-    let mut check = etcd_maintenance::Check::new(seed);
-    repeat(&mut || check.advance()).map_err(violated("I29", "etcd maintenance"))?;
-    let mut check = rolling_restart::Check::new(seed);
-    repeat(&mut || check.advance()).map_err(violated("I30", "rolling restart"))?;
-    let mut check = logical_slots::Check::new(seed);
-    repeat(&mut || check.advance()).map_err(violated("I36", "logical slots"))?;
-    let mut check = pooler::Check::new(seed);
-    repeat(&mut || check.advance()).map_err(violated("I40", "pooler"))?;
-    disk_space::check(&mut Rng::new(seed.rotate_left(45))).map_err(violated("I42", "full volumes"))?;
-    address::check(&mut Rng::new(seed.rotate_left(49))).map_err(violated("I43", "changed address"))?;
-    let mut check = reclone_space::Check::new(seed);
-    repeat(&mut || check.advance()).map_err(violated("I32", "space for a clone"))
 }
 
 fn violated(id: &'static str, name: &'static str) -> impl Fn(String) -> Violation {

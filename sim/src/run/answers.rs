@@ -79,6 +79,8 @@ impl Run {
         self.record_successor(host);
         self.world.excuse_hang(host);
         self.deliver_answers(host);
+        self.report_conditions(host);
+        self.report_host(host);
         let machine = &self.world.hosts[usize::from(host)];
         let backlog = (machine.boot, self.world.backlog(host));
         if let Some(inquiries) = &mut self.inquiries
@@ -86,6 +88,42 @@ impl Run {
             && inquiries.hosts[usize::from(host)].backlog.replace(backlog) != Some(backlog)
         {
             self.send_message(host, Message::ReplayBacklog(backlog.1));
+        }
+    }
+
+    /// Checks the effect of the agent's earlier reports, and sometimes makes another.
+    fn report_conditions(&mut self, host: HostId) {
+        let machine = &self.world.hosts[usize::from(host)];
+        let Some(inquiries) = self.inquiries.as_mut().filter(|_| machine.listens()) else { return };
+        let told = &mut inquiries.hosts[usize::from(host)].told;
+        if let Err(problem) = told.check(&self.world, host) {
+            self.record_violation(Violation { id: "I44", what: format!("adjusted lease: {problem}") });
+        } else if let Some(message) = told.draw(&self.world, host, &mut inquiries.rng, self.schedule.calm) {
+            self.send_message(host, message);
+        }
+    }
+
+    fn report_host(&mut self, host: HostId) {
+        let machine = &self.world.hosts[usize::from(host)];
+        let Some(inquiries) = self.inquiries.as_mut().filter(|_| machine.listens()) else { return };
+        let space = &mut inquiries.hosts[usize::from(host)].space;
+        if let Err(problem) = space.check(&self.world, host) {
+            self.record_violation(Violation { id: "I42", what: format!("full volumes: {problem}") });
+        } else if let Some(message) = space.measure(&self.world, host) {
+            self.send_message(host, message);
+        }
+    }
+
+    /// Checks the shutdown that a step has begun, if any.
+    pub(super) fn check_exits(&mut self) {
+        let output = &self.output;
+        let is_unexplained =
+            output.told.iter().all(|(_, event)| matches!(event, primacy_core::Event::Failed { .. }));
+        let leaves = output.moves.iter().any(|step| matches!(step, ("primary", _, "leaving")));
+        let Some(inquiries) = self.inquiries.as_ref().filter(|_| leaves && is_unexplained) else { return };
+        let mut askers = (0..self.hosts()).zip(&inquiries.hosts);
+        if let Some(problem) = askers.find_map(|(host, asker)| asker.told.check_exit(&self.world, host)) {
+            self.record_violation(Violation { id: "I44", what: format!("exit of the primary: {problem}") });
         }
     }
 
@@ -120,6 +158,7 @@ impl Run {
     }
 
     /// Crashes a synchronous primary now and then. Often its last commits have not waited for the standbys, and some lack them.
+    /// Sometimes its agent is stopped just afterwards.
     fn add_crash(&mut self, inquiries: &mut Inquiries) {
         let (now, rng) = (self.world.now, &mut inquiries.rng);
         if now < inquiries.crash_at || now / 1_000 + 10_000 > self.plan.length_ms || self.plan.knobs.acks == 0
@@ -134,7 +173,11 @@ impl Run {
                 self.schedule_fault(now, 3_000_000, FaultKind::WalStalls(standby));
             }
         }
-        self.schedule_fault(now + rng.between(0, 2_000_000), 0, FaultKind::PostgresDies(leader));
+        let crash = now + rng.between(0, 2_000_000);
+        self.schedule_fault(crash, 0, FaultKind::PostgresDies(leader));
+        if rng.permille(150) {
+            self.schedule_fault(crash + rng.between(0, 1_000_000), 5_000_000, FaultKind::AgentStops(leader));
+        }
     }
 
     fn check_crash(&mut self, inquiries: &Inquiries) {

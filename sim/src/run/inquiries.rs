@@ -1,6 +1,8 @@
 //! The state of a run whose nodes make inquiries.
 
+use crate::invariants::adjusted_lease::Told;
 use crate::invariants::crash_failover::Crash;
+use crate::invariants::full_standby::Space;
 use crate::rng::Rng;
 use crate::world::event::HostId;
 use primacy_core::inquiry::Answer;
@@ -26,6 +28,8 @@ pub(super) struct Asker {
     /// The replay backlog that was last reported, and the agent that has received it.
     pub backlog: Option<(Incarnation, u64)>,
     pub crash: Crash,
+    pub told: Told,
+    pub space: Space,
     /// When the last question about that crash was asked, in microseconds.
     pub examined_at: u64,
 }

@@ -74,7 +74,17 @@ impl Run {
     fn check_reconfigured(&mut self, before: Option<Node>, host: HostId, wanted: &Config, now: Time) {
         *self.counts.told.entry(LABEL).or_default() += 1;
         if let Some((before, after)) = before.zip(self.node_of(host)) {
-            self.record_reconfiguration(check_delivery(&before, &after, wanted, now));
+            let boot = self.world.hosts[usize::from(host)].boot;
+            let told = self.inquiries.as_ref().map(|inquiries| &inquiries.hosts[usize::from(host)].told);
+            let check = |wanted: &Config| check_delivery(&before, &after, wanted, now);
+            let result = match told {
+                // The real event loop may take a configuration before a report that is already queued.
+                Some(told) if self.world.setup.outside => check(&told.expected(boot, wanted))
+                    .or_else(|_| check(&told.without_last().expected(boot, wanted))),
+                Some(told) => check(&told.expected(boot, wanted)),
+                None => check(wanted),
+            };
+            self.record_reconfiguration(result);
         }
     }
 

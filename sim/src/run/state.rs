@@ -7,7 +7,9 @@ use super::restores::Restores;
 use super::setup::setup;
 use super::transitions::TransitionCounts;
 use crate::archive::Archive;
-use crate::invariants::{Violation, failover_settings, hung_primary, needless_failover, progress};
+use crate::invariants::{
+    Violation, crash_failover, failover_settings, hung_primary, needless_failover, progress,
+};
 use crate::plan::{FaultKind, HOSTS_MAX, Plan, PlannedFault};
 use crate::reconfiguration::Reconfiguration;
 use crate::recording::Recording;
@@ -54,6 +56,7 @@ pub struct Run {
     /// Whether the cluster was healthy after settling, so that it must now stay quiet.
     pub(super) quiet: bool,
     pub(super) failover_history: needless_failover::History,
+    pub(super) releases: crash_failover::Releases,
     pub(super) isolation: failover_settings::Isolation,
     pub(super) switchover_attempts: hung_primary::SwitchoverAttempts,
     /// An empty output buffer, reused across steps to avoid allocations.
@@ -130,6 +133,7 @@ impl Run {
             health_check_at: 0,
             quiet: false,
             failover_history: needless_failover::History::default(),
+            releases: crash_failover::Releases::default(),
             isolation: failover_settings::Isolation::default(),
             switchover_attempts: hung_primary::SwitchoverAttempts::default(),
             output: StepOutput::default(),

@@ -124,6 +124,7 @@ impl Run {
     /// Counts and traces a step's output, schedules the events it enabled, and checks the invariants.
     fn process_output(&mut self, scope: Scope) {
         self.serve_inquiries();
+        self.check_exits();
         if !(self.output.told.is_empty() && self.output.written.is_empty() && self.output.replies.is_empty())
         {
             let output = std::mem::take(&mut self.output);
@@ -217,6 +218,10 @@ impl Run {
                     id: "I18",
                     what: format!("no needless failover: {description}"),
                 });
+            }
+            if let Some(description) = self.releases.check(&self.world, *host, event) {
+                let what = format!("crash of the primary: {} {description}", name(*host));
+                self.record_violation(Violation { id: "I41", what });
             }
             if self.quiet && !quiescence::is_quiet(event) {
                 let description = format!(

@@ -427,7 +427,8 @@ impl World {
         Observation {
             instance: self.probed(host),
             saved: Some(machine.saved.clone()),
-            full: machine.postgres.full,
+            // A node that makes inquiries decides this itself, from the levels of free space.
+            full: machine.postgres.full && !machine.node().is_some_and(|node| node.options().asks_peers),
         }
     }
 

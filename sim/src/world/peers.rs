@@ -141,7 +141,7 @@ impl World {
     }
 
     /// Whether a successor certainly exists, so that a hung primary must be given up.
-    fn has_certain_successor(&self, leader: HostId) -> bool {
+    pub(crate) fn has_certain_successor(&self, leader: HostId) -> bool {
         let machine = &self.hosts[usize::from(leader)];
         let (Some(node), Some(data)) = (machine.node(), &machine.postgres.data) else { return false };
         self.has_electorate(leader, data.end.max(node.published_wal_end()), |peer| {

@@ -1,5 +1,7 @@
 //! Measures write outages as the multi-host writer experienced them.
 
+use std::ops::Range;
+
 use serde::{Deserialize, Serialize};
 
 use crate::client::{Ack, Writer};
@@ -27,6 +29,13 @@ impl Gap {
     /// The length of the gap in seconds; `None` if writes never resumed.
     pub fn seconds(self) -> Option<f64> {
         self.to.map(|to| to.since(self.from))
+    }
+
+    /// The seconds of the gap that lie outside `stalls`, which do not overlap each other.
+    pub fn seconds_outside(self, stalls: &[Range<Timestamp>]) -> Option<f64> {
+        let to = self.to?;
+        let shared = |stall: &Range<Timestamp>| stall.end.min(to).since(stall.start.max(self.from));
+        Some(to.since(self.from) - stalls.iter().map(|stall| shared(stall).max(0.0)).sum::<f64>())
     }
 
     fn longer_than(self, other: Gap, end: Timestamp) -> bool {

@@ -6,11 +6,11 @@
 //! | `fleet` | One etcd under the traffic of many clusters |
 //! | `overload` | Checks that overload causes no role change |
 //! | `proxy` | `primacy proxy` and HAProxy under the same load |
-//! | `cluster`, `system`, `watch` | A cluster under either system, its settings, and a watch on its etcd |
+//! | `system`, `load`, `watch` | The start of either system, pgbench, and a watch on etcd |
 
-mod cluster;
 mod compare;
 mod fleet;
+mod load;
 mod overload;
 mod proxy;
 mod system;

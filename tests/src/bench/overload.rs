@@ -6,10 +6,11 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use tokio::sync::oneshot;
 
-use super::cluster::{Cluster, ROLE, others};
+use super::load::{self, ROLE};
 use super::system::{Setup, System};
 use super::watch::Watch;
 use crate::client::{REST_PORT, http, in_namespace};
+use crate::cluster::Cluster;
 use crate::lab::Options;
 use crate::lab::logs::{AgentLogs, events};
 use crate::lab::shell::Job;
@@ -62,7 +63,7 @@ pub fn run(arguments: &Arguments, options: &Options) -> Result<bool> {
         shared_buffers: &arguments.shared_buffers,
         max_connections: arguments.clients + 2 * STORM_CLIENTS,
     };
-    let cluster = Cluster::start(options, &setup)?;
+    let (cluster, _) = setup.start(options)?;
     let result = measure(&cluster, arguments);
     if arguments.logs || !matches!(result, Ok(true)) {
         cluster.save_logs(&paths::reports().join("overload-logs"));
@@ -71,15 +72,15 @@ pub fn run(arguments: &Arguments, options: &Options) -> Result<bool> {
 }
 
 fn measure(cluster: &Cluster, arguments: &Arguments) -> Result<bool> {
-    cluster.initialize()?;
+    load::create_role(cluster)?;
     eprintln!("loading pgbench at scale {}", arguments.scale);
-    cluster.load_pgbench(arguments.scale)?;
-    let primary = cluster.wait_until_healthy()?;
-    sleep(cluster.system.settling_time());
-    let logs = AgentLogs::from_now(&cluster.lab.name);
-    let heartbeats = Watch::start(&cluster.etcd, others(primary)[0], "/service/lab/primacy/beat")?;
+    load::create_tables(cluster, arguments.scale)?;
+    let primary = load::wait_caught_up(cluster)?;
+    sleep(System::Primacy.settling_time());
+    let logs = AgentLogs::from_now(&cluster.lab().name);
+    let heartbeats = Watch::start(cluster.etcd(), primary.others()[0], "/service/lab/primacy/beat")?;
     let (stop, stopped) = oneshot::channel();
-    let checker = in_namespace(cluster.etcd.namespace.clone(), move || check_health(primary, stopped))?;
+    let checker = in_namespace(cluster.etcd().namespace.clone(), move || check_health(primary, stopped))?;
     let started = Timestamp::now();
     let [steady, storms, bulk] = apply_load(cluster, primary, arguments)?;
     let ended = Timestamp::now();
@@ -91,8 +92,8 @@ fn measure(cluster: &Cluster, arguments: &Arguments) -> Result<bool> {
     let names: Vec<String> =
         logs.texts().iter().flat_map(|(_, text)| events(text)).map(|event| event.name).collect();
     let count = |wanted: &[&str]| names.iter().filter(|name| wanted.contains(&name.as_str())).count();
-    let last = cluster.wait_until_healthy()?;
-    let transactions: f64 = cluster.value(last, "SELECT count(*) FROM pgbench_history")?.parse()?;
+    let last = load::wait_caught_up(cluster)?;
+    let transactions: f64 = cluster.node(last).value("SELECT count(*) FROM pgbench_history")?.parse()?;
     let rows = [
         ("Role changes", count(&["took"]).to_string()),
         ("Events that stopped the primary", count(&PRIMARY_STOPS).to_string()),
@@ -168,13 +169,14 @@ fn apply_load(cluster: &Cluster, primary: Host, arguments: &Arguments) -> Result
     let started = Instant::now();
     eprintln!("overloading {primary} for {minutes} min");
     while started.elapsed().as_secs() < minutes * 60 {
-        steady
-            .keep_running(|| cluster.pgbench(primary, &format!("-c {clients} -j 4 -T {}", minutes * 60)))?;
+        steady.keep_running(|| {
+            load::pgbench(cluster, primary, &format!("-c {clients} -j 4 -T {}", minutes * 60))
+        })?;
         storms.keep_running(|| {
-            cluster.pgbench(primary, &format!("-S -C -c {STORM_CLIENTS} -j {STORM_CLIENTS} -T 10"))
+            load::pgbench(cluster, primary, &format!("-S -C -c {STORM_CLIENTS} -j {STORM_CLIENTS} -T 10"))
         })?;
         bulk.keep_running(|| {
-            cluster.shell(primary).spawn_sql(&format!("dbname=postgres user={ROLE}"), &bulk_load)
+            cluster.node(primary).spawn_sql(&format!("dbname=postgres user={ROLE}"), &bulk_load)
         })?;
         sleep(Duration::from_millis(250));
     }

@@ -1,20 +1,21 @@
 //! The two systems under test: their settings, and their installation on the lab's hosts.
 
 use std::fs;
-use std::os::unix::fs::PermissionsExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
+use rustix::process::{Pid, setpriority_process};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::cases::harness::member_config;
-use crate::network::{Host, NODES};
-use crate::patroni::ctl::PYTHON;
-use crate::patroni::install::python_tools;
+use crate::cluster::{Cluster, member_config};
+use crate::lab::{Lab, Options};
+use crate::network::{CLIENT, Host, NODES};
+use crate::patroni::install::Installation;
 use crate::system::command::capture;
+use crate::system::packages;
 
 /// A program that manages PostgreSQL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, clap::ValueEnum)]
@@ -75,23 +76,30 @@ impl Setup<'_> {
         settings
     }
 
-    /// Writes the hosts' configuration files into the lab at `root`, and returns the system's name and version.
-    pub fn install(&self, root: &Path) -> Result<String> {
-        for host in NODES {
-            let directory = root.join(host.to_string());
-            fs::write(directory.join("agent.yml"), format!("{:#}\n", self.file(host, &directory)?))?;
+    /// Starts a lab and the system's agents. Returns the cluster, and the system's name and version.
+    pub fn start(&self, options: &Options) -> Result<(Cluster, String)> {
+        ensure!(!options.etcd.is_managed, "the benchmarks run etcd as a service; remove --managed-etcd");
+        packages::check()?;
+        let cluster = Cluster::of(Lab::start(options)?)?;
+        let (lab, nodes) = (cluster.lab(), cluster.nodes::<3>());
+        lab.power_on_idle(CLIENT)?;
+        if let Err(error) = prioritize_network(lab) {
+            eprintln!("cannot raise the priority of the lab's network, so load delays packets: {error:#}");
         }
-        let mut version = match self.system {
-            System::Primacy => Command::new(root.join("bin/primacy")),
-            System::Patroni => {
-                install_patroni(root)?;
-                let mut command = Command::new(root.join(NODES[0].to_string()).join("primacy"));
-                command.arg("agent");
-                command
-            }
-        };
+        for node in &nodes {
+            node.replace_config(self.file(node.host, node.directory())?);
+        }
+        let mut version = Command::new(lab.agent());
+        if self.system == System::Patroni {
+            Installation::copy_into(lab)?.replace_agents(&nodes)?;
+            version = Command::new(nodes[0].program());
+            version.arg("agent");
+        }
         version.arg("--version");
-        Ok(capture(version).context("ask for the version")?.trim().to_owned())
+        let version = capture(version).context("ask for the version")?.trim().to_owned();
+        cluster.etcd().wait_until_complete()?;
+        lab.start_agents()?;
+        Ok((cluster, version))
     }
 
     fn file(&self, host: Host, directory: &Path) -> Result<Value> {
@@ -131,22 +139,18 @@ impl Setup<'_> {
     }
 }
 
-/// Copies Patroni to where the user postgres can read it, and makes it the agent service of each host.
-fn install_patroni(root: &Path) -> Result<()> {
-    let packages = root.join("python");
-    let mut copy = Command::new("cp");
-    // Python's byte code is valid only while the sources keep their modification times.
-    copy.args(["-r", "--preserve=timestamps"]).arg(python_tools()?).arg(&packages);
-    capture(copy)?;
-    // The service runs `primacy agent FILE`.
-    let script = format!(
-        "#!/bin/sh\nTZ=UTC PYTHONPATH={0} exec {PYTHON} {0}/bin/patroni \"$2\"\n",
-        packages.display()
-    );
-    for host in NODES {
-        let program = root.join(host.to_string()).join("primacy");
-        fs::write(&program, &script)?;
-        fs::set_permissions(&program, fs::Permissions::from_mode(0o755))?;
+/// Lets the switch run ahead of the hosts' processes, because a real network does not wait for their CPU.
+fn prioritize_network(lab: &Lab) -> Result<()> {
+    let supervisor = PathBuf::from(format!("/proc/{}", lab.status()?.supervisor));
+    for thread in fs::read_dir(supervisor.join("task"))?.flatten() {
+        if fs::read_to_string(thread.path().join("comm")).is_ok_and(|name| name.trim() == "switch") {
+            let id = Pid::from_raw(thread.file_name().to_string_lossy().parse()?).context("a thread ID")?;
+            setpriority_process(Some(id), -20)?;
+        }
+    }
+    let autogroup = supervisor.join("autogroup");
+    if autogroup.exists() {
+        fs::write(autogroup, "-20")?;
     }
     Ok(())
 }

@@ -248,10 +248,11 @@ fn run(arguments: Arguments, args: &[String]) -> Result<bool> {
         }
         LabCommand::Exec { host, command } => exec(&options.name, &host, &command),
         LabCommand::Tools => tools(&options),
-        LabCommand::Samples => Ok(print_totals(&patroni::run_samples(&bare(&options)?))),
+        LabCommand::Samples => packages::check().map(|()| print_totals(&patroni::run_samples(&options))),
         LabCommand::Bench(arguments) => bench::run(&arguments, &options),
         LabCommand::Benchmark => {
-            patroni::measure(&bare(&options)?).inspect(|lines| print!("{lines}")).map(|_| true)
+            packages::check()?;
+            patroni::measure(&options).inspect(|lines| print!("{lines}")).map(|_| true)
         }
         LabCommand::Demo => primacy_tests::demo::run(&options),
         LabCommand::Check => network::check::run(),
@@ -371,11 +372,6 @@ fn ready(options: &Options) -> Result<Lab> {
     Ok(lab)
 }
 
-/// Connects to the named lab, or starts it without agents.
-fn bare(options: &Options) -> Result<Lab> {
-    Lab::find(&options.name).or_else(|_| packages::check().and_then(|()| Lab::start(options)))
-}
-
 fn fault(options: &Options, faults: &[Fault], times: usize, json: bool) -> Result<bool> {
     let lab = match Lab::find(&options.name) {
         Ok(lab) => lab,
@@ -462,7 +458,7 @@ fn run_fault_once(lab: &Lab, fault: &Fault, name: &str, json: bool) -> Result<Ou
 fn tools(options: &Options) -> Result<bool> {
     packages::install_tools()?;
     let lab = ready(options)?;
-    let tally = primacy_tests::tools::run(&lab).inspect_err(|_| save_logs(&lab, "tools"))?;
+    let tally = primacy_tests::tools::run(&lab, options).inspect_err(|_| save_logs(&lab, "tools"))?;
     if tally.failed > 0 {
         save_logs(&lab, "tools");
     }

@@ -1,5 +1,6 @@
 //! Cases for WAL archiving and restores.
 
+mod copies;
 mod environment;
 
 use std::fs;
@@ -22,7 +23,14 @@ pub const CASES: &[Case] = &[
     Case::full("archive-unreadable-drill", |cluster| unreadable_drill(cluster, "on")),
     Case::full("archive-unreadable-drill-always", |cluster| unreadable_drill(cluster, "always")),
     Case::full("archive-drill-made-readable", drill_made_readable),
+    Case::full("archive-drill-leader-dies", |cluster| drill_leader_dies(cluster, false)),
+    Case::full("archive-drill-leader-dies-readable", |cluster| drill_leader_dies(cluster, true)),
+    Case::full("archive-copy-of-primary", |cluster| copies::copy_of_primary(cluster, true)),
+    Case::full("archive-copy-standby-returns", copies::standby_returns),
+    Case::full("archive-copy-then-failover", |cluster| copies::copy_of_primary(cluster, false)),
+    Case::full("archive-new-leader-stops", copies::new_leader_stops),
     Case::full("archive-always", always),
+    Case::full("archive-always-refusing", always_refusing),
     Case::full("archive-upgrade", upgrade),
     Case::full("restore-on-new-host", new_host),
     Case::full("archive-environment", environment::commands_can_use_pgdata),
@@ -30,6 +38,9 @@ pub const CASES: &[Case] = &[
 
 /// Seconds allowed for the archive to catch up.
 const TIMEOUT: u64 = 180;
+
+/// The history file of a restore drill.
+const DRILL: &str = "00000002.history";
 
 /// Creates an archive for servers that retain no WAL by themselves.
 fn archive(cluster: &Cluster) -> Result<Archive> {
@@ -185,6 +196,7 @@ fn former_primary(cluster: &Cluster, reclone: bool) -> Result<()> {
     let [_, b] = cluster.nodes();
     b.start()?;
     cluster.wait_healthy()?;
+    cluster.wait_electable(&[&b])?;
     b.crash()?;
     let diverged = write(&a, 2)?;
     a.crash()?;
@@ -258,17 +270,60 @@ fn duplicate(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
+/// Takes a backup, archives the history file of its restore, and writes a row. Returns the backup.
+fn drill(archive: &Archive, primary: &Node) -> Result<String> {
+    let backup = backup(archive, primary)?;
+    archive.restore(&backup)?.sh(&format!("cp data/pg_wal/{DRILL} archive/repo"))?;
+    write(primary, 1)?;
+    Ok(backup)
+}
+
+/// Switches over to the timeline number of a [`drill`], and writes three more rows.
+fn take_drill_timeline(cluster: &Cluster, archive: &Archive, from: &Node, to: &Node) -> Result<String> {
+    let backup = drill(archive, from)?;
+    cluster.switchover(from, to)?;
+    write(to, 3)?;
+    Ok(backup)
+}
+
+/// The leader of a drill's timeline number fails before the archive has answered it. Its successor must not take the drill's
+/// history file for that leader's.
+fn drill_leader_dies(cluster: &Cluster, readable: bool) -> Result<()> {
+    let archive = archive(cluster)?;
+    let [a, b] = cluster.start()?;
+    let backup = drill(&archive, &a)?;
+    archive.flush(&a, TIMEOUT)?;
+    archive.set_delay(600.0)?;
+    cluster.switchover(&a, &b)?;
+    cluster.wait_healthy()?;
+    write(&b, 3)?;
+    recycle(&b, &a)?;
+    cluster.wait_electable(&[&a])?;
+    if readable {
+        a.configure(json!({"postgresql": {"recovery_conf": {"restore_command": archive.restore_command()}}}));
+        a.cli(&["reload"])?.checked()?;
+    }
+    b.crash()?;
+    archive.set_delay(0.0)?;
+    a.wait_ok("/primary")?;
+    write(&a, 1)?;
+    let later = || archive.files().into_iter().find(|name| name.as_str() > DRILL);
+    let remedy = "move its files of that timeline out of the archive";
+    wait_until("the drill is reported", TIMEOUT, || {
+        Ok(later().is_some() || status(&a)?["error"].as_str().is_some_and(|error| error.contains(remedy)))
+    })?;
+    assert_eq!(later(), None, "the cluster continues the drill's timeline");
+    fs::remove_file(archive.directory().join(DRILL))?;
+    assert_eq!(restored_rows(&archive, &backup, &[&a])?, "5");
+    Ok(())
+}
+
 /// Without `restore_command`, the cluster takes a drill's timeline number. None of its WAL is added to that timeline.
 fn unreadable_drill(cluster: &Cluster, mode: &str) -> Result<()> {
     let archive = archive(cluster)?;
     cluster.parameters(json!({"archive_mode": mode}));
     let [a, b] = cluster.start()?;
-    let backup = backup(&archive, &a)?;
-    let drill = archive.restore(&backup)?;
-    drill.sh("cp data/pg_wal/00000002.history archive/repo")?;
-    write(&a, 1)?;
-    cluster.switchover(&a, &b)?;
-    write(&b, 3)?;
+    let backup = take_drill_timeline(cluster, &archive, &a, &b)?;
     wait_blocked(&archive, &b)?;
     wait_error(&b, "restore drill")?;
     cluster.switchover(&b, &a)?;
@@ -277,14 +332,14 @@ fn unreadable_drill(cluster: &Cluster, mode: &str) -> Result<()> {
     write(&a, 1)?;
     wait_blocked(&archive, &a)?;
     wait_error(&a, "restore drill")?;
-    drill.sh("rm archive/repo/00000002.history")?;
+    fs::remove_file(archive.directory().join(DRILL))?;
     assert_eq!(restored_rows(&archive, &backup, &[&a, &b])?, "5");
     Ok(())
 }
 
 /// Checks that many more attempts archive nothing after the drill's history file.
 fn wait_blocked(archive: &Archive, primary: &Node) -> Result<()> {
-    let later = || archive.files().into_iter().find(|name| name.as_str() > "00000002.history");
+    let later = || archive.files().into_iter().find(|name| name.as_str() > DRILL);
     let failures = || anyhow::Ok(status(primary)?["failures"].as_u64().unwrap_or(0));
     let before = failures()?;
     // The agent wakes the archiver after each examination of the file, and the archiver then tries three times.
@@ -299,18 +354,15 @@ fn wait_blocked(archive: &Archive, primary: &Node) -> Result<()> {
 fn drill_made_readable(cluster: &Cluster) -> Result<()> {
     let archive = archive(cluster)?;
     let [a, b] = cluster.start()?;
-    let backup = backup(&archive, &a)?;
-    let drill = archive.restore(&backup)?;
-    drill.sh("cp data/pg_wal/00000002.history archive/repo")?;
-    write(&a, 1)?;
-    cluster.switchover(&a, &b)?;
-    write(&b, 3)?;
+    let backup = take_drill_timeline(cluster, &archive, &a, &b)?;
     wait_error(&b, "restore drill")?;
-    b.configure(json!({"postgresql": {"recovery_conf": {"restore_command": archive.restore_command()}}}));
+    // The shell reports a missing file with exit code 2.
+    let command = format!("cat < {}/%f > %p", archive.directory().display());
+    b.configure(json!({"postgresql": {"recovery_conf": {"restore_command": command}}}));
     b.cli(&["reload"])?.checked()?;
     wait_error(&b, "another server has archived its own timeline")?;
     wait_blocked(&archive, &b)?;
-    drill.sh("rm archive/repo/00000002.history")?;
+    fs::remove_file(archive.directory().join(DRILL))?;
     assert_eq!(restored_rows(&archive, &backup, &[&b, &a])?, "4");
     Ok(())
 }
@@ -329,14 +381,39 @@ fn always(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
+/// With `archive_mode = always`, a command that refuses every duplicate stalls the archiver of neither member, whichever is slower.
+fn always_refusing(cluster: &Cluster) -> Result<()> {
+    let archive = archive(cluster)?;
+    let directory = archive.directory().display().to_string();
+    let command = format!(
+        "(test ! -f ../slow || sleep 0.2; test ! -f {directory}/%f && cp %p ../copy && mv ../copy {directory}/%f)"
+    );
+    cluster.parameters(json!({"archive_mode": "always", "archive_command": command}));
+    let [a, b] = cluster.start()?;
+    let backup = backup(&archive, &a)?;
+    for slow in [&b, &a] {
+        slow.sh("touch slow")?;
+        let first = write(&a, 4)?;
+        let last = write(&a, 20)?;
+        for node in [&a, &b] {
+            let queued = format!(
+                "SELECT count(*) FROM pg_ls_archive_statusdir() WHERE name LIKE '%.ready' AND name < '{first}'"
+            );
+            wait_until("the duplicates have left the queue", TIMEOUT, || Ok(node.sql(&queued)? == "0"))?;
+        }
+        wait_until("the last segment is archived", TIMEOUT, || Ok(archive.files().contains(&last)))?;
+        slow.sh("rm slow")?;
+    }
+    assert_eq!(archive.restore(&backup)?.sql("SELECT count(*) FROM t")?, "48");
+    Ok(())
+}
+
 /// A timeline number that another server has archived is reported, and the next promotion skips it.
 fn restore_drill(cluster: &Cluster) -> Result<()> {
     let archive = archive(cluster)?;
     cluster.parameters(json!({"restore_command": archive.restore_command()}));
     let [a, b] = cluster.start()?;
-    let backup = backup(&archive, &a)?;
-    archive.restore(&backup)?.sh("cp data/pg_wal/00000002.history archive/repo")?;
-    write(&a, 1)?;
+    let backup = drill(&archive, &a)?;
     wait_error(&a, "another server has archived timeline 2")?;
     let reservation = || cluster.etcdctl(&["get", "/service/lab/primacy/pledge/@archive"]);
     wait_until("the number is reserved", TIMEOUT, || Ok(!reservation()?.is_empty()))?;

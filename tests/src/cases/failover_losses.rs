@@ -4,9 +4,15 @@ use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 
 use super::harness::{Case, Cluster, Node, Signal, TIMEOUT, Target, wait_until};
+use crate::network::{Action, Peer, Rule};
 
 pub const CASES: &[Case] = &[
     Case::full("crash-keeps-local-commits", crash_keeps_local_commits),
+    Case::full("crash-then-exit", crash_then_exit),
+    Case::full("exit-with-stalled-standby", exit_with_stalled_standby),
+    Case::full("exit-beside-failing-standby", exit_beside_failing_standby),
+    Case::full("exit-of-all-members", exit_of_all_members),
+    Case::full("crash-during-switchover", crash_during_switchover),
     Case::full("crash-keeps-slots", crash_keeps_slots),
     Case::full("crash-keeps-messages", crash_keeps_messages),
     Case::full("crash-keeps-retained-wal", crash_keeps_retained_wal),
@@ -73,6 +79,93 @@ fn crash_keeps_local_commits(cluster: &Cluster) -> Result<()> {
     primary.wait_log("failing over to a synchronous standby")?;
     wait_until("a standby is promoted", TIMEOUT, || Ok(cluster.wait_primary()? != *primary))?;
     cluster.wait_primary()?.wait_sql("SELECT sum(n) FROM t", "3")
+}
+
+/// The agent is stopped while the crashed server alone has acknowledged commits.
+fn crash_then_exit(cluster: &Cluster) -> Result<()> {
+    cluster.mode("quorum");
+    let nodes = cluster.start()?;
+    let primary = &nodes[0];
+    primary.sql("CREATE TABLE t (n int)")?;
+    prepare_crash(cluster, &nodes)?;
+    crash_after_unsent(primary, &["SET synchronous_commit = local", "INSERT INTO t VALUES (1)"])?;
+    primary.stop()?;
+    cluster.wait_primary()?.wait_sql("SELECT sum(n) FROM t", "1")
+}
+
+/// The standby receives nothing for some seconds while the agent of an asynchronous primary is stopped.
+fn exit_with_stalled_standby(cluster: &Cluster) -> Result<()> {
+    let [primary, standby] = cluster.start()?;
+    primary.sql("CREATE TABLE t (n int)")?;
+    cluster.wait_electable(&[&standby])?;
+    let receiver = standby.sql("SELECT pid FROM pg_stat_wal_receiver")?;
+    standby.sh(&format!("kill -STOP {receiver}"))?;
+    primary.sql("INSERT INTO t SELECT generate_series(1, 300000)")?;
+    let resume = standby.spawn(&["sh", "-c", &format!("sleep 8; kill -CONT {receiver}")])?;
+    primary.stop()?;
+    resume.wait(TIMEOUT)?;
+    cluster.wait_primary()?.wait_sql("SELECT count(*) FROM t", "300000")
+}
+
+/// No WAL arrives for 2 s from the beginning of the shutdown. One standby loses its connection, which is no confirmation.
+fn exit_beside_failing_standby(cluster: &Cluster) -> Result<()> {
+    let [primary, _, _] = cluster.nodes();
+    let script = primary.home().join("hook");
+    primary.configure(json!({"postgresql": {"before_stop": format!("sh -e {}", script.display())}}));
+    let [primary, first, second] = cluster.start()?;
+    primary.sql("CREATE TABLE t (n int)")?;
+    cluster.wait_electable(&[&first, &second])?;
+    let ports = primary.query("SELECT client_port::text FROM pg_stat_replication")?;
+    let ports = ports.iter().map(|port| port.parse()).collect::<Result<_, _>>()?;
+    let sender = primary.sql("SELECT min(pid) FROM pg_stat_replication")?;
+    let insert =
+        format!("psql -h {} -U postgres -c 'INSERT INTO t VALUES (1)'", primary.sh("echo $PGHOST")?.trim());
+    std::fs::write(&script, format!("mv $0 $0.waits; while [ -e $0.waits ]; do sleep 0.05; done; {insert}"))?;
+    primary.supervise(false)?;
+    primary.signal(&[Target::Agent], Signal::Terminate)?;
+    wait_until("the shutdown begins", TIMEOUT, || Ok(!script.exists()))?;
+    cluster.lab().set_rules(vec![Rule {
+        from: Peer::Only(primary.host),
+        to: Peer::Any,
+        ports,
+        action: Action::Drop,
+    }])?;
+    primary.sh(&format!("rm hook.waits; sleep 0.5; kill {sender}; sleep 1.5"))?;
+    cluster.lab().set_rules(Vec::new())?;
+    wait_until("the primary stops", TIMEOUT, || Ok(primary.has_logged_event("released")))?;
+    cluster.wait_primary()?.wait_sql("SELECT sum(n) FROM t", "1")
+}
+
+/// A primary stops waiting for a stalled standby once the agent of that standby has exited.
+fn exit_of_all_members(cluster: &Cluster) -> Result<()> {
+    let [primary, standby] = cluster.start()?;
+    cluster.wait_electable(&[&standby])?;
+    let sender = primary.sql("SELECT pid FROM pg_stat_replication")?;
+    primary.sh(&format!("kill -STOP {sender}"))?;
+    primary.sql("CREATE TABLE t (n int)")?;
+    primary.supervise(false)?;
+    primary.signal(&[Target::Agent], Signal::Terminate)?;
+    wait_until("the primary waits", TIMEOUT, || Ok(primary.has_logged_event("awaits_standby")))?;
+    standby.stop()?;
+    primary.sh(&format!("kill -CONT {sender} || :"))?;
+    // The wait itself would last 36 s.
+    wait_until("the primary stops", 20, || Ok(primary.has_logged_event("released")))
+}
+
+/// The server crashes during the shutdown of a switchover, before it has sent its last commit.
+fn crash_during_switchover(cluster: &Cluster) -> Result<()> {
+    let [primary, _] = cluster.nodes();
+    let script = primary.home().join("crash");
+    primary.configure(json!({"postgresql": {"before_stop": format!("sh -e {}", script.display())}}));
+    let [primary, standby] = cluster.start()?;
+    primary.sql("CREATE TABLE t (n int)")?;
+    cluster.wait_electable(&[&standby])?;
+    let (host, sender) = (primary.sh("echo $PGHOST")?, primary.sql("SELECT pid FROM pg_stat_replication")?);
+    let insert = format!("psql -h {} -U postgres -c 'INSERT INTO t VALUES (1)'", host.trim());
+    std::fs::write(&script, format!("kill -STOP {sender}; {insert}; kill -KILL {sender}; rm $0; sleep 1"))?;
+    primary.cli(&["switchover", "--force"])?;
+    ensure!(!script.exists(), "the server has not crashed");
+    cluster.wait_healthy()?.wait_sql("SELECT sum(n) FROM t", "1")
 }
 
 /// A slot of either type that only the primary has prevents the failover. A permanent one with ready copies does not.

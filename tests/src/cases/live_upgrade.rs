@@ -14,7 +14,6 @@ use super::managed_etcd::manage;
 use super::upgrade::{check_writes, wait_for_writes};
 use crate::client::Clients;
 use crate::host::Service;
-use crate::supervisor::protocol::Request;
 
 pub const CASES: &[Case] = &[
     Case::full("live-upgrade", under_writes),
@@ -34,7 +33,7 @@ fn under_writes(cluster: &Cluster) -> Result<()> {
         node.configure(json!({ "postgresql": { "callbacks": callbacks } }));
     }
     let nodes = cluster.start::<3>()?;
-    let clients = Clients::start(&cluster.lab())?;
+    let clients = Clients::start(cluster.lab())?;
     wait_for_writes(&clients, &nodes[0])?;
     let sessions = nodes.iter().map(open_session).collect::<Result<Vec<_>>>()?;
     let callbacks = || nodes.iter().map(|node| node.sh("cat callbacks")).collect::<Result<Vec<_>>>();
@@ -153,7 +152,7 @@ fn witness(cluster: &Cluster) -> Result<()> {
     );
     cluster.start::<2>()?;
     // The harness would wait for a started node to stream.
-    cluster.lab().request(Request::Service(witness.host, Service::Agent, true))?;
+    cluster.lab().set_enabled(witness.host, Service::Agent, true)?;
     etcd.wait_until_complete()?;
     let processes = || {
         nodes.iter().map(|node| node.processes().map(|it| (it.agent, it.etcd))).collect::<Result<Vec<_>>>()

@@ -9,7 +9,6 @@ use super::harness::{Case, Cluster, Node, Signal, TIMEOUT, Target, wait_until};
 use crate::client::Etcd;
 use crate::host::Service;
 use crate::host::managed_etcd::ManagedEtcd;
-use crate::supervisor::protocol::Request;
 
 pub const CASES: &[Case] = &[
     Case::quick("managed-etcd-outlives-agent", outlives_agent),
@@ -33,7 +32,7 @@ pub(super) fn manage(cluster: &Cluster, settings: Value) -> Result<Etcd> {
     }
     let [first] = cluster.nodes();
     cluster.lab().managed_etcd(first.host).allow_bootstrap()?;
-    Etcd::new(&cluster.lab())
+    Etcd::new(cluster.lab())
 }
 
 fn etcd_pid(node: &Node) -> Result<i32> {
@@ -105,7 +104,7 @@ fn witness(cluster: &Cluster) -> Result<()> {
     );
     cluster.start::<2>()?;
     // The harness would wait for a started node to stream.
-    cluster.lab().request(Request::Service(witness.host, Service::Agent, true))?;
+    cluster.lab().set_enabled(witness.host, Service::Agent, true)?;
     etcd.wait_until_complete()?;
     first.sql("CREATE TABLE t (n int)")?;
     for (round, (lost, survivor)) in [(&first, &second), (&second, &first)].into_iter().enumerate() {

@@ -46,14 +46,13 @@ mod synchronous;
 mod topology;
 mod upgrade;
 
-use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::time::Instant;
 
-use anyhow::{Result, anyhow, ensure};
+use anyhow::{Result, ensure};
 
 use self::harness::{Case, Cluster};
 use crate::lab::Options;
-use crate::system::{paths, released};
+use crate::system::released;
 use crate::tally::Tally;
 
 /// All cases, by area.
@@ -133,23 +132,8 @@ pub fn run(cases: &[Case], options: &Options, keep_logs: bool) -> Tally {
     let mut tally = Tally::default();
     for case in cases {
         let start = Instant::now();
-        let result = run_one(case, options, keep_logs);
+        let result = Cluster::run(case.name, options, keep_logs, case.run);
         tally.log(case.name, result.map(|()| format!("{:.1} s", start.elapsed().as_secs_f64())));
     }
     tally
-}
-
-fn run_one(case: &Case, options: &Options, keep_logs: bool) -> Result<()> {
-    let cluster = Cluster::new(&Options { name: format!("case-{}", std::process::id()), ..options.clone() })?;
-    let logs = crate::lab::logs::AgentLogs::from_now(&cluster.lab().name);
-    let result = catch_unwind(AssertUnwindSafe(|| (case.run)(&cluster)))
-        .unwrap_or_else(|_| Err(anyhow!("an assertion failed")))
-        .and_then(|()| logs.panics().first().map_or(Ok(()), |panic| Err(anyhow!("{panic}"))));
-    if keep_logs || result.is_err() {
-        let directory = paths::reports().join(format!("case-{}-logs", case.name));
-        let _ = std::fs::remove_dir_all(&directory);
-        cluster.lab().save_logs(&directory)?;
-        eprintln!("logs saved to {}", directory.display());
-    }
-    result
 }

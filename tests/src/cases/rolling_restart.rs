@@ -19,7 +19,7 @@ pub const CASES: &[Case] = &[
 fn by_command(cluster: &Cluster) -> Result<()> {
     cluster.mode("on");
     let nodes = cluster.start::<3>()?;
-    let clients = Clients::start(&cluster.lab())?;
+    let clients = Clients::start(cluster.lab())?;
     wait_for_writes(&clients, &nodes[0])?;
     let [first, second] = if nodes[1].is_ok("/sync") { ["h3", "h2"] } else { ["h2", "h3"] };
 

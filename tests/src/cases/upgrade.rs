@@ -25,7 +25,7 @@ const TTL: u64 = 10;
 
 fn rolling(cluster: &Cluster) -> Result<()> {
     let [old, new, third] = start_released(cluster, released::FIRST)?;
-    let clients = Clients::start(&cluster.lab())?;
+    let clients = Clients::start(cluster.lab())?;
     wait_for_writes(&clients, &old)?;
     restart_upgraded(cluster, &new)?;
     for (leader, standby) in [(&old, &new), (&new, &old)] {
@@ -65,7 +65,7 @@ fn rolling(cluster: &Cluster) -> Result<()> {
 /// Upgrades and then downgrades all agents, without restarting PostgreSQL.
 fn paused(cluster: &Cluster, release: Release) -> Result<()> {
     let nodes = start_released(cluster, release)?;
-    let clients = Clients::start(&cluster.lab())?;
+    let clients = Clients::start(cluster.lab())?;
     let postmasters =
         || nodes.iter().map(|node| Ok(node.processes()?.postmaster)).collect::<Result<Vec<_>>>();
     for (leader, standby, upgrade) in [(&nodes[0], &nodes[1], true), (&nodes[1], &nodes[0], false)] {

@@ -1,20 +1,19 @@
 //! Optional additions to a chaos run: pgbench, and an archive whose first backup is restored at the end.
 
-use std::fs;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use serde_json::json;
 
 use super::restore::FirstBackup;
 use crate::client::Ack;
+use crate::cluster::Cluster;
 use crate::faults::RECOVERY_TIMEOUT;
 use crate::host::volume::{self, Volume};
 use crate::lab::Lab;
 use crate::lab::backup::{Archive, Tool};
 use crate::lab::shell::{Job, Shell, wait_for};
 use crate::network::{CLIENT, NODES};
-use crate::supervisor::protocol::Request;
-use crate::system::paths;
 
 /// The number of pgbench transactions, and whether the balances agree with them.
 const PGBENCH_STATE: &str = "SELECT count(*), sum(delta) = ALL (ARRAY[(SELECT sum(abalance) FROM pgbench_accounts), \
@@ -56,7 +55,7 @@ impl WorkloadOptions {
             mount_volumes(lab)?;
         }
         let archive = self.archive.map(|_| Archive::create(&lab.name, Tool::PgBackRest)).transpose()?;
-        self.configure(lab, archive.as_ref())?;
+        self.configure(&Cluster::attach(lab)?, archive.as_ref());
         crate::faults::prepare(lab)?;
         let mut workload = Workload { has_storage_faults: self.storage_faults, ..Workload::default() };
         if let Some(archive) = &archive {
@@ -85,26 +84,14 @@ impl WorkloadOptions {
         Ok(workload)
     }
 
-    /// Appends settings to the agents' configuration files. This relies on `postgresql.parameters` being
-    /// their last section.
-    fn configure(&self, lab: &Lab, archive: Option<&Archive>) -> Result<()> {
-        for host in NODES {
-            let file = paths::lab_dir(&lab.name).join(host.to_string()).join("agent.yml");
-            let mut lines: Vec<String> = fs::read_to_string(&file)?.lines().map(String::from).collect();
-            if let Some(size) = &self.shared_buffers {
-                lines.retain(|line| !line.contains("shared_buffers:"));
-                lines.push(format!("    shared_buffers: {size:?}"));
-            }
-            if let Some(archive) = archive {
-                lines.push(format!(
-                    "    archive_mode: 'on'\n    archive_command: {}",
-                    archive.archive_command()
-                ));
-                lines.push(format!("  recovery_conf:\n    restore_command: {}", archive.restore_command()));
-            }
-            fs::write(&file, lines.join("\n") + "\n")?;
+    /// Adds the options to the agents' configuration files.
+    fn configure(&self, cluster: &Cluster, archive: Option<&Archive>) {
+        if let Some(size) = &self.shared_buffers {
+            cluster.configure(json!({ "postgresql": { "parameters": { "shared_buffers": size } } }));
         }
-        Ok(())
+        if let Some(archive) = archive {
+            cluster.configure(json!({ "postgresql": archive.settings() }));
+        }
     }
 }
 
@@ -155,10 +142,10 @@ impl Workload {
 fn mount_volumes(lab: &Lab) -> Result<()> {
     ensure!(lab.has_managed_etcd(), "--storage-faults needs --init or --managed-etcd");
     for host in NODES {
-        lab.request(Request::Power(host, false))?;
+        lab.power(host, false)?;
         std::mem::forget(Volume::mount(&lab.name, host)?);
         volume::grow(&lab.name, host)?;
-        lab.request(Request::Power(host, true))?;
+        lab.power(host, true)?;
     }
     Ok(())
 }

@@ -1,7 +1,7 @@
 //! A client for etcd's JSON gateway: reports the members' status, moves the leader, and reads and changes keys.
 
 use std::path::PathBuf;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
@@ -9,13 +9,14 @@ use serde_json::json;
 
 use super::http::{self, Http};
 use crate::lab::Lab;
+use crate::lab::shell::{poll, poll_until};
 use crate::network::{CLIENT, Host, NODES, enter};
 
 const PORT: u16 = 2379;
 const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
 
-/// The time within which etcd must have a leader or all its members. Managed members join one at a time.
-const RECOVERY_TIMEOUT: Duration = Duration::from_secs(90);
+/// The seconds within which etcd must have a leader or all its members. Managed members join one at a time.
+const RECOVERY_TIMEOUT: u64 = 90;
 
 /// A client that connects to the lab's etcd members from one of its hosts.
 #[derive(Clone, Debug)]
@@ -53,33 +54,28 @@ impl Etcd {
 
     /// Waits until etcd has a leader, and returns its host.
     pub fn leader(&self) -> Result<Host> {
-        let end = Instant::now() + RECOVERY_TIMEOUT;
-        loop {
-            if let Some(leader) = leader_among(&self.members()?) {
-                return Ok(leader);
-            }
-            if Instant::now() > end {
-                bail!("etcd has no leader");
-            }
-            std::thread::sleep(Duration::from_millis(50));
-        }
+        poll("an etcd leader", RECOVERY_TIMEOUT, || Ok(leader_among(&self.members()?)))
     }
 
     /// Waits until all nodes have a voting member and these agree on the leader.
     pub fn wait_until_complete(&self) -> Result<()> {
-        let end = Instant::now() + RECOVERY_TIMEOUT;
-        loop {
-            let members = self.members()?;
+        let mut members = Vec::new();
+        let result = poll_until("etcd is complete", RECOVERY_TIMEOUT, || {
+            members = self.members()?;
             let follows = |member: &Member| !member.is_learner && member.leader == members[0].leader;
-            if members.len() == NODES.len() && members.iter().all(follows) && leader_among(&members).is_some()
-            {
-                return Ok(());
-            }
-            if Instant::now() > end {
-                bail!("etcd is incomplete: {members:?}");
-            }
-            std::thread::sleep(Duration::from_millis(50));
+            Ok(members.len() == NODES.len()
+                && members.iter().all(follows)
+                && leader_among(&members).is_some())
+        });
+        result.with_context(|| format!("etcd has the members {members:?}"))
+    }
+
+    /// Moves etcd's leader onto `host` if `colocated` is true, and away from it otherwise.
+    pub fn place_leader(&self, host: Host, colocated: bool) -> Result<()> {
+        if (self.leader()? == host) == colocated {
+            return Ok(());
         }
+        self.move_leader(if colocated { host } else { host.others()[0] })
     }
 
     /// Transfers etcd's leadership to the member on host `to`.

@@ -1,6 +1,7 @@
 //! The record of everything that the clients of a run observed.
 
 use std::collections::HashSet;
+use std::ops::Range;
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::time::Duration;
@@ -57,6 +58,8 @@ pub struct History {
     pub reads: Reads,
     /// The IDs of all rows that a primary has returned to a reader.
     pub read: HashSet<i64>,
+    /// The periods in which the machine's disk or processors stalled a probe outside the cluster.
+    pub stalls: Vec<Range<Timestamp>>,
 }
 
 /// The state that all clients of a run share.

@@ -7,6 +7,7 @@
 //! primary.
 
 pub mod browser;
+mod control;
 mod etcd;
 mod history;
 pub mod http;
@@ -19,6 +20,7 @@ mod session;
 mod status;
 
 use std::collections::HashSet;
+use std::fs::File;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
 use std::sync::{Arc, Mutex};
@@ -28,6 +30,7 @@ use anyhow::{Context, Result};
 
 use crate::lab::Lab;
 use crate::network::{CLIENT, Host, NODES};
+use crate::system::paths;
 use crate::system::time::Timestamp;
 
 pub use etcd::Etcd;
@@ -36,6 +39,7 @@ pub use history::{Ack, History, Reads, Writer};
 pub use http::REST_PORT;
 pub(crate) use namespace::in_namespace;
 pub use session::Missing;
+pub(crate) use session::first_column;
 pub use status::{ClusterView, NodeStatus, Sample};
 
 /// All clients of a run. Each runs on its own thread, in the network namespace of its host.
@@ -58,6 +62,10 @@ impl Clients {
         });
         let namespace = lab.namespace(CLIENT)?;
         let mut threads = Vec::new();
+        let path = paths::lab_dir(&lab.name).join("stall-probe");
+        let file = File::create(&path).with_context(|| format!("create {}", path.display()))?;
+        let same = shared.clone();
+        threads.push(std::thread::spawn(move || control::run(file, same)));
         let same = shared.clone();
         threads.push(in_namespace(namespace.clone(), move || multi_host::run(same))?);
         let (http, same) = (http::Http::new(lab), shared.clone());

@@ -103,12 +103,7 @@ impl Session {
 
     /// Runs a statement and returns the first column of each row as text.
     async fn first_column(&self, statement: &str) -> Result<Vec<String>> {
-        let messages = timeout(10 * STATEMENT_TIMEOUT, self.client.simple_query(statement)).await??;
-        let text = |message: &SimpleQueryMessage| match message {
-            SimpleQueryMessage::Row(row) => row.get(0).map(String::from),
-            _ => None,
-        };
-        Ok(messages.iter().filter_map(text).collect())
+        Ok(first_column(&timeout(10 * STATEMENT_TIMEOUT, self.client.simple_query(statement)).await??))
     }
 
     /// The row IDs from `first` upwards; `None` if the node is in recovery.
@@ -138,6 +133,15 @@ pub fn query(namespace: PathBuf, host: Host, statement: String) -> Result<Vec<St
         session.first_column(&statement).await.with_context(|| statement.clone())
     };
     in_namespace(namespace, run)?.join().expect("the query thread does not panic")
+}
+
+/// The first column of each row.
+pub(crate) fn first_column(messages: &[SimpleQueryMessage]) -> Vec<String> {
+    let text = |message: &SimpleQueryMessage| match message {
+        SimpleQueryMessage::Row(row) => row.get(0).map(String::from),
+        _ => None,
+    };
+    messages.iter().filter_map(text).collect()
 }
 
 /// Acknowledged rows that the final primary lacks.

@@ -10,8 +10,7 @@ use super::etcd;
 use crate::host::Service;
 use crate::host::volume::Volume;
 use crate::lab::logs::RejoinMethod;
-use crate::network::{Host, NODES, Rule};
-use crate::supervisor::protocol::Request;
+use crate::network::{NODES, Rule};
 use crate::system::processes::{Signal, Target};
 use crate::system::time::Timestamp;
 
@@ -382,7 +381,7 @@ fn kill(ctx: &mut FaultContext, targets: &[Target]) -> Result<()> {
 
 fn agent_outage(ctx: &mut FaultContext) -> Result<()> {
     let primary = ctx.primary()?;
-    ctx.set_enabled(primary, Service::Agent, false)?;
+    ctx.lab().set_enabled(primary, Service::Agent, false)?;
     ctx.signal(primary, &[Target::Agent], Signal::Kill)?;
     ctx.sleep(20);
     ctx.start(primary, Service::Agent)
@@ -397,7 +396,7 @@ fn agent_frozen(ctx: &mut FaultContext) -> Result<()> {
 
 fn primary_host_loss(ctx: &mut FaultContext, with_etcd_leader: bool) -> Result<()> {
     let primary = ctx.primary()?;
-    ctx.place_etcd_leader(primary, with_etcd_leader)?;
+    ctx.etcd().place_leader(primary, with_etcd_leader)?;
     ctx.power_off(primary)?;
     ctx.sleep(10);
     ctx.power_on(primary)
@@ -408,7 +407,7 @@ fn primary_host_loss(ctx: &mut FaultContext, with_etcd_leader: bool) -> Result<(
 fn primary_loss_with_replay_paused(ctx: &mut FaultContext) -> Result<()> {
     let primary = ctx.primary()?;
     let standbys = NODES.into_iter().filter(|host| *host != primary);
-    ctx.place_etcd_leader(primary, false)?;
+    ctx.etcd().place_leader(primary, false)?;
     for standby in standbys.clone() {
         ctx.clients.query(standby, "select pg_wal_replay_pause()")?;
     }
@@ -426,7 +425,7 @@ fn primary_loss_with_replay_paused(ctx: &mut FaultContext) -> Result<()> {
 
 fn primary_partition(ctx: &mut FaultContext, with_etcd_leader: bool) -> Result<()> {
     let primary = ctx.primary()?;
-    ctx.place_etcd_leader(primary, with_etcd_leader)?;
+    ctx.etcd().place_leader(primary, with_etcd_leader)?;
     ctx.isolate(primary)?;
     ctx.sleep(15);
     ctx.heal()
@@ -434,9 +433,9 @@ fn primary_partition(ctx: &mut FaultContext, with_etcd_leader: bool) -> Result<(
 
 fn primary_cut_from_etcd(ctx: &mut FaultContext) -> Result<()> {
     let primary = ctx.primary()?;
-    ctx.place_etcd_leader(primary, false)?;
+    ctx.etcd().place_leader(primary, false)?;
     let rules = Rule::isolate(primary).into_iter().map(|rule| Rule { ports: ETCD_PORTS.to_vec(), ..rule });
-    let at = ctx.lab.set_rules(rules.collect())?;
+    let at = ctx.lab().set_rules(rules.collect())?;
     ctx.record(at, format!("{primary} cut off from the other etcd members"));
     ctx.sleep(15);
     ctx.heal()
@@ -446,11 +445,11 @@ fn primary_cut_from_etcd(ctx: &mut FaultContext) -> Result<()> {
 /// afterwards.
 fn disk_full(ctx: &mut FaultContext) -> Result<()> {
     let before = ctx.primary()?;
-    let host = ctx.other_than(before);
-    ctx.place_etcd_leader(host, false)?;
-    ctx.lab.request(Request::Power(host, false))?;
-    let volume = Volume::mount(&ctx.lab.name, host)?;
-    ctx.lab.request(Request::Power(host, true))?;
+    let host = before.others()[0];
+    ctx.etcd().place_leader(host, false)?;
+    ctx.lab().power(host, false)?;
+    let volume = Volume::mount(&ctx.lab().name, host)?;
+    ctx.lab().power(host, true)?;
     ctx.wait_until_streaming(host)?;
     // The primary checks only once per second which standbys are streaming.
     ctx.sleep(1);
@@ -462,7 +461,7 @@ fn disk_full(ctx: &mut FaultContext) -> Result<()> {
     volume.free()?;
     ctx.record(Timestamp::now(), format!("space freed on {host}"));
     ctx.wait_until_streaming(host)?;
-    ctx.lab.request(Request::Power(host, false))?;
+    ctx.lab().power(host, false)?;
     volume.unmount()?;
     ctx.power_on(host)
 }
@@ -474,44 +473,37 @@ fn postgres_frozen(ctx: &mut FaultContext) -> Result<()> {
     if ctx.clients.with_history(|history| history.acks.last().is_none_or(|ack| ack.host == primary)) {
         ctx.problems.push(format!("the frozen primary {primary} was not replaced"));
     }
-    thaw(ctx, primary);
+    ctx.lab().thaw(primary, &Target::POSTGRES);
     Ok(())
-}
-
-/// Resumes the PostgreSQL processes of a host. Processes that were killed in the meantime are skipped.
-fn thaw(ctx: &FaultContext, host: Host) {
-    for target in Target::POSTGRES {
-        let _ = ctx.lab.signal(host, &[target], Signal::Continue);
-    }
 }
 
 fn stopped_while_hung(ctx: &mut FaultContext) -> Result<()> {
     let primary = ctx.primary()?;
     ctx.signal(primary, &Target::POSTGRES, Signal::Stop)?;
     ctx.sleep(1);
-    ctx.set_enabled(primary, Service::Agent, false)?;
+    ctx.lab().set_enabled(primary, Service::Agent, false)?;
     ctx.signal(primary, &[Target::Agent], Signal::Terminate)?;
     ctx.sleep(15);
-    thaw(ctx, primary);
+    ctx.lab().thaw(primary, &Target::POSTGRES);
     ctx.start(primary, Service::Agent)
 }
 
 fn standby_host_loss(ctx: &mut FaultContext) -> Result<()> {
-    let standby = ctx.other_than(ctx.primary()?);
-    ctx.place_etcd_leader(standby, false)?;
+    let standby = ctx.primary()?.others()[0];
+    ctx.etcd().place_leader(standby, false)?;
     ctx.power_off(standby)?;
     ctx.sleep(10);
     ctx.power_on(standby)
 }
 
 fn standby_killed(ctx: &mut FaultContext) -> Result<()> {
-    let standby = ctx.other_than(ctx.primary()?);
+    let standby = ctx.primary()?.others()[0];
     ctx.signal(standby, &[Target::Postmaster], Signal::Kill)
 }
 
 fn standby_cut_off(ctx: &mut FaultContext) -> Result<()> {
-    let standby = ctx.other_than(ctx.primary()?);
-    ctx.place_etcd_leader(standby, false)?;
+    let standby = ctx.primary()?.others()[0];
+    ctx.etcd().place_leader(standby, false)?;
     ctx.isolate(standby)?;
     ctx.sleep(10);
     ctx.heal()
@@ -519,21 +511,21 @@ fn standby_cut_off(ctx: &mut FaultContext) -> Result<()> {
 
 fn standby_wal_removed(ctx: &mut FaultContext) -> Result<()> {
     let primary = ctx.primary()?;
-    let standby = ctx.other_than(primary);
-    ctx.place_etcd_leader(standby, false)?;
+    let standby = primary.others()[0];
+    ctx.etcd().place_leader(standby, false)?;
     ctx.power_off(standby)?;
     ctx.recycle_wal(primary)?;
     ctx.power_on(standby)
 }
 
 fn standby_reinit(ctx: &mut FaultContext) -> Result<()> {
-    let standby = ctx.other_than(ctx.primary()?);
+    let standby = ctx.primary()?.others()[0];
     ctx.reinitialize(standby)
 }
 
 fn agent_stopped(ctx: &mut FaultContext) -> Result<()> {
     let primary = ctx.primary()?;
-    ctx.set_enabled(primary, Service::Agent, false)?;
+    ctx.lab().set_enabled(primary, Service::Agent, false)?;
     ctx.signal(primary, &[Target::Agent], Signal::Terminate)?;
     ctx.sleep(10);
     ctx.start(primary, Service::Agent)
@@ -543,15 +535,15 @@ fn agent_stopped(ctx: &mut FaultContext) -> Result<()> {
 fn maintenance_outage(ctx: &mut FaultContext) -> Result<()> {
     let primary = ctx.primary()?;
     ctx.command(primary, &["pause", "--reason", "a new etcd"])?;
-    ctx.set_enabled(primary, Service::Agent, false)?;
+    ctx.lab().set_enabled(primary, Service::Agent, false)?;
     ctx.signal(primary, &[Target::Agent], Signal::Terminate)?;
-    ctx.wait_for_agent_exit(primary)?;
-    NODES.into_iter().try_for_each(|host| ctx.set_enabled(host, Service::Etcd, false))?;
+    ctx.wait_for_agent_exit(primary);
+    NODES.into_iter().try_for_each(|host| ctx.lab().set_enabled(host, Service::Etcd, false))?;
     NODES.into_iter().try_for_each(|host| ctx.signal(host, &[Target::Etcd], Signal::Kill))?;
     ctx.sleep(10);
     NODES.into_iter().try_for_each(|host| ctx.start(host, Service::Etcd))?;
     ctx.start(primary, Service::Agent)?;
-    ctx.etcd()?.wait_until_complete()?;
+    ctx.etcd().wait_until_complete()?;
     ctx.command(primary, &["resume"])
 }
 
@@ -568,20 +560,20 @@ fn maintenance_restart(ctx: &mut FaultContext) -> Result<()> {
 fn host_shut_down(ctx: &mut FaultContext, agent_first: bool) -> Result<()> {
     let primary = ctx.primary()?;
     if agent_first {
-        ctx.set_enabled(primary, Service::Agent, false)?;
+        ctx.lab().set_enabled(primary, Service::Agent, false)?;
         ctx.signal(primary, &[Target::Agent], Signal::Terminate)?;
-        ctx.wait_for_agent_exit(primary)?;
+        ctx.wait_for_agent_exit(primary);
     }
     ctx.shut_down(primary)?;
     ctx.sleep(10);
     ctx.power_on(primary)?;
-    ctx.set_enabled(primary, Service::Etcd, true)?;
+    ctx.lab().set_enabled(primary, Service::Etcd, true)?;
     ctx.start(primary, Service::Agent)
 }
 
 fn flapping(ctx: &mut FaultContext) -> Result<()> {
     let host = ctx.primary()?;
-    ctx.place_etcd_leader(host, true)?;
+    ctx.etcd().place_leader(host, true)?;
     for _ in 0..5 {
         ctx.isolate(host)?;
         std::thread::sleep(Duration::from_millis(1_500));
@@ -595,7 +587,7 @@ fn flapping(ctx: &mut FaultContext) -> Result<()> {
 /// is given.
 fn failover_accept_loss(ctx: &mut FaultContext) -> Result<()> {
     let primary = ctx.primary()?;
-    ctx.place_etcd_leader(primary, false)?;
+    ctx.etcd().place_leader(primary, false)?;
     ctx.cut_replication(primary)?;
     ctx.write_wal(primary, 4 << 20)?;
     // Wait until a heartbeat has published the primary's WAL position.
@@ -604,7 +596,7 @@ fn failover_accept_loss(ctx: &mut FaultContext) -> Result<()> {
     let expiry = Timestamp::now().plus(ctx.lease()?);
     ctx.sleep(12);
     ctx.expect_no_writes_after(expiry);
-    let other = ctx.other_than(primary);
+    let other = primary.others()[0];
     ctx.refused(other, &["failover"], "--accept-loss")?;
     ctx.command(other, &["failover", "--accept-loss"])?;
     ctx.power_on(primary)
@@ -612,42 +604,26 @@ fn failover_accept_loss(ctx: &mut FaultContext) -> Result<()> {
 
 fn switchover(ctx: &mut FaultContext) -> Result<()> {
     let primary = ctx.primary()?;
-    let candidate = ctx.successor(primary)?;
+    let candidate = ctx.successor(primary);
     ctx.switchover(primary, candidate)
 }
 
 /// The partitioned standby cannot confirm the end of the WAL, and the switchover must not wait for it.
 fn switchover_during_partition(ctx: &mut FaultContext) -> Result<()> {
     let primary = ctx.primary()?;
-    let candidate = ctx.other_than(primary);
+    let candidate = primary.others()[0];
     let third = NODES.into_iter().find(|host| ![primary, candidate].contains(host));
     let third = third.expect("there are three nodes");
-    ctx.place_etcd_leader(third, false)?;
+    ctx.etcd().place_leader(third, false)?;
     ctx.isolate(third)?;
     ctx.sleep(1);
     ctx.switchover(primary, candidate)?;
     ctx.heal()
 }
 
-/// Deletes all etcd and PostgreSQL data. Call this before starting the measuring clients, because the new
-/// cluster restarts at timeline 1.
-pub fn wipe_cluster(ctx: &FaultContext) -> Result<()> {
-    let all = |request: fn(Host) -> Request| -> Result<()> {
-        NODES.into_iter().try_for_each(|host| ctx.lab.request(request(host)).map(drop))
-    };
-    all(|host| Request::Service(host, Service::Agent, false))?;
-    all(|host| Request::Power(host, false))?;
-    all(Request::Wipe)?;
-    all(|host| Request::Power(host, true))?;
-    if ctx.lab.has_managed_etcd() {
-        return ctx.lab.managed_etcd(NODES[0]).allow_bootstrap();
-    }
-    ctx.etcd()?.wait_until_complete()
-}
-
 fn bootstrap(ctx: &mut FaultContext) -> Result<()> {
     let at = Timestamp::now();
-    ctx.lab.start_agents()?;
+    ctx.lab().start_agents()?;
     ctx.record(at, "agents started on three empty nodes");
     Ok(())
 }

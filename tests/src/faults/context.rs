@@ -1,21 +1,19 @@
 //! The operations available to a fault's script, and the record of its actions.
 
-use std::process::{Command, Stdio};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::client::{Clients, Etcd, http};
+use crate::client::{Clients, Etcd};
+use crate::cluster::Cluster;
 use crate::host::Service;
 use crate::lab::Lab;
-use crate::lab::shell::Shell;
+use crate::lab::shell::{Output, poll, poll_until};
 use crate::network::{Action, Host, NODES, Peer, Rule};
-use crate::supervisor::protocol::Request;
 use crate::system::processes::{Signal, Target};
 use crate::system::time::Timestamp;
-use crate::system::{paths, postgres};
 
 /// etcd's client and peer ports.
 pub const ETCD_PORTS: [u16; 2] = [2379, 2380];
@@ -23,8 +21,8 @@ pub const ETCD_PORTS: [u16; 2] = [2379, 2380];
 /// The port of PostgreSQL.
 const POSTGRES_PORT: u16 = 5432;
 
-/// The time within which an agent must exit after SIGTERM.
-const STOP_TIMEOUT: Duration = Duration::from_secs(10);
+/// The seconds within which an agent must exit after SIGTERM.
+const STOP_TIMEOUT: u64 = 10;
 
 /// The agent's default `ttl` in seconds.
 const TTL_DEFAULT: u64 = 5;
@@ -53,8 +51,8 @@ pub struct FaultEvent {
 /// The running cluster and clients on which a fault's script operates.
 #[derive(Debug)]
 pub struct FaultContext<'a> {
-    /// The lab that runs the cluster.
-    pub lab: &'a Lab,
+    /// The cluster.
+    pub cluster: &'a Cluster,
     /// The clients that observe the cluster.
     pub clients: &'a Clients,
     /// The actions performed so far, starting with the fault itself.
@@ -63,7 +61,17 @@ pub struct FaultContext<'a> {
     pub problems: Vec<String>,
 }
 
-impl FaultContext<'_> {
+impl<'a> FaultContext<'a> {
+    /// A context in which nothing has happened yet.
+    pub fn new(cluster: &'a Cluster, clients: &'a Clients) -> FaultContext<'a> {
+        FaultContext { cluster, clients, events: Vec::new(), problems: Vec::new() }
+    }
+
+    /// The lab that runs the cluster.
+    pub fn lab(&self) -> &'a Lab {
+        self.cluster.lab()
+    }
+
     /// Records an action.
     pub fn record(&mut self, at: Timestamp, description: impl Into<String>) {
         self.events.push(FaultEvent { at, description: description.into(), repair: false });
@@ -81,57 +89,23 @@ impl FaultContext<'_> {
 
     /// Waits up to 10 s until exactly one node reports itself as the primary, and returns it.
     pub fn primary(&self) -> Result<Host> {
-        let end = Instant::now() + Duration::from_secs(10);
-        loop {
-            if let Some(primary) = self.clients.nodes().primary() {
-                return Ok(primary);
-            }
-            if Instant::now() > end {
-                bail!("no single node reported itself as the primary within 10 s");
-            }
-            std::thread::sleep(Duration::from_millis(50));
-        }
-    }
-
-    /// The first node other than `host`.
-    pub fn other_than(&self, host: Host) -> Host {
-        *NODES.iter().find(|node| **node != host).expect("there are three nodes")
+        poll("exactly one primary", 10, || Ok(self.clients.nodes().primary()))
     }
 
     /// A standby that can take over from `primary`: a synchronous one if there is any.
-    pub fn successor(&self, primary: Host) -> Result<Host> {
-        for host in NODES.into_iter().filter(|host| *host != primary) {
-            if self.is_synchronous_standby(host)? {
-                return Ok(host);
-            }
-        }
-        Ok(self.other_than(primary))
+    pub fn successor(&self, primary: Host) -> Host {
+        let standbys = primary.others();
+        *standbys.iter().find(|host| self.is_synchronous_standby(**host)).unwrap_or(&standbys[0])
     }
 
     /// An etcd client on the client host.
-    pub fn etcd(&self) -> Result<Etcd> {
-        Etcd::new(self.lab)
-    }
-
-    /// Sends a REST request from the client host, with a timeout in seconds.
-    fn rest(&self, host: Host, path: &str, body: Option<&Value>, seconds: u64) -> Result<http::Response> {
-        let client = self.etcd()?;
-        client.block_on(client.http.call(host, http::REST_PORT, path, body, Duration::from_secs(seconds)))?
-    }
-
-    /// Moves etcd's leader onto `host` if `colocated` is true, and away from it otherwise.
-    pub fn place_etcd_leader(&self, host: Host, colocated: bool) -> Result<()> {
-        let (etcd, leader) = (self.etcd()?, self.etcd()?.leader()?);
-        match (colocated, leader == host) {
-            (true, false) => etcd.move_leader(host),
-            (false, true) => etcd.move_leader(self.other_than(host)),
-            (true, true) | (false, false) => Ok(()),
-        }
+    pub fn etcd(&self) -> &'a Etcd {
+        self.cluster.etcd()
     }
 
     /// Signals processes and records the action.
     pub fn signal(&mut self, host: Host, targets: &[Target], signal: Signal) -> Result<()> {
-        let at = self.lab.signal(host, targets, signal)?;
+        let at = self.lab().signal(host, targets, signal)?;
         let names: Vec<String> = targets.iter().map(|target| target.to_string()).collect();
         let verb = match signal {
             Signal::Kill => "killed",
@@ -144,115 +118,83 @@ impl FaultContext<'_> {
         Ok(())
     }
 
-    /// Enables a service (start it and restart it on exit) or disables it (do not restart it).
-    pub fn set_enabled(&self, host: Host, service: Service, enabled: bool) -> Result<()> {
-        self.lab.request(Request::Service(host, service, enabled)).map(drop)
-    }
-
     /// Starts a service again and records the repair.
     pub fn start(&mut self, host: Host, service: Service) -> Result<()> {
         let at = Timestamp::now();
-        self.set_enabled(host, service, true)?;
+        self.lab().set_enabled(host, service, true)?;
         self.record_repair(at, format!("{service} of {host} started again"));
         Ok(())
     }
 
     /// Simulates the loss of a host: cuts its network and kills all its processes.
     pub fn power_off(&mut self, host: Host) -> Result<()> {
-        let at = self.lab.set_rules(Rule::isolate(host))?;
-        self.lab.request(Request::Power(host, false))?;
+        let at = self.lab().set_rules(Rule::isolate(host))?;
+        self.lab().power(host, false)?;
         self.record(at, format!("{host} lost: all processes killed, links cut"));
         Ok(())
     }
 
     /// Restores the network and powers a host on, which starts its enabled services.
     pub fn power_on(&mut self, host: Host) -> Result<()> {
-        let at = self.lab.set_rules(Vec::new())?;
-        self.lab.request(Request::Power(host, true))?;
+        let at = self.lab().set_rules(Vec::new())?;
+        self.lab().power(host, true)?;
         self.record_repair(at, format!("{host} started again"));
         Ok(())
     }
 
     /// Sends SIGTERM to all processes of a host, waits for the agent to exit and powers the host off.
     pub fn shut_down(&mut self, host: Host) -> Result<()> {
-        let at = self.lab.shut_down(host)?;
+        let at = self.lab().shut_down(host)?;
         self.record(at, format!("all processes of {host} sent SIGTERM"));
-        self.wait_for_agent_exit(host)?;
-        self.lab.request(Request::Power(host, false))?;
+        self.wait_for_agent_exit(host);
+        self.lab().power(host, false)?;
         self.record(Timestamp::now(), format!("{host} is down"));
         Ok(())
     }
 
     /// Waits for a host's agent to exit after SIGTERM, and records a problem if it takes too long.
-    pub fn wait_for_agent_exit(&mut self, host: Host) -> Result<()> {
-        let end = Instant::now() + STOP_TIMEOUT;
-        let runs = |host| -> Result<bool> {
-            let status = self.lab.status()?;
-            Ok(status.hosts.iter().any(|status| status.host == host && status.agent.is_some()))
-        };
-        while runs(host)? {
-            if Instant::now() > end {
-                self.problems
-                    .push(format!("the agent of {host} did not exit within {} s", STOP_TIMEOUT.as_secs()));
-                break;
-            }
-            std::thread::sleep(Duration::from_millis(20));
+    pub fn wait_for_agent_exit(&mut self, host: Host) {
+        let has_exited = || Ok(self.cluster.node(host).processes()?.agent.is_none());
+        if let Err(error) = poll_until(&format!("the agent of {host} exits"), STOP_TIMEOUT, has_exited) {
+            self.problems.push(format!("{error:#}"));
         }
-        Ok(())
     }
 
     /// Runs a `primacy` command on a host as the user postgres and records its output. The command must
     /// succeed.
     pub fn command(&mut self, host: Host, args: &[&str]) -> Result<()> {
-        match self.primacy(host, args)? {
-            (true, _) => Ok(()),
-            (false, output) => bail!("primacy {} on {host}: {output}", args.join(" ")),
-        }
+        let output = self.primacy(host, args)?;
+        output.checked().map(drop).with_context(|| format!("primacy {} on {host}", args.join(" ")))
     }
 
     /// Restarts PostgreSQL with `pg_ctl` on the host, bypassing the agent.
     pub fn restart_with_pg_ctl(&mut self, host: Host) -> Result<()> {
-        let directory = paths::lab_dir(&self.lab.name).join(host.to_string()).join("postgres");
-        let hosts = self.lab.status()?.hosts;
-        let guard = hosts.into_iter().find(|status| status.host == host).and_then(|status| status.guard);
-        let guard = guard.with_context(|| format!("no guard on {host}"))?;
-        let output = Command::new("nsenter")
-            .args([&format!("--target={guard}"), "--mount", "--pid", "--net", "--uts"])
-            .args(["setpriv", "--reuid=postgres", "--regid=postgres", "--init-groups"])
-            .arg(postgres::bin_dir()?.join("pg_ctl"))
-            .args(["restart", "--wait", "--mode=fast", "--pgdata"])
-            .arg(directory.join("data"))
-            .arg("--log")
-            .arg(directory.join("data.run/postgres.log"))
-            .current_dir("/")
-            .stdin(Stdio::null())
-            .output()
-            .context("run nsenter")?;
-        let text = String::from_utf8_lossy(&output.stdout).trim().replace('\n', " ");
-        self.record(Timestamp::now(), format!("pg_ctl restart on {host}: {text}"));
-        if output.status.success() { Ok(()) } else { bail!("{}", String::from_utf8_lossy(&output.stderr)) }
+        let node = self.cluster.node(host);
+        ensure!(node.processes()?.guard.is_some(), "no guard on {host}");
+        let output =
+            node.try_run(&["pg_ctl", "restart", "--wait", "--mode=fast", "--log=data.run/postgres.log"])?;
+        self.record(
+            Timestamp::now(),
+            format!("pg_ctl restart on {host}: {}", output.text.replace('\n', " ")),
+        );
+        output.checked().map(drop)
     }
 
     /// Runs a `primacy` command that must fail with a message that mentions `remedy`.
     pub fn refused(&mut self, host: Host, args: &[&str], remedy: &str) -> Result<()> {
-        let (succeeded, output) = self.primacy(host, args)?;
-        if succeeded || !output.contains(remedy) {
+        let output = self.primacy(host, args)?;
+        if output.success || !output.text.contains(remedy) {
             self.problems
                 .push(format!("primacy {} should have failed and suggested {remedy}", args.join(" ")));
         }
         Ok(())
     }
 
-    /// Runs a `primacy` command, records it, and returns whether it succeeded and its output.
-    fn primacy(&mut self, host: Host, args: &[&str]) -> Result<(bool, String)> {
-        let directory = paths::lab_dir(&self.lab.name);
-        let program = directory.join("bin/primacy").display().to_string();
-        let file = format!("--config-file={}", directory.join(host.to_string()).join("agent.yml").display());
-        // Commands that read a PID file must run in the host's PID namespace.
-        let output =
-            Shell::new(&self.lab.name, host).try_run(&[&[program.as_str()], args, &[&file]].concat())?;
+    /// Runs a `primacy` command and records it.
+    fn primacy(&mut self, host: Host, args: &[&str]) -> Result<Output> {
+        let output = self.cluster.node(host).cli(args)?;
         self.record(Timestamp::now(), format!("primacy {} on {host}: {}", args.join(" "), output.text));
-        Ok((output.success, output.text))
+        Ok(output)
     }
 
     /// Switches to quorum mode with `acks` synchronous standbys, or to asynchronous mode if `acks` is 0.
@@ -260,19 +202,14 @@ impl FaultContext<'_> {
         let mode = if acks > 0 { "synchronous_mode=quorum" } else { "synchronous_mode=off" };
         let (primary, count) = (self.primary()?, format!("synchronous_node_count={}", acks.max(1)));
         self.edit_config(primary, &[mode, &count])?;
-        let standby = self.other_than(primary);
-        self.wait_for_setting(mode, |ctx| Ok(ctx.is_synchronous_standby(standby)? == (acks > 0)))
+        poll_until(mode, 20, || Ok(self.is_synchronous_standby(primary.others()[0]) == (acks > 0)))
     }
 
     /// Sets `failsafe_mode` and waits until all agents have applied it.
-    pub fn set_failsafe_mode(&mut self, count: bool) -> Result<()> {
-        let mode = if count { "failsafe_mode=on" } else { "failsafe_mode=off" };
+    pub fn set_failsafe_mode(&mut self, is_on: bool) -> Result<()> {
+        let mode = if is_on { "failsafe_mode=on" } else { "failsafe_mode=off" };
         self.edit_config(self.primary()?, &[mode])?;
-        self.wait_for_setting(mode, |ctx| {
-            let responses: Result<Vec<bool>> =
-                NODES.into_iter().map(|host| ctx.returns_ok(host, "/failsafe")).collect();
-            Ok(responses?.into_iter().all(|response| response == count))
-        })
+        poll_until(mode, 20, || Ok(NODES.iter().all(|host| self.returns_ok(*host, "/failsafe") == is_on)))
     }
 
     fn edit_config(&mut self, host: Host, changes: &[&str]) -> Result<()> {
@@ -281,34 +218,19 @@ impl FaultContext<'_> {
         self.command(host, &args)
     }
 
-    fn wait_for_setting(&self, setting: &str, in_force: impl Fn(&Self) -> Result<bool>) -> Result<()> {
-        let end = Instant::now() + Duration::from_secs(20);
-        while !in_force(self)? {
-            if Instant::now() > end {
-                bail!("{setting} did not take effect within 20 s");
-            }
-            std::thread::sleep(Duration::from_millis(50));
-        }
-        Ok(())
-    }
-
     /// Whether the standby is synchronous or a member of the commit quorum.
-    fn is_synchronous_standby(&self, standby: Host) -> Result<bool> {
-        Ok(self.returns_ok(standby, "/sync")? || self.returns_ok(standby, "/quorum")?)
+    fn is_synchronous_standby(&self, standby: Host) -> bool {
+        self.returns_ok(standby, "/sync") || self.returns_ok(standby, "/quorum")
     }
 
     /// Whether a GET request to a member's REST API returns 200.
-    fn returns_ok(&self, host: Host, path: &str) -> Result<bool> {
-        Ok(self.rest(host, path, None, 2).is_ok_and(|response| response.code == 200))
+    fn returns_ok(&self, host: Host, path: &str) -> bool {
+        self.cluster.node(host).is_ok_for_client(path, Duration::from_secs(2))
     }
 
     /// Drops all replication traffic between `primary` and the other nodes.
     pub fn cut_replication(&mut self, primary: Host) -> Result<()> {
-        let one_way = |from, to| Rule { from, to, ports: vec![POSTGRES_PORT], action: Action::Drop };
-        let others = NODES.into_iter().filter(|host| *host != primary).map(Peer::Only);
-        let leader = Peer::Only(primary);
-        let rules = others.flat_map(|other| [one_way(leader, other), one_way(other, leader)]).collect();
-        let at = self.lab.set_rules(rules)?;
+        let at = self.lab().set_rules(replication_rules(primary))?;
         self.record(at, format!("replication from {primary} cut"));
         Ok(())
     }
@@ -327,7 +249,8 @@ impl FaultContext<'_> {
             request(KEPT_SEGMENTS)?.pop().context("a setting")?.parse().context("a number")?;
         for _ in 0..segments + 3 {
             request("select pg_logical_emit_message(false, 'lab', 'on'); select pg_switch_wal()")?;
-            self.wait_for_standbys(primary)?;
+            // Recycling WAL must not break a connected standby.
+            poll_until("the standbys catch up", 20, || Ok(request(LAGGING_STANDBYS)?.is_empty()))?;
         }
         request("checkpoint")?;
         let is_there = format!("select name from pg_ls_waldir() where name = '{needed}'");
@@ -343,22 +266,9 @@ impl FaultContext<'_> {
         Ok(())
     }
 
-    /// Waits until all connected standbys are within one segment of the primary, so that recycling WAL does
-    /// not break them.
-    fn wait_for_standbys(&self, primary: Host) -> Result<()> {
-        let end = Instant::now() + Duration::from_secs(20);
-        while !self.clients.query(primary, LAGGING_STANDBYS)?.is_empty() {
-            if Instant::now() > end {
-                bail!("a standby did not catch up with {primary} within 20 s");
-            }
-            std::thread::sleep(Duration::from_millis(20));
-        }
-        Ok(())
-    }
-
     /// The lease duration (`ttl`) that the cluster was bootstrapped with.
     pub fn lease(&self) -> Result<Duration> {
-        let dynamic = self.lab.status()?.dynamic;
+        let dynamic = self.lab().status()?.dynamic;
         let set = dynamic.iter().find(|(key, _)| key == "ttl").map(|(_, value)| value.parse());
         Ok(Duration::from_secs(set.transpose().context("the ttl of this lab")?.unwrap_or(TTL_DEFAULT)))
     }
@@ -376,29 +286,38 @@ impl FaultContext<'_> {
 
     /// Cuts a host off from all others.
     pub fn isolate(&mut self, host: Host) -> Result<()> {
-        let at = self.lab.set_rules(Rule::isolate(host))?;
+        let at = self.lab().set_rules(Rule::isolate(host))?;
         self.record(at, format!("{host} cut off from all others"));
         Ok(())
     }
 
     /// Removes all network rules.
     pub fn heal(&mut self) -> Result<()> {
-        let at = self.lab.set_rules(Vec::new())?;
+        let at = self.lab().set_rules(Vec::new())?;
         self.record_repair(at, "network healed");
+        Ok(())
+    }
+
+    /// Sends a POST request from the client host and records the response. Any other status than 200 is a problem.
+    fn post(&mut self, host: Host, path: &str, body: &Value, seconds: u64) -> Result<()> {
+        let response = self.cluster.node(host).call(path, Some(body), Duration::from_secs(seconds));
+        let response = response.with_context(|| format!("POST {path}"))?;
+        let text: String = response.text.trim().chars().take(60).collect();
+        self.record(Timestamp::now(), format!("HTTP {}: {text}", response.code));
+        if response.code != 200 {
+            self.problems.push(format!(
+                "POST {path} returned HTTP {}: {}",
+                response.code,
+                response.text.trim()
+            ));
+        }
         Ok(())
     }
 
     /// Requests a switchover from the primary's agent, and checks the response and the new primary.
     pub fn switchover(&mut self, from: Host, to: Host) -> Result<()> {
-        let at = Timestamp::now();
-        self.record(at, format!("switchover from {from} to {to} requested"));
-        let body = json!({ "leader": from.to_string(), "candidate": to.to_string() });
-        let response = self.rest(from, "/switchover", Some(&body), 40).context("request a switchover")?;
-        let text: String = response.text.trim().chars().take(60).collect();
-        self.record(Timestamp::now(), format!("HTTP {}: {text}", response.code));
-        if response.code != 200 {
-            self.problems.push(format!("the switchover returned HTTP {}: {text}", response.code));
-        }
+        self.record(Timestamp::now(), format!("switchover from {from} to {to} requested"));
+        self.post(from, "/switchover", &json!({ "leader": from, "candidate": to }), 40)?;
         if self.primary()? != to {
             self.problems.push(format!("{to} is not the primary after the switchover"));
         }
@@ -407,28 +326,15 @@ impl FaultContext<'_> {
 
     /// Requests a re-clone from a standby's agent and waits until it has begun.
     pub fn reinitialize(&mut self, standby: Host) -> Result<()> {
-        let at = Timestamp::now();
-        self.record(at, format!("re-clone of {standby} requested"));
-        let response =
-            self.rest(standby, "/reinitialize", Some(&json!({})), 10).context("request a re-clone")?;
-        let text = response.text.trim();
-        self.record(Timestamp::now(), format!("HTTP {}: {text}", response.code));
-        if response.code != 200 {
-            self.problems.push(format!("the re-clone request returned HTTP {}: {text}", response.code));
-        }
-        self.wait_for_reclone_start(standby)
+        self.record(Timestamp::now(), format!("re-clone of {standby} requested"));
+        self.post(standby, "/reinitialize", &json!({}), 10)?;
+        // Otherwise the cluster could count as recovered before the re-clone begins.
+        poll_until(&format!("{standby} begins the re-clone"), 10, || Ok(!self.streams(standby)))
     }
 
     /// Waits until a standby's agent reports that it is streaming.
     pub fn wait_until_streaming(&self, standby: Host) -> Result<()> {
-        let end = Instant::now() + Duration::from_secs(60);
-        while !self.streams(standby) {
-            if Instant::now() > end {
-                bail!("{standby} did not start streaming within 60 s");
-            }
-            std::thread::sleep(Duration::from_millis(50));
-        }
-        Ok(())
+        poll_until(&format!("{standby} streams"), 60, || Ok(self.streams(standby)))
     }
 
     fn streams(&self, standby: Host) -> bool {
@@ -438,34 +344,15 @@ impl FaultContext<'_> {
             .iter()
             .any(|(host, status)| *host == standby && status.as_ref().is_some_and(|status| status.streaming))
     }
+}
 
-    /// Waits until the standby stops streaming. Otherwise the cluster could count as recovered before the
-    /// re-clone begins.
-    fn wait_for_reclone_start(&self, standby: Host) -> Result<()> {
-        let end = Instant::now() + Duration::from_secs(10);
-        while self.streams(standby) {
-            if Instant::now() > end {
-                bail!("{standby} did not begin the re-clone within 10 s");
-            }
-            std::thread::sleep(Duration::from_millis(20));
-        }
-        Ok(())
-    }
-
-    /// Undoes any fault that a script left in place: restores the network, power and services, and resumes
-    /// frozen processes.
-    pub fn repair(&self) -> Result<()> {
-        self.lab.set_rules(Vec::new())?;
-        for host in NODES {
-            self.lab.request(Request::Power(host, true))?;
-            for service in [Service::Etcd, Service::Agent] {
-                self.set_enabled(host, service, true)?;
-            }
-            for target in Target::ALL {
-                // The only possible error is that the process does not exist, which needs no repair.
-                let _ = self.lab.signal(host, &[target], Signal::Continue);
-            }
-        }
-        Ok(())
-    }
+/// The rules that drop replication traffic between `host` and the other nodes. The client can still connect.
+pub(super) fn replication_rules(host: Host) -> Vec<Rule> {
+    let rule = |from, to| Rule {
+        from: Peer::Only(from),
+        to: Peer::Only(to),
+        ports: vec![POSTGRES_PORT],
+        action: Action::Drop,
+    };
+    host.others().into_iter().flat_map(|other| [rule(host, other), rule(other, host)]).collect()
 }

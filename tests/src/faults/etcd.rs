@@ -8,7 +8,7 @@ use super::context::{ETCD_PORTS, FaultContext};
 use super::slow_fsync::SlowFsync;
 use crate::host::Service;
 use crate::lab::logs::AgentLogs;
-use crate::lab::shell::{Shell, wait_for, wait_until};
+use crate::lab::shell::{wait_for, wait_until};
 use crate::network::{Action, Host, NODES, Peer, Rule};
 use crate::system::processes::{Signal, Target};
 use crate::system::time::Timestamp;
@@ -23,15 +23,15 @@ const TUNING_TIMEOUT: u64 = 240;
 const STEADY_SECONDS: u64 = 30;
 
 pub(super) fn leader_partition(ctx: &mut FaultContext) -> Result<()> {
-    let standby = ctx.other_than(ctx.primary()?);
-    ctx.place_etcd_leader(standby, true)?;
+    let standby = ctx.primary()?.others()[0];
+    ctx.etcd().place_leader(standby, true)?;
     ctx.isolate(standby)?;
     ctx.sleep(10);
     ctx.heal()
 }
 
 pub(super) fn leader_freeze(ctx: &mut FaultContext) -> Result<()> {
-    let leader = ctx.etcd()?.leader()?;
+    let leader = ctx.etcd().leader()?;
     ctx.signal(leader, &[Target::Etcd], Signal::Stop)?;
     ctx.sleep(10);
     ctx.signal(leader, &[Target::Etcd], Signal::Continue)
@@ -39,7 +39,7 @@ pub(super) fn leader_freeze(ctx: &mut FaultContext) -> Result<()> {
 
 pub(super) fn outage(ctx: &mut FaultContext) -> Result<()> {
     for host in NODES {
-        ctx.set_enabled(host, Service::Etcd, false)?;
+        ctx.lab().set_enabled(host, Service::Etcd, false)?;
     }
     for host in NODES {
         ctx.signal(host, &[Target::Etcd], Signal::Kill)?;
@@ -55,7 +55,7 @@ pub(super) fn outage(ctx: &mut FaultContext) -> Result<()> {
 pub(super) fn data_loss(ctx: &mut FaultContext) -> Result<()> {
     let primary = ctx.primary()?;
     let at = Timestamp::now();
-    ctx.etcd()?.delete_prefix("/")?;
+    ctx.etcd().delete_prefix("/")?;
     ctx.record(at, "all etcd keys deleted");
     ctx.sleep(3);
     ctx.expect_no_writes_after(at.plus(ctx.lease()?));
@@ -68,9 +68,9 @@ pub(super) fn data_loss(ctx: &mut FaultContext) -> Result<()> {
 }
 
 pub(super) fn latency(ctx: &mut FaultContext) -> Result<()> {
-    let at = ctx.lab.set_rules(between_nodes(&[2380], Action::Delay { millis: 300 }))?;
+    let at = ctx.lab().set_rules(between_nodes(&[2380], Action::Delay { millis: 300 }))?;
     ctx.record(at, "etcd round trip delayed to 600 ms");
-    if ctx.lab.has_managed_etcd() {
+    if ctx.lab().has_managed_etcd() {
         expect_tuning(ctx, 600)?;
     } else {
         ctx.sleep(20);
@@ -80,8 +80,8 @@ pub(super) fn latency(ctx: &mut FaultContext) -> Result<()> {
 
 /// A vote takes longer than the default election timeout, so the agents must raise it without a working etcd.
 pub(super) fn election_under_latency(ctx: &mut FaultContext) -> Result<()> {
-    let leader = ctx.etcd()?.leader()?;
-    let at = ctx.lab.set_rules(between_nodes(&ETCD_PORTS, Action::Delay { millis: 600 }))?;
+    let leader = ctx.etcd().leader()?;
+    let at = ctx.lab().set_rules(between_nodes(&ETCD_PORTS, Action::Delay { millis: 600 }))?;
     ctx.record(at, "etcd round trip delayed to 1200 ms");
     ctx.signal(leader, &[Target::Etcd], Signal::Kill)?;
     expect_tuning(ctx, 1_200)?;
@@ -90,12 +90,12 @@ pub(super) fn election_under_latency(ctx: &mut FaultContext) -> Result<()> {
 
 /// Waits until all election timeouts are ten round trips, and checks that etcd then commits writes within a single term.
 fn expect_tuning(ctx: &mut FaultContext, round_trip_ms: u64) -> Result<()> {
-    let etcd = ctx.etcd()?;
+    let etcd = ctx.etcd();
     let first_term = etcd.members()?.iter().map(|member| member.term).max().unwrap_or(0);
     wait_until("the election timeouts are ten round trips", TUNING_TIMEOUT, || {
         has_election_timeouts(ctx, round_trip_ms * 10)
     })?;
-    let timeouts = ctx.lab.etcd_election_timeouts()?;
+    let timeouts = ctx.lab().etcd_election_timeouts()?;
     ctx.record(Timestamp::now(), format!("election timeouts raised to {timeouts:?} ms"));
     etcd.wait_until_complete()?;
     // The leader may still have to move off the primary's host, which takes a term.
@@ -122,7 +122,7 @@ fn expect_tuning(ctx: &mut FaultContext, round_trip_ms: u64) -> Result<()> {
 }
 
 fn has_election_timeouts(ctx: &FaultContext, at_least_ms: u64) -> Result<bool> {
-    let timeouts = ctx.lab.etcd_election_timeouts()?;
+    let timeouts = ctx.lab().etcd_election_timeouts()?;
     ensure!(timeouts.iter().all(|timeout| *timeout >= at_least_ms), "they are {timeouts:?} ms");
     Ok(timeouts.len() == NODES.len())
 }
@@ -137,7 +137,7 @@ fn between_nodes(ports: &[u16], action: Action) -> Vec<Rule> {
 
 pub(super) fn link_flapping(ctx: &mut FaultContext) -> Result<()> {
     for _ in 0..10 {
-        let at = ctx.lab.set_rules(between_nodes(&ETCD_PORTS, Action::Drop))?;
+        let at = ctx.lab().set_rules(between_nodes(&ETCD_PORTS, Action::Drop))?;
         ctx.record(at, "etcd traffic between the nodes dropped");
         std::thread::sleep(Duration::from_millis(1_500));
         ctx.heal()?;
@@ -148,34 +148,26 @@ pub(super) fn link_flapping(ctx: &mut FaultContext) -> Result<()> {
 
 /// The primary must keep running. Agents that manage etcd must name the cause and raise the election timeouts.
 pub(super) fn slow_fsync(ctx: &mut FaultContext) -> Result<()> {
-    let (logs, is_managed) = (AgentLogs::from_now(&ctx.lab.name), ctx.lab.has_managed_etcd());
+    let (logs, is_managed) = (AgentLogs::from_now(&ctx.lab().name), ctx.lab().has_managed_etcd());
     let primary = ctx.primary()?;
-    let postmaster = |ctx: &FaultContext| -> Result<Option<i32>> {
-        Ok(ctx
-            .lab
-            .status()?
-            .hosts
-            .iter()
-            .find(|status| status.host == primary)
-            .and_then(|status| status.postmaster))
-    };
+    let postmaster =
+        |ctx: &FaultContext| ctx.cluster.node(primary).processes().map(|status| status.postmaster);
     let before = postmaster(ctx)?;
     let (mut disk, start) = (SlowFsync::new(Duration::from_millis(300)), Instant::now());
     ctx.record(Timestamp::now(), "each fsync of etcd delayed by 300 ms");
     wait_until("the election timeouts are raised", TUNING_TIMEOUT, || {
-        disk.attach(ctx.lab)?;
+        disk.attach(ctx.lab())?;
         Ok(start.elapsed().as_secs() >= 20
             && (!is_managed || has_election_timeouts(ctx, ELECTION_DEFAULT_MS + 1)?))
     })?;
     // A member that was restarted a moment ago has no measurements yet.
-    let mean =
-        NODES.iter().filter_map(|host| ctx.etcd().ok()?.mean_fsync(*host).ok()).max().unwrap_or_default();
+    let mean = NODES.iter().filter_map(|host| ctx.etcd().mean_fsync(*host).ok()).max().unwrap_or_default();
     ensure!(
         mean > Duration::from_millis(10),
         "the delay had no effect: etcd reports a mean fsync of {mean:?}"
     );
     drop(disk);
-    let timeouts = ctx.lab.etcd_election_timeouts()?;
+    let timeouts = ctx.lab().etcd_election_timeouts()?;
     ctx.record_repair(
         Timestamp::now(),
         format!("fsync no longer delayed; election timeouts {timeouts:?} ms"),
@@ -197,7 +189,7 @@ pub(super) fn member_data_loss(ctx: &mut FaultContext) -> Result<()> {
 pub(super) fn member_replacement(ctx: &mut FaultContext) -> Result<()> {
     replace_member(ctx, |ctx, primary, lost| {
         ctx.command(primary, &["etcd", "remove", &lost.to_string(), "--force"])?;
-        let etcd = ctx.etcd()?;
+        let etcd = ctx.etcd();
         wait_until("two members remain", 30, || Ok(etcd.member_names(primary)?.len() == 2))
     })
 }
@@ -207,12 +199,12 @@ fn replace_member(
     ctx: &mut FaultContext,
     meanwhile: fn(&mut FaultContext, Host, Host) -> Result<()>,
 ) -> Result<()> {
-    let (etcd, primary) = (ctx.etcd()?, ctx.primary()?);
-    let lost = ctx.other_than(primary);
+    let (etcd, primary) = (ctx.etcd(), ctx.primary()?);
+    let lost = primary.others()[0];
     let old = etcd.member(lost)?;
-    ctx.place_etcd_leader(lost, false)?;
+    ctx.etcd().place_leader(lost, false)?;
     ctx.power_off(lost)?;
-    ctx.lab.managed_etcd(lost).wipe()?;
+    ctx.lab().managed_etcd(lost).wipe()?;
     meanwhile(ctx, primary, lost)?;
     ctx.power_on(lost)?;
     etcd.wait_until_complete()?;
@@ -225,16 +217,16 @@ fn replace_member(
 
 /// The two agents without etcd data must wait instead of creating a cluster of their own.
 pub(super) fn quorum_loss(ctx: &mut FaultContext) -> Result<()> {
-    let (etcd, survivor) = (ctx.etcd()?, ctx.primary()?);
+    let (etcd, survivor) = (ctx.etcd(), ctx.primary()?);
     let lost = NODES.into_iter().filter(|host| *host != survivor);
     for host in lost.clone() {
-        ctx.set_enabled(host, Service::Etcd, false)?;
+        ctx.lab().set_enabled(host, Service::Etcd, false)?;
         ctx.signal(host, &[Target::Etcd], Signal::Kill)?;
     }
     ctx.sleep(1);
     for host in lost {
-        ctx.lab.managed_etcd(host).wipe()?;
-        ctx.set_enabled(host, Service::Etcd, true)?;
+        ctx.lab().managed_etcd(host).wipe()?;
+        ctx.lab().set_enabled(host, Service::Etcd, true)?;
     }
     ctx.sleep(10);
     let members = etcd.members()?;
@@ -250,8 +242,8 @@ pub(super) fn quorum_loss(ctx: &mut FaultContext) -> Result<()> {
 /// up their newer etcd data.
 pub(super) fn snapshot_restore(ctx: &mut FaultContext) -> Result<()> {
     let old = ctx.primary()?;
-    let new = ctx.successor(old)?;
-    let snapshot = Shell::new(&ctx.lab.name, new).home().join("etcd-snapshot.db");
+    let new = ctx.successor(old);
+    let snapshot = ctx.cluster.node(new).home().join("etcd-snapshot.db");
     let _ = std::fs::remove_file(&snapshot);
     let snapshot = snapshot.to_str().context("a path in UTF-8")?;
     ctx.command(new, &["etcd", "snapshot", snapshot])?;
@@ -263,13 +255,14 @@ pub(super) fn snapshot_restore(ctx: &mut FaultContext) -> Result<()> {
     ctx.start(new, Service::Agent)?;
     ensure!(wait_for("a primary", 60, || ctx.primary().map(Some))? == new, "{new} is not the primary");
     NODES.into_iter().filter(|host| *host != new).try_for_each(|host| ctx.start(host, Service::Agent))?;
-    ctx.etcd()?.wait_until_complete()
+    ctx.etcd().wait_until_complete()
 }
 
 fn stop_agents(ctx: &mut FaultContext) -> Result<()> {
     for host in NODES {
-        ctx.set_enabled(host, Service::Agent, false)?;
+        ctx.lab().set_enabled(host, Service::Agent, false)?;
         ctx.signal(host, &[Target::Agent], Signal::Terminate)?;
     }
-    NODES.into_iter().try_for_each(|host| ctx.wait_for_agent_exit(host))
+    NODES.into_iter().for_each(|host| ctx.wait_for_agent_exit(host));
+    Ok(())
 }

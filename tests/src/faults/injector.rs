@@ -8,12 +8,13 @@ use std::time::Duration;
 use anyhow::{Result, bail};
 use serde_json::{Value, json};
 
-use super::context::{ETCD_PORTS, FaultContext};
+use super::context::{ETCD_PORTS, replication_rules};
 use super::kind::{Kind, NetworkFault, PlannedFault, TargetRole, Victim};
-use crate::client::{Clients, Etcd, REST_PORT};
+use crate::client::Clients;
+use crate::cluster::Cluster;
 use crate::host::{Service, volume};
 use crate::lab::Lab;
-use crate::network::{Action, Host, NODES, Peer, Rule};
+use crate::network::{Action, Host, NODES, Rule};
 use crate::supervisor::protocol::Request;
 use crate::system::processes::{Signal, Target};
 
@@ -25,7 +26,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(40);
 pub struct Injector<'a> {
     lab: &'a Lab,
     clients: &'a Clients,
-    etcd: Etcd,
+    cluster: Cluster,
     /// The last known primary. While there is no primary, faults aimed at the primary hit this host.
     primary: Host,
     active: BTreeMap<usize, (Kind, Host)>,
@@ -37,13 +38,13 @@ pub struct Injector<'a> {
 impl<'a> Injector<'a> {
     /// Creates an injector with no active faults.
     pub fn new(lab: &'a Lab, clients: &'a Clients) -> Result<Injector<'a>> {
-        let etcd = Etcd::new(lab)?;
+        let cluster = Cluster::attach(lab)?;
         let primary = clients.nodes().primary().unwrap_or(NODES[0]);
         let (active, rules) = (BTreeMap::new(), BTreeMap::new());
         Ok(Injector {
             lab,
             clients,
-            etcd,
+            cluster,
             primary,
             active,
             rules,
@@ -70,26 +71,26 @@ impl<'a> Injector<'a> {
             self.set_rules()?;
         }
         match kind {
-            Kind::AgentFrozen => self.thaw(host, &[Target::Agent]),
-            Kind::PostgresFrozen => self.thaw(host, &Target::POSTGRES),
-            Kind::StoreFrozen => self.thaw(host, &[Target::Etcd]),
+            Kind::AgentFrozen => self.lab.thaw(host, &[Target::Agent]),
+            Kind::PostgresFrozen => self.lab.thaw(host, &Target::POSTGRES),
+            Kind::StoreFrozen => self.lab.thaw(host, &[Target::Etcd]),
             Kind::StoreMajorityFrozen => {
-                majority(host).iter().for_each(|host| self.thaw(*host, &[Target::Etcd]))
+                majority(host).iter().for_each(|host| self.lab.thaw(*host, &[Target::Etcd]))
             }
-            Kind::AgentAway | Kind::AgentStopped => self.set_enabled(host, Service::Agent, true)?,
+            Kind::AgentAway | Kind::AgentStopped => self.lab.set_enabled(host, Service::Agent, true)?,
             Kind::StoreAway => {
-                NODES.into_iter().try_for_each(|host| self.set_enabled(host, Service::Etcd, true))?;
+                NODES.into_iter().try_for_each(|host| self.lab.set_enabled(host, Service::Etcd, true))?;
             }
-            Kind::PowerLost | Kind::Wiped | Kind::StoreWiped => self.power(host, true)?,
+            Kind::PowerLost | Kind::Wiped | Kind::StoreWiped => self.lab.power(host, true)?,
             Kind::DiskFull => volume::grow(&self.lab.name, host)?,
             Kind::AllDisksFull => {
                 NODES.into_iter().try_for_each(|host| volume::grow(&self.lab.name, host))?
             }
             Kind::ShutDown => {
-                self.power(host, false)?;
-                self.set_enabled(host, Service::Etcd, true)?;
-                self.set_enabled(host, Service::Agent, true)?;
-                self.power(host, true)?;
+                self.lab.power(host, false)?;
+                self.lab.set_enabled(host, Service::Etcd, true)?;
+                self.lab.set_enabled(host, Service::Agent, true)?;
+                self.lab.power(host, true)?;
             }
             Kind::Killed(_)
             | Kind::Network(_)
@@ -106,8 +107,7 @@ impl<'a> Injector<'a> {
         for number in self.active.keys().copied().collect::<Vec<_>>() {
             self.undo(number)?;
         }
-        FaultContext { lab: self.lab, clients: self.clients, events: Vec::new(), problems: Vec::new() }
-            .repair()
+        self.cluster.repair()
     }
 
     /// Returns the responses to REST requests that have arrived since the last call.
@@ -125,7 +125,7 @@ impl<'a> Injector<'a> {
 
     fn resolve(&mut self, target: TargetRole) -> Host {
         self.primary = self.clients.nodes().primary().unwrap_or(self.primary);
-        let mut others = NODES.into_iter().filter(|host| *host != self.primary);
+        let mut others = self.primary.others().into_iter();
         let found = match target {
             TargetRole::Primary => None,
             TargetRole::OneStandby => others.next(),
@@ -138,11 +138,11 @@ impl<'a> Injector<'a> {
         match kind {
             Kind::Killed(victim) => self.kill(host, targets(victim)),
             Kind::AgentAway => {
-                self.set_enabled(host, Service::Agent, false)?;
+                self.lab.set_enabled(host, Service::Agent, false)?;
                 self.kill(host, &[Target::Agent])
             }
             Kind::AgentStopped => {
-                self.set_enabled(host, Service::Agent, false)?;
+                self.lab.set_enabled(host, Service::Agent, false)?;
                 self.signal(host, &[Target::Agent], Signal::Terminate)
             }
             Kind::AgentFrozen => self.signal(host, &[Target::Agent], Signal::Stop),
@@ -152,12 +152,12 @@ impl<'a> Injector<'a> {
                 majority(host).iter().try_for_each(|host| self.signal(*host, &[Target::Etcd], Signal::Stop))
             }
             Kind::StoreAway => NODES.into_iter().try_for_each(|host| {
-                self.set_enabled(host, Service::Etcd, false)?;
+                self.lab.set_enabled(host, Service::Etcd, false)?;
                 self.kill(host, &[Target::Etcd])
             }),
             Kind::PowerLost => {
                 self.cut(number, Rule::isolate(host))?;
-                self.power(host, false)
+                self.lab.power(host, false)
             }
             Kind::ShutDown => self.lab.shut_down(host).map(drop),
             Kind::Wiped => self.wipe(number, host),
@@ -179,19 +179,26 @@ impl<'a> Injector<'a> {
             bail!("skipped because this node's data may be needed");
         }
         self.cut(number, Rule::isolate(host))?;
-        self.power(host, false)?;
+        self.lab.power(host, false)?;
         self.lab.request(Request::WipeData(host)).map(drop)
     }
 
     /// Powers a host off and deletes its etcd directory, but only while the other two members vote. The loss of a
     /// majority needs an operator.
     fn wipe_store(&mut self, number: usize, host: Host) -> Result<()> {
-        if self.etcd.members()?.iter().filter(|member| member.host != host && !member.is_learner).count() < 2
+        if self
+            .cluster
+            .etcd()
+            .members()?
+            .iter()
+            .filter(|member| member.host != host && !member.is_learner)
+            .count()
+            < 2
         {
             bail!("skipped because this member's data may be needed");
         }
         self.cut(number, Rule::isolate(host))?;
-        self.power(host, false)?;
+        self.lab.power(host, false)?;
         self.lab.managed_etcd(host).wipe()
     }
 
@@ -201,12 +208,9 @@ impl<'a> Injector<'a> {
 
     /// Sends a POST request to an agent on a separate thread, because the response can take many seconds.
     fn post(&mut self, host: Host, endpoint: &'static str, body: Value) -> Result<()> {
-        let (etcd, sender) = (self.etcd.clone(), self.responses.0.clone());
+        let (node, sender) = (self.cluster.node(host).clone(), self.responses.0.clone());
         self.request_threads.push(thread::spawn(move || {
-            let path = format!("/{endpoint}");
-            let request = etcd.http.call(host, REST_PORT, &path, Some(&body), REQUEST_TIMEOUT);
-            let response = etcd.block_on(request);
-            let text = match response.and_then(|response| response) {
+            let text = match node.call(&format!("/{endpoint}"), Some(&body), REQUEST_TIMEOUT) {
                 Ok(response) => format!("{}: {}", response.code, response.text.trim()),
                 Err(error) => format!("{error:#}"),
             };
@@ -234,21 +238,6 @@ impl<'a> Injector<'a> {
 
     fn signal(&self, host: Host, targets: &[Target], signal: Signal) -> Result<()> {
         self.lab.signal(host, targets, signal).map(drop)
-    }
-
-    /// Resumes frozen processes. Processes that were killed in the meantime are skipped.
-    fn thaw(&self, host: Host, targets: &[Target]) {
-        for target in targets {
-            let _ = self.lab.signal(host, &[*target], Signal::Continue);
-        }
-    }
-
-    fn set_enabled(&self, host: Host, service: Service, enabled: bool) -> Result<()> {
-        self.lab.request(Request::Service(host, service, enabled)).map(drop)
-    }
-
-    fn power(&self, host: Host, on: bool) -> Result<()> {
-        self.lab.request(Request::Power(host, on)).map(drop)
     }
 }
 
@@ -287,20 +276,14 @@ fn rules(network_fault: NetworkFault, host: Host) -> Vec<Rule> {
         NetworkFault::Inbound => both[1..].to_vec(),
         NetworkFault::Etcd => with(&|rule| Rule { ports: ETCD_PORTS.to_vec(), ..rule }),
         NetworkFault::Slow { millis } => with(&|rule| Rule { action: Action::Delay { millis }, ..rule }),
-        // Only traffic between nodes is dropped; the client can still connect.
-        NetworkFault::Replication => {
-            let others = NODES.into_iter().filter(|node| *node != host);
-            let only = Peer::Only;
-            let rule =
-                |from, to| Rule { from: only(from), to: only(to), ports: vec![5432], action: Action::Drop };
-            others.flat_map(|other| [rule(host, other), rule(other, host)]).collect()
-        }
+        NetworkFault::Replication => replication_rules(host),
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::network::Peer;
 
     #[test]
     fn network_rules_match_direction_and_ports() {

@@ -13,9 +13,10 @@ use super::context::FaultContext;
 use super::run::wait_healthy;
 use crate::analysis;
 use crate::client::{Clients, Writer};
+use crate::cluster::Cluster;
 use crate::lab::Lab;
+use crate::lab::shell::poll_until;
 use crate::network::{Action, Host, NODES, Peer, Rule};
-use crate::supervisor::protocol::Request;
 use crate::system::command::capture;
 use crate::system::paths;
 use crate::system::processes::{Signal, Target};
@@ -126,6 +127,7 @@ fn measure_all(lab: &Lab, timing: &Timing, arguments: &Arguments) -> Result<Vec<
     let delays = pairs.map(|(from, to)| Rule { from, to, ports: Vec::new(), action });
     let delays: Vec<_> = delays.filter(|_| arguments.rtt > 0).collect();
     lab.set_rules(delays.clone())?;
+    let cluster = Cluster::attach(lab)?;
     let clients = Clients::start(lab)?;
     let early_failover_after = Duration::from_secs_f64(timing.early_failover_after_seconds);
     // A new agent takes part in no early failover for `ttl`.
@@ -140,7 +142,7 @@ fn measure_all(lab: &Lab, timing: &Timing, arguments: &Arguments) -> Result<Vec<
             wait_healthy(&clients, Timestamp::now(), healthy)?;
             // The rounds spread the fault evenly over the time between two heartbeats of the new leader.
             std::thread::sleep(Duration::from_secs_f64(timing.heartbeat_seconds) * round / arguments.times);
-            let mut ctx = FaultContext { lab, clients: &clients, events: Vec::new(), problems: Vec::new() };
+            let mut ctx = FaultContext::new(&cluster, &clients);
             let seconds = measure(&mut ctx, fault, &delays).with_context(|| fault.name())?;
             println!("{:<20} {seconds:.3} s", fault.name());
             outages.push(seconds);
@@ -162,39 +164,31 @@ fn fill_segment(clients: &Clients, fraction: f64) -> Result<()> {
     // Crash recovery must not replay the padding.
     clients.query(primary, "CHECKPOINT")?;
     let behind = format!("SELECT count(*) FROM pg_stat_replication WHERE flush_lsn < '{end}'");
-    let deadline = Instant::now() + Duration::from_secs(60);
-    while clients.query(primary, &behind)?.concat() != "0" {
-        ensure!(Instant::now() < deadline, "the standbys did not catch up within 60 s");
-        std::thread::sleep(Duration::from_millis(50));
-    }
-    Ok(())
+    poll_until("the standbys catch up", 60, || Ok(clients.query(primary, &behind)?.concat() == "0"))
 }
 
 /// Injects a fault, repairs it once writes have resumed, and returns the outage in seconds.
 fn measure(ctx: &mut FaultContext, fault: Fault, delays: &[Rule]) -> Result<f64> {
-    let (lab, primary) = (ctx.lab, ctx.primary()?);
+    let (lab, primary) = (ctx.lab(), ctx.primary()?);
     if fault == Fault::PrimaryHostLoss {
-        ctx.place_etcd_leader(primary, false)?;
+        ctx.etcd().place_leader(primary, false)?;
     }
     let start = Timestamp::now();
     match fault {
         Fault::PrimaryHostLoss => {
             lab.set_rules([&Rule::isolate(primary), delays].concat())?;
-            lab.request(Request::Power(primary, false))?;
+            lab.power(primary, false)?;
         }
         Fault::AgentFreeze => ctx.signal(primary, &[Target::Agent], Signal::Stop)?,
         Fault::PostgresFreeze => ctx.signal(primary, &Target::POSTGRES, Signal::Stop)?,
         Fault::PostmasterCrash => ctx.signal(primary, &[Target::Postmaster], Signal::Kill)?,
-        Fault::Switchover => ctx.switchover(primary, ctx.successor(primary)?)?,
+        Fault::Switchover => ctx.switchover(primary, ctx.successor(primary))?,
     }
     wait_for_writes(ctx.clients, (fault != Fault::PostmasterCrash).then_some(primary))?;
     let outage = ctx.clients.with_history(|history| analysis::outage(&history.acks, start, Timestamp::now()));
     lab.set_rules(delays.to_vec())?;
-    lab.request(Request::Power(primary, true))?;
-    for target in Target::ALL {
-        // The only possible error is that the process does not exist.
-        let _ = lab.signal(primary, &[target], Signal::Continue);
-    }
+    lab.power(primary, true)?;
+    lab.thaw(primary, &Target::ALL);
     ensure!(ctx.problems.is_empty(), "{}", ctx.problems.join("; "));
     outage.longest.seconds().context("writes did not resume")
 }

@@ -309,6 +309,7 @@ mod tests {
             problems: vec!["for example".into()],
             end,
             acks,
+            stalls: Vec::new(),
         }
     }
 

@@ -3,17 +3,19 @@
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
+use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use serde::{Deserialize, Serialize};
 
-use super::catalogue::{Fault, Script, wipe_cluster};
+use super::catalogue::{Fault, Script};
 use super::context::{FaultContext, FaultEvent};
 use super::etcd::ELECTION_DEFAULT_MS;
 use super::scenario;
 use crate::analysis::{self, Loss, MIN_OUTAGE_SECONDS, Outage, Overlap, PrimaryPeriod, TwoWriters};
-use crate::client::{Ack, Clients, Etcd, History, Missing, Reads};
+use crate::client::{Ack, Clients, History, Missing, Reads};
+use crate::cluster::Cluster;
 use crate::lab::Lab;
 use crate::lab::logs::{AgentLogs, RejoinMethod, aside_directories};
 use crate::network::Host;
@@ -64,6 +66,9 @@ pub struct Outcome {
     /// All acknowledgements; not part of the JSON report.
     #[serde(skip)]
     pub acks: Vec<Ack>,
+    /// The periods in which the machine stalled; not part of the JSON report.
+    #[serde(skip)]
+    pub stalls: Vec<Range<Timestamp>>,
 }
 
 impl Outcome {
@@ -90,31 +95,31 @@ impl Outcome {
 /// Starts the lab's cluster unless it is running, and waits until it is healthy.
 pub fn prepare(lab: &Lab) -> Result<()> {
     let clients = Clients::start(lab)?;
-    let ctx = FaultContext { lab, clients: &clients, events: Vec::new(), problems: Vec::new() };
+    let cluster = Cluster::attach(lab)?;
     if lab.has_managed_etcd() {
         lab.start_agents()?;
     }
-    ctx.etcd()?.wait_until_complete()?;
-    ctx.repair()?;
+    cluster.etcd().wait_until_complete()?;
+    cluster.repair()?;
     wait_healthy(&clients, Timestamp::now(), Duration::ZERO).context("start the cluster")
 }
 
 /// Wipes a cluster that did not recover and bootstraps a new one.
 pub fn rebuild(lab: &Lab) -> Result<()> {
-    let clients = Clients::start(lab)?;
-    let ctx = FaultContext { lab, clients: &clients, events: Vec::new(), problems: Vec::new() };
-    ctx.repair()?;
-    wipe_cluster(&ctx)?;
+    let cluster = Cluster::attach(lab)?;
+    cluster.repair()?;
+    cluster.wipe()?;
     prepare(lab)
 }
 
 /// Runs a fault on a lab whose cluster is running. `watch` receives the clients before the fault, to display
 /// progress.
 pub fn run(lab: &Lab, fault: &Fault, watch: &mut dyn FnMut(&Clients)) -> Result<Outcome> {
+    let cluster = Cluster::attach(lab)?;
     let empty = fault.starts_empty();
     if empty {
-        let clients = Clients::start(lab)?;
-        wipe_cluster(&FaultContext { lab, clients: &clients, events: Vec::new(), problems: Vec::new() })?;
+        // This precedes the measuring clients, because the new cluster restarts at timeline 1.
+        cluster.wipe()?;
     } else if has_raised_etcd_timeouts(lab)? {
         rebuild(lab)?;
     }
@@ -126,13 +131,13 @@ pub fn run(lab: &Lab, fault: &Fault, watch: &mut dyn FnMut(&Clients)) -> Result<
     }
     let before = clients.nodes().primary();
     let (logs, aside) = (AgentLogs::from_now(&lab.name), aside_directories(&lab.name));
-    let mut ctx = FaultContext { lab, clients: &clients, events: Vec::new(), problems: Vec::new() };
+    let mut ctx = FaultContext::new(&cluster, &clients);
     let script = match fault.script {
         Script::Code(script) => script(&mut ctx),
         Script::Text(file) => scenario::play(file, &mut ctx),
     };
     let script = script.with_context(|| format!("while injecting {}", fault.name));
-    ctx.repair()?;
+    cluster.repair()?;
     let (events, mut problems) = (ctx.events, ctx.problems);
     if let Err(error) = script {
         problems.push(format!("{error:#}"));
@@ -141,7 +146,7 @@ pub fn run(lab: &Lab, fault: &Fault, watch: &mut dyn FnMut(&Clients)) -> Result<
     if let Err(error) = wait_healthy(&clients, repaired, SETTLE_TIME) {
         problems.push(format!("after the fault: {error:#}"));
     }
-    if let Err(error) = Etcd::new(lab)?.wait_until_complete() {
+    if let Err(error) = cluster.etcd().wait_until_complete() {
         problems.push(format!("after the fault: {error:#}"));
     }
     let after = clients.nodes().primary();
@@ -262,6 +267,7 @@ fn evaluate(
         events,
         end,
         acks: history.acks,
+        stalls: history.stalls,
     }
 }
 
@@ -287,11 +293,20 @@ fn problems_of(fault: &Fault, outcome: &Outcome, before: Option<Host>, after: Op
     if outcome.outage.longest.to.is_none() {
         problems.push("writes never resumed".into());
     }
-    if let Some(seconds) = outcome.outage.longest.seconds()
-        && fault.seamless
-        && seconds > MIN_OUTAGE_SECONDS
-    {
-        problems.push(format!("writes stopped for {seconds:.2} s, but this fault allows no outage"));
+    if fault.seamless {
+        let at = outcome.fault_at();
+        let gaps = analysis::outages(&outcome.acks, at, outcome.end);
+        problems.extend(gaps.into_iter().chain([outcome.outage.at_fault]).find_map(|gap| {
+            let (seconds, own) = (gap.seconds()?, gap.seconds_outside(&outcome.stalls)?);
+            (own > MIN_OUTAGE_SECONDS).then(|| {
+                format!(
+                    "writes stopped at {:.2} s for {seconds:.2} s, of which the machine stalled for {:.2} s, \
+                     but this fault allows no outage",
+                    gap.from.since(at),
+                    seconds - own
+                )
+            })
+        }));
     }
     if !fault.may_move {
         problems.extend(unnecessary_failover(outcome, before, after));
@@ -374,15 +389,20 @@ mod tests {
     #[test]
     fn outage_is_a_problem_for_seamless_faults() {
         let acks = |last| vec![ack(1, 1, 1), ack(2, 1, 1), ack(last, 1, 1), ack(10_000, 1, 1)];
-        let problems = |id, last| {
+        let problems = |id, last, stalls: &[(i64, i64)]| {
             let fault = find(id).expect("a fault");
-            let history = History { acks: acks(last), ..History::default() };
+            let gap = |(from, to): &(i64, i64)| Timestamp(from * 1_000)..Timestamp(to * 1_000);
+            let history =
+                History { acks: acks(last), stalls: stalls.iter().map(gap).collect(), ..History::default() };
             let events =
                 vec![FaultEvent { at: Timestamp(1_000), description: "fault".into(), repair: false }];
             let outcome = evaluate(&fault, events, history, &Missing::new(), false, Timestamp(10_000_000));
             problems_of(&fault, &outcome, None, None).len()
         };
-        assert_eq!((problems("A1", 9_400), problems("B2", 9_400)), (1, 0));
+        assert_eq!((problems("A1", 9_400, &[]), problems("B2", 9_400, &[])), (1, 0));
+        assert_eq!(problems("A1", 9_400, &[(0, 9_700)]), 0, "the machine stalled");
+        assert_eq!(problems("A1", 9_400, &[(0, 9_400)]), 1, "the shorter gap has no such cause");
+        assert_eq!(problems("A1", 9_400, &[(0, 8_000), (9_400, 10_000)]), 1, "the stall ended earlier");
     }
 
     #[test]

@@ -89,7 +89,7 @@ fn fault(scenario: Scenario) -> Fault {
 /// # Errors
 /// A step or a configuration change failed.
 pub fn play(scenario: &Scenario, ctx: &mut FaultContext) -> Result<()> {
-    let synchronous = scenario.acks > 0 && !ctx.lab.is_synchronous()?;
+    let synchronous = scenario.acks > 0 && !ctx.lab().is_synchronous()?;
     if !synchronous && scenario.failsafe {
         return run_steps(scenario, ctx);
     }
@@ -104,14 +104,14 @@ pub fn play(scenario: &Scenario, ctx: &mut FaultContext) -> Result<()> {
         ctx.events.clear();
         run_steps(scenario, ctx)
     });
-    ctx.repair()?;
+    ctx.cluster.repair()?;
     result.and(set(ctx, false))
 }
 
 fn run_steps(scenario: &Scenario, ctx: &mut FaultContext) -> Result<()> {
     let step_actions = step_actions(scenario)?;
     let before = ctx.primary()?;
-    let mut injector = Injector::new(ctx.lab, ctx.clients)?;
+    let mut injector = Injector::new(ctx.lab(), ctx.clients)?;
     let first = scenario.steps.first().map_or(0, |step| step.at_ms);
     let begin = Timestamp::now();
     let begins = step_actions.iter().enumerate().map(|(index, (at, _))| (*at, index, true));

@@ -73,6 +73,14 @@ impl Archive {
         format!("sh {}/get %f %p", self.root)
     }
 
+    /// The `postgresql` section of the configuration that backups.md gives.
+    pub fn settings(&self) -> serde_json::Value {
+        serde_json::json!({
+            "parameters": {"archive_mode": "on", "archive_command": self.archive_command()},
+            "recovery_conf": {"restore_command": self.restore_command()},
+        })
+    }
+
     /// Makes `archive_command` sleep before each file.
     pub fn set_delay(&self, seconds: f64) -> Result<()> {
         Ok(fs::write(format!("{}/delay", self.root), seconds.to_string())?)

@@ -1,12 +1,12 @@
 //! The handle through which programs start, find and control a lab.
 
-use std::cell::RefCell;
 use std::fs;
 use std::io::{BufRead, BufReader, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::os::unix::net::UnixStream;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, bail};
@@ -16,7 +16,7 @@ use super::provision;
 use crate::host::managed_etcd::{self, ManagedEtcd};
 use crate::host::{Service, init};
 use crate::network::{CLIENT, Host, NODES, Rule};
-use crate::supervisor::protocol::{Reply, Request, Status};
+use crate::supervisor::protocol::{HostStatus, Reply, Request, Status};
 use crate::supervisor::{self, cleanup};
 use crate::system::command::{can_sudo, is_root};
 use crate::system::processes::{Signal, Target};
@@ -42,7 +42,7 @@ pub struct Options {
 pub struct Lab {
     /// The lab's name.
     pub name: String,
-    connection: RefCell<BufReader<UnixStream>>,
+    connection: Arc<Mutex<BufReader<UnixStream>>>,
     supervisor: Option<Child>,
 }
 
@@ -74,8 +74,8 @@ impl Lab {
 
     /// Powers a host on without etcd.
     pub(crate) fn power_on_idle(&self, host: Host) -> Result<()> {
-        self.request(Request::Service(host, Service::Etcd, false))?;
-        self.request(Request::Power(host, true)).map(drop)
+        self.set_enabled(host, Service::Etcd, false)?;
+        self.power(host, true)
     }
 
     fn launch(options: &Options, prepare: fn(Lab) -> Result<Lab>) -> Result<Lab> {
@@ -104,7 +104,7 @@ impl Lab {
             if self.has_managed_etcd() {
                 self.send(&Request::Service(host, Service::Etcd, false))?;
             }
-            self.request(Request::Power(host, true))?;
+            self.power(host, true)?;
         }
         if self.has_managed_etcd() {
             self.managed_etcd(NODES[0]).allow_bootstrap()?;
@@ -141,8 +141,18 @@ impl Lab {
     pub fn find(name: &str) -> Result<Lab> {
         let stream = UnixStream::connect(supervisor::socket(&paths::lab_dir(name)))
             .with_context(|| format!("the lab \"{name}\" is not running; start it with `cargo lab up`"))?;
-        let connection = RefCell::new(BufReader::new(stream));
+        let connection = Arc::new(Mutex::new(BufReader::new(stream)));
         Ok(Lab { name: name.to_string(), connection, supervisor: None })
+    }
+
+    /// Another handle, whose end does not shut the lab down.
+    pub(crate) fn share(&self) -> Lab {
+        Lab { name: self.name.clone(), connection: self.connection.clone(), supervisor: None }
+    }
+
+    /// The agent under test, as installed in the lab.
+    pub fn agent(&self) -> PathBuf {
+        paths::lab_dir(&self.name).join("bin/primacy")
     }
 
     fn wait_for(name: &str, mut supervisor: Child) -> Result<Lab> {
@@ -178,7 +188,7 @@ impl Lab {
     }
 
     fn send(&self, request: &Request) -> Result<Reply> {
-        let mut connection = self.connection.borrow_mut();
+        let mut connection = self.connection.lock().unwrap_or_else(PoisonError::into_inner);
         let text = serde_json::to_string(request)?;
         writeln!(connection.get_mut(), "{text}").context("send a request to the supervisor")?;
         let mut line = String::new();
@@ -205,11 +215,25 @@ impl Lab {
             .any(|(key, value)| key == "synchronous_mode" && !["off", "false"].contains(&value.as_str())))
     }
 
+    /// The state of one host.
+    pub fn host_status(&self, host: Host) -> Result<HostStatus> {
+        let found = self.status()?.hosts.into_iter().find(|status| status.host == host);
+        found.with_context(|| format!("no host {host}"))
+    }
+
     /// The path of a host's network namespace.
     pub fn namespace(&self, host: Host) -> Result<PathBuf> {
-        let hosts = self.status()?.hosts;
-        let found = hosts.into_iter().find(|status| status.host == host);
-        found.map(|status| status.namespace).with_context(|| format!("no host {host}"))
+        Ok(self.host_status(host)?.namespace)
+    }
+
+    /// Powers a host on, which starts its enabled services, or off, which kills all its processes.
+    pub fn power(&self, host: Host, on: bool) -> Result<()> {
+        self.request(Request::Power(host, on)).map(drop)
+    }
+
+    /// Enables a service (start it and restart it on exit) or disables it (do not restart it).
+    pub fn set_enabled(&self, host: Host, service: Service, enabled: bool) -> Result<()> {
+        self.request(Request::Service(host, service, enabled)).map(drop)
     }
 
     /// Starts the agents of all nodes and returns the start time.
@@ -219,7 +243,7 @@ impl Lab {
             if self.uses_init() {
                 provision::member(&self.name, host)?;
             }
-            self.request(Request::Service(host, Service::Agent, true))?;
+            self.set_enabled(host, Service::Agent, true)?;
         }
         Ok(at)
     }
@@ -234,12 +258,19 @@ impl Lab {
         Ok(self.request(Request::Signal(host, targets.to_vec(), signal))?.at)
     }
 
+    /// Resumes frozen processes. Those that no longer exist are skipped.
+    pub fn thaw(&self, host: Host, targets: &[Target]) {
+        for target in targets {
+            let _ = self.signal(host, &[*target], Signal::Continue);
+        }
+    }
+
     /// Disables a host's services and sends SIGTERM to all its processes, as a system shutdown does. Returns
     /// the start time.
     pub fn shut_down(&self, host: Host) -> Result<Timestamp> {
         let at = Timestamp::now();
         for service in [Service::Agent, Service::Etcd] {
-            self.request(Request::Service(host, service, false))?;
+            self.set_enabled(host, service, false)?;
         }
         for target in Target::ALL {
             // A target that is not running is not an error here.

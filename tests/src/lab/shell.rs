@@ -188,3 +188,29 @@ pub fn wait_for<T>(
         std::thread::sleep(Duration::from_millis(250));
     }
 }
+
+/// Repeats `attempt` until it succeeds.
+pub fn retry<T>(description: &str, seconds: u64, mut attempt: impl FnMut() -> Result<T>) -> Result<T> {
+    wait_for(description, seconds, || attempt().map(Some))
+}
+
+/// Unlike [`wait_for`], this polls often enough for a measurement, and stops at the first error.
+pub fn poll<T>(description: &str, seconds: u64, mut probe: impl FnMut() -> Result<Option<T>>) -> Result<T> {
+    let deadline = Instant::now() + Duration::from_secs(seconds);
+    loop {
+        if let Some(value) = probe()? {
+            return Ok(value);
+        }
+        ensure!(Instant::now() < deadline, "timed out after {seconds} s waiting for: {description}");
+        std::thread::sleep(Duration::from_millis(50));
+    }
+}
+
+/// Like [`poll`], for a condition.
+pub fn poll_until(
+    description: &str,
+    seconds: u64,
+    mut condition: impl FnMut() -> Result<bool>,
+) -> Result<()> {
+    poll(description, seconds, || Ok(condition()?.then_some(())))
+}

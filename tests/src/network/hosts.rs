@@ -29,6 +29,11 @@ impl Host {
         Host(self.0 + 100).address()
     }
 
+    /// The nodes other than this host.
+    pub fn others(self) -> Vec<Host> {
+        NODES.into_iter().filter(|other| *other != self).collect()
+    }
+
     /// The host to which an address with this last octet leads.
     pub(super) fn at(octet: u8) -> Host {
         NODES.into_iter().find(|node| node.0 + 100 == octet).unwrap_or(Host(octet))

@@ -9,11 +9,13 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, ensure};
 use rustix::param::page_size;
-use rustix::process::{Pid, Signal, kill_process};
+use serde_json::json;
 
-use super::cluster::{self, Cluster, beginning_with, request, retry};
-use super::sample::{MEMBERS, Sample};
-use crate::lab::Lab;
+use super::sample::{Members, Sample, request};
+use crate::cluster::{self, Node};
+use crate::lab::Options;
+use crate::lab::shell::poll_until;
+use crate::system::processes::{Signal, Target};
 
 /// The time within which a configuration change must take effect.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -25,15 +27,13 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(5);
 ///
 /// # Errors
 /// The cluster failed to perform a measured operation.
-pub fn measure(lab: &Lab) -> Result<String> {
-    Ok(cluster::with(lab, "times", Sample::Plain, times)?
-        + &cluster::with(lab, "memory", Sample::Tls, memory)?)
+pub fn measure(options: &Options) -> Result<String> {
+    Ok(Sample::Plain.run("times", options, times)? + &Sample::Tls.run("memory", options, memory)?)
 }
 
-fn times(cluster: &Cluster) -> Result<String> {
-    cluster.edit(|file| file["bootstrap"]["dcs"]["ttl"] = 5.into())?;
-    let agents = cluster.start_agents()?;
-    let [leader, standby, third] = beginning_with(&cluster.wait_for_all()?);
+fn times(members: &Members) -> Result<String> {
+    members.cluster.dcs(json!({ "ttl": 5 }));
+    let [leader, standby, third] = members.beginning_with(members.start_agents()?);
     let mut lines = health_check_latency("when idle", leader, || {
         sleep(Duration::from_secs(10));
         Ok(())
@@ -54,17 +54,15 @@ fn times(cluster: &Cluster) -> Result<String> {
         Ok(())
     })?;
     lines += &reconfiguration;
-    let restart = format!("restart {leader} --force");
+    let restart = format!("restart {} --force", leader.name());
     lines += &health_check_latency("while PostgreSQL restarts", leader, || {
-        cluster.primacy(leader, &restart).map(drop)
+        members.primacy(leader, &restart).map(drop)
     })?;
-    let (_, agent) =
-        MEMBERS.iter().zip(&agents).find(|(member, _)| **member == leader).context("its agent")?;
     lines += &health_check_latency("on a standby during a failover", standby, || {
-        kill_process(Pid::from_child(&agent.0), Signal::KILL)?;
-        let is_primary =
-            |member: &&str| request(member, "GET /primary").is_ok_and(|response| response.code == 200);
-        retry(|| [standby, third].into_iter().find(is_primary).map(drop).context("no primary"))
+        leader.signal(&[Target::Agent], Signal::Kill)?;
+        poll_until("a new primary", cluster::TIMEOUT, || {
+            Ok([standby, third].iter().any(|node| node.is_ok("/primary")))
+        })
     })?;
     Ok(lines)
 }
@@ -72,7 +70,7 @@ fn times(cluster: &Cluster) -> Result<String> {
 /// Measures `GET /primary` on a member, with a new connection per request, while `work` runs.
 fn health_check_latency(
     when: &str,
-    member: &str,
+    member: &Node,
     work: impl FnOnce() -> Result<()> + Send,
 ) -> Result<String> {
     std::thread::scope(|threads| {
@@ -94,7 +92,7 @@ fn health_check_latency(
 /// Measures the time from an acknowledged `PATCH /config` on `via` until `shown` changes on another member.
 fn propagation_time(
     description: &str,
-    via: &str,
+    via: &Node,
     patches: [&str; 2],
     shown: impl Fn() -> Result<usize>,
 ) -> Result<String> {
@@ -122,33 +120,28 @@ fn spread(mut took: Vec<Duration>) -> String {
 
 /// Measures the resident memory of agents and guards with TLS enabled, after switchovers, a reload and a
 /// restart.
-fn memory(cluster: &Cluster) -> Result<String> {
-    let agents = cluster.start_agents()?;
+fn memory(members: &Members) -> Result<String> {
+    members.start_agents()?;
     for args in ["switchover --force", "reload", "restart --force", "switchover --force", "version batman"] {
-        cluster.primacy(&cluster.wait_for_all()?, args)?;
+        members.primacy(members.wait_for_all()?, args)?;
     }
     let mut lines = String::new();
-    for (member, agent) in MEMBERS.iter().zip(&agents) {
-        let postmaster = fs::read_to_string(cluster.directory.join(format!("data/{member}/postmaster.pid")))?;
-        let guard = parent(postmaster.lines().next().unwrap_or_default())?;
-        let (agent, guard) = (resident(agent.0.id())?, resident(guard)?);
+    for member in &members.nodes {
+        let processes = member.processes()?;
+        let (agent, guard) = processes.agent.zip(processes.guard).context("no agent or no guard")?;
+        let (agent, guard) = (resident(agent)?, resident(guard)?);
         let [agent, guard, both] = [agent.len(), guard.len(), agent.union(&guard).count()]
             .map(|pages| (pages * page_size()) as f64 / 1e6);
         lines += &format!(
-            "resident memory on {member}, with TLS: agent {agent:.1} MB, guard {guard:.1} MB; together {both:.1} MB\n"
+            "resident memory on {member:?}, with TLS: agent {agent:.1} MB, guard {guard:.1} MB; together {both:.1} MB\n"
         );
     }
     Ok(lines)
 }
 
-fn parent(pid: &str) -> Result<u32> {
-    let status = fs::read_to_string(format!("/proc/{pid}/status"))?;
-    Ok(status.lines().find_map(|line| line.strip_prefix("PPid:")).context("a parent")?.trim().parse()?)
-}
-
 /// The frame numbers of a process's resident pages. Agent and guard run the same executable and share pages,
 /// which must be counted once.
-fn resident(pid: u32) -> Result<BTreeSet<u64>> {
+fn resident(pid: i32) -> Result<BTreeSet<u64>> {
     // The entry format is described in proc_pid_pagemap(5).
     const PRESENT: u64 = 1 << 63;
     const NUMBER: u64 = (1 << 55) - 1;

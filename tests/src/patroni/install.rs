@@ -7,6 +7,8 @@ use std::process::Command;
 use anyhow::{Context, Result};
 
 use super::ctl::PYTHON;
+use crate::cluster::Node;
+use crate::lab::Lab;
 use crate::system::command::capture;
 use crate::system::packages::{self, Requirement};
 use crate::system::paths;
@@ -28,4 +30,36 @@ pub(crate) fn python_tools() -> Result<PathBuf> {
         paths::chown_to_target_owner(&directory);
     }
     Ok(directory)
+}
+
+/// A copy of the packages that the user postgres can read.
+pub(crate) struct Installation(PathBuf);
+
+impl Installation {
+    pub(crate) fn copy_into(lab: &Lab) -> Result<Installation> {
+        let directory = paths::lab_dir(&lab.name).join("python");
+        let mut copy = Command::new("cp");
+        // Python's byte code is valid only while the sources keep their modification times.
+        copy.args(["-r", "--preserve=timestamps"]).arg(python_tools()?).arg(&directory);
+        capture(copy)?;
+        Ok(Installation(directory))
+    }
+
+    /// The assignment for `env` with which Python finds the packages.
+    pub(crate) fn environment(&self) -> String {
+        format!("PYTHONPATH={}", self.0.display())
+    }
+
+    /// Makes Patroni the agent service of the nodes.
+    pub(crate) fn replace_agents(&self, nodes: &[Node]) -> Result<()> {
+        let command = format!("env TZ=UTC {} {PYTHON} {}/bin/patroni", self.environment(), self.0.display());
+        nodes.iter().try_for_each(|node| node.install_command(&command))
+    }
+
+    /// Runs `patronictl` with the node's configuration file.
+    pub(crate) fn ctl(&self, node: &Node, args: &str) -> Result<String> {
+        let code = "from patroni.ctl import ctl; ctl()";
+        let program = ["env", &self.environment(), PYTHON, "-c", code, "-c", &node.config_file()];
+        node.run(&program.into_iter().chain(args.split(' ')).collect::<Vec<_>>())
+    }
 }

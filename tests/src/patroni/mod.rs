@@ -1,7 +1,6 @@
-//! Patroni compatibility checks, on clusters with Patroni-style configuration: three members and one etcd on one host.
+//! Patroni compatibility checks, on clusters with Patroni-style configuration.
 
 mod benchmark;
-pub(crate) mod cluster;
 pub(crate) mod ctl;
 pub(crate) mod install;
 mod migration;

@@ -6,8 +6,9 @@ use std::collections::BTreeSet;
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
-use super::cluster::request;
+use super::sample::request;
 use crate::client::http::Response;
+use crate::cluster::Node;
 
 /// The paths that are requested with `GET`, `HEAD` and `OPTIONS`.
 const PATHS: &str = "/ /primary /master /leader /read-write /standby-leader /standby_leader /replica /read-only /health \
@@ -62,11 +63,13 @@ pub struct Responses(Vec<(String, Response)>);
 
 impl Responses {
     /// Sends all requests to the leader (the first member) and to a standby (the second).
-    pub fn of([leader, standby, _]: [&str; 3]) -> Result<Responses> {
+    pub fn of([leader, standby, _]: [&Node; 3]) -> Result<Responses> {
         let reads = PATHS
             .split(' ')
             .flat_map(|path| ["GET", "HEAD", "OPTIONS"].map(|method| format!("{method} {path}")));
-        let changes = CHANGES.lines().map(|line| line.replace("LEADER", leader).replace("STANDBY", standby));
+        let changes = CHANGES
+            .lines()
+            .map(|line| line.replace("LEADER", &leader.name()).replace("STANDBY", &standby.name()));
         let requests: Vec<_> = reads.chain(changes).collect();
         let both = [leader, standby]
             .into_iter()

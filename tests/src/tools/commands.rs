@@ -20,7 +20,7 @@ pub(crate) const TIMEOUT: Duration = Duration::from_secs(60);
 pub(crate) struct Tools<'a> {
     pub(crate) lab: &'a Lab,
     namespace: PathBuf,
-    pub(super) directory: PathBuf,
+    directory: PathBuf,
 }
 
 impl Tools<'_> {

@@ -6,7 +6,7 @@ mod routing;
 use anyhow::Result;
 
 use self::commands::Tools;
-use crate::lab::Lab;
+use crate::lab::{Lab, Options};
 use crate::patroni;
 use crate::tally::Tally;
 
@@ -60,7 +60,7 @@ const CHECK_PATRONI: &[Invocation] = &[
 ///
 /// # Errors
 /// The tools cannot be installed, or the cluster is not healthy between two groups of checks.
-pub fn run(lab: &Lab) -> Result<Tally> {
+pub fn run(lab: &Lab, options: &Options) -> Result<Tally> {
     let tools = Tools::install(lab)?;
     let mut tally = Tally::default();
     let mut log = |name: &str, result| tally.log(name, result);
@@ -79,7 +79,7 @@ pub fn run(lab: &Lab) -> Result<Tally> {
     log("primacy query finds the schema that post_bootstrap created", tools.query_bootstrap_schema());
     log("primacy list -w 1 refreshes for 3 s", tools.watch_list());
     log("psql finds the primary with target_session_attrs", tools.multi_host_psql());
-    log("migration from Patroni and back", patroni::migrate_and_revert(lab, &tools.directory));
+    log("migration from Patroni and back", patroni::migrate_and_revert(options));
     log("PgBouncer and HAProxy through a switchover", tools.pgbouncer());
     log("keepalived moves an address with the primary", tools.keepalived());
     log("HAProxy through the loss of the primary's host", tools.haproxy());

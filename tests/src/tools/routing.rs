@@ -10,7 +10,6 @@ use anyhow::{Context, Result, bail, ensure};
 
 use super::commands::{TIMEOUT, Tools};
 use crate::network::{DEVICE, Host, NODES};
-use crate::supervisor::protocol::Request;
 use crate::system::command::{ChildGuard, capture};
 use crate::system::paths;
 
@@ -37,7 +36,7 @@ impl Tools<'_> {
         let mut sleeper = ChildGuard(sleeper);
         std::thread::sleep(Duration::from_secs(1));
         ensure!(sleeper.0.try_wait()?.is_none(), "a session through HAProxy ended before the fault");
-        self.lab.request(Request::Power(first.0, false))?;
+        self.lab.power(first.0, false)?;
         let lost = Instant::now();
         let next = self.query_until(PRIMARY_PORT, |(host, in_recovery)| !in_recovery && *host != first.0)?;
         let found = lost.elapsed().as_secs_f64();
@@ -48,7 +47,7 @@ impl Tools<'_> {
             );
             std::thread::sleep(Duration::from_millis(50));
         }
-        self.lab.request(Request::Power(first.0, true))?;
+        self.lab.power(first.0, true)?;
         Ok(format!("from {} to {} in {found:.1} s", first.0, next.0))
     }
 

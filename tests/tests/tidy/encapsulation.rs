@@ -5,15 +5,34 @@ use super::repository::{assert_none, files, parse, root};
 use std::collections::BTreeSet;
 use syn::visit::{self, Visit};
 
+/// The adapter, managed etcd, and the client that selects the adapter.
+const ETCD_ADAPTER: [&str; 3] = ["store::etcd", "store::managed", "store::client"];
+
+/// The commands and checks that exist only for etcd: the v2 keyspace, `init` and `join`, `primacy etcd`, the restarts of
+/// managed etcd in `primacy rotate`, and the doctor's facts.
+const ONLY_FOR_ETCD: [&str; 6] =
+    ["store::adoption", "setup", "cli::join", "cli::etcd", "cli::rotate::hosts", "doctor::collect"];
+
 #[test]
-fn only_the_store_uses_the_etcd_client() {
-    let references = Crate::load(&root().join("agent/src/main.rs")).references();
-    let etcd = references.iter().filter(|it| it.to == Target::External("primacy_etcd".into()));
-    let (inside, outside): (Vec<_>, Vec<_>) =
-        etcd.partition(|it| it.from.first().is_some_and(|it| it == "store"));
-    assert!(!inside.is_empty(), "agent/src/store does not use primacy_etcd; update this test");
-    let outside = outside.iter().map(|it| format!("{} uses {}", it.from.join("::"), it.item));
-    assert_none("only agent/src/store may use primacy_etcd", outside);
+fn only_the_adapter_names_the_types_of_etcd() {
+    let is_in = |module: &[String], parents: &[&str]| {
+        parents.iter().any(|parent| (module.join("::") + "::").starts_with(&format!("{parent}::")))
+    };
+    let references = Crate::load_agent().references();
+    let uses = references.iter().filter_map(|it| match &it.to {
+        Target::External(name) if name == "primacy_etcd" => Some((it, is_in(&it.from, &ETCD_ADAPTER[..2]))),
+        Target::Local(to) if is_in(to, &["store::etcd"]) => {
+            Some((it, is_in(&it.from, &ETCD_ADAPTER) || is_in(&it.from, &ONLY_FOR_ETCD)))
+        }
+        _ => None,
+    });
+    let (allowed, others): (Vec<_>, Vec<_>) = uses.partition(|(_, is_allowed)| *is_allowed);
+    assert!(
+        allowed.iter().any(|(it, _)| it.from[0] == "cli"),
+        "`primacy etcd` does not use the adapter; update this test"
+    );
+    let others = others.iter().map(|(it, _)| format!("{} uses {}", it.from.join("::"), it.item));
+    assert_none("use StoreClient and the types of store::backend instead of etcd's", others);
 }
 
 #[test]

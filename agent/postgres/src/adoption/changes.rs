@@ -1,14 +1,13 @@
 //! Predicts which parameters an adoption changes, without writing a file.
 
 use super::survey::RunningServer;
+use crate::config::Binaries;
 use crate::error::Error;
 use crate::handle::Postgres;
-use crate::server::config::parser::{assignment, parameters_in};
 use crate::util::files;
+use crate::util::parser::{assignment, parameters_in};
 use crate::util::quoting::quoted;
-use rustix::fs::{MemfdFlags, memfd_create};
 use std::collections::{BTreeMap, BTreeSet};
-use std::os::fd::AsRawFd as _;
 use std::path::{Path, PathBuf};
 use tokio::time::Instant;
 
@@ -78,8 +77,8 @@ impl Postgres {
             if old == new || is_managed(name) {
                 continue;
             }
-            let before = self.canonical(name, old.as_deref(), deadline).await;
-            if before.is_none() || before != self.canonical(name, new.as_deref(), deadline).await {
+            let before = canonical(&self.binaries, name, old.as_deref(), deadline).await;
+            if before.is_none() || before != canonical(&self.binaries, name, new.as_deref(), deadline).await {
                 let needs_restart = server.is_some_and(|server| server.fixed.contains(name));
                 changes.push(ParameterChange { name: name.clone(), old, new, needs_restart });
             }
@@ -96,9 +95,10 @@ impl Postgres {
         }
         let (base, primary) = (settings.base_conf(), !settings.is_standby()?);
         let this = Postgres::with_options(settings, self.options().clone());
-        this.state().primary = primary;
-        let (settings, config) = (this.setup(), this.without_unknown(&this.role_config()).await);
-        let sockets = this.sockets(&config).await;
+        this.requested.set_primary(primary);
+        let (settings, config) =
+            (this.setup(), this.binaries.without_unknown(&this.requested.for_role()).await);
+        let sockets = this.sockets.directories(&config).await;
         let leftovers = self.leftovers()?.map(|found| found.parameters).unwrap_or_default();
         let retained = |path: &Path| {
             let mut found = parameters_in(path);
@@ -130,18 +130,19 @@ impl Postgres {
         }
         Ok(parameters)
     }
+}
 
-    /// The value as PostgreSQL prints it, so that `1GB` equals `1024MB` and an explicit default equals none. Returns
-    /// `None` if PostgreSQL does not know the parameter or refuses the value.
-    async fn canonical(&self, name: &str, value: Option<&str>, deadline: Instant) -> Option<String> {
-        // Use an in-memory file, because other users could read the value on a command line.
-        let file = memfd_create("parameter", MemfdFlags::CLOEXEC).ok()?;
-        let path = format!("/proc/{}/fd/{}", std::process::id(), file.as_raw_fd());
-        std::fs::write(&path, value.map(|value| format!("{name} = {}\n", quoted(value))).unwrap_or_default())
-            .ok()?;
-        let reader = self.setup().program("postgres").args(["-C", name, "-D", "/", "-c"]);
-        reader.arg(format!("config_file={path}")).run(deadline).await.ok()
-    }
+/// The value as PostgreSQL prints it, so that `1GB` equals `1024MB` and an explicit default equals none. Returns
+/// `None` if PostgreSQL does not know the parameter or refuses the value.
+async fn canonical(
+    binaries: &Binaries,
+    name: &str,
+    value: Option<&str>,
+    deadline: Instant,
+) -> Option<String> {
+    let text = value.map(|value| format!("{name} = {}\n", quoted(value))).unwrap_or_default();
+    let output = binaries.try_config(name, text, deadline).await.ok()?;
+    output.succeeded.then_some(output.out)
 }
 
 /// Whether `file` is read as a part of `path`. Every file but `postgresql.auto.conf` belongs to the base configuration.

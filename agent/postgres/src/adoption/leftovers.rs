@@ -4,9 +4,9 @@
 
 use crate::error::Error;
 use crate::handle::Postgres;
-use crate::server::config::parser::assignment;
 use crate::util::dirs::entry_names;
 use crate::util::files;
+use crate::util::parser::assignment;
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};

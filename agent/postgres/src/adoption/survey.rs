@@ -4,6 +4,7 @@ use crate::datadir::timelines::TimelineHistory;
 use crate::error::Error;
 use crate::handle::Postgres;
 use crate::lsn::{Position, lsn_as_text};
+use crate::settings::Setup;
 use crate::settings::Upstream;
 use crate::util::password::secret_matches;
 use crate::util::quoting::{conninfo, literal};
@@ -105,10 +106,10 @@ impl Postgres {
     /// # Errors
     /// If the server refuses the superuser both on its socket and over TCP, or does not answer by the deadline.
     pub async fn running_server(&self, deadline: Instant) -> Result<Option<RunningServer>, Error> {
-        if self.postmaster_pid().is_none() {
+        if self.postmaster.pid().is_none() {
             return Ok(None);
         }
-        let json = self.query_unconfigured(SURVEY, deadline).await?;
+        let json = self.setup().query_unconfigured(SURVEY, deadline).await?;
         let mut server: RunningServer = serde_json::from_str(&json)
             .map_err(|error| Error::Unfit(format!("cannot parse the state of the server: {error}")))?;
         server.forks = self.setup().timeline_history(server.timeline)?;
@@ -126,7 +127,7 @@ impl Postgres {
             "SELECT json_object_agg(rolname, rolpassword) FROM pg_authid WHERE rolname IN ({})",
             users.map(|user| literal(&user.name)).join(", ")
         );
-        let json = self.query_unconfigured(&query, deadline).await?;
+        let json = self.setup().query_unconfigured(&query, deadline).await?;
         let secrets: BTreeMap<String, Option<String>> = serde_json::from_str(&json).unwrap_or_default();
         let differing = users.into_iter().filter(|user| match (secrets.get(&user.name), &user.password) {
             (Some(Some(secret)), Some(password)) => !secret_matches(secret, &user.name, password),
@@ -135,9 +136,11 @@ impl Postgres {
         });
         Ok(differing.map(|user| user.name.clone()).collect())
     }
+}
 
+impl Setup {
     pub(super) fn listeners(&self) -> Listeners {
-        let data_dir = &self.setup().data_dir;
+        let data_dir = &self.data_dir;
         let text = fs::read_to_string(data_dir.join("postmaster.pid")).unwrap_or_default();
         let line = |number| text.lines().nth(number).unwrap_or_default();
         let socket_dir = Some(line(4)).filter(|name| !name.is_empty() && !name.starts_with('@'));
@@ -151,7 +154,7 @@ impl Postgres {
 
     /// Runs a query with `psql`, because the server's own `pg_hba.conf` may admit the superuser only over TLS.
     pub(super) async fn query_unconfigured(&self, query: &str, deadline: Instant) -> Result<String, Error> {
-        let (settings, listeners) = (self.setup(), self.listeners());
+        let (settings, listeners) = (self, self.listeners());
         let socket = listeners.socket_dir.map(|directory| directory.to_string_lossy().into_owned());
         let mut last_error = Error::Unfit("PostgreSQL listens on no socket and no address".to_owned());
         for host in socket.into_iter().chain([listeners.address]).filter(|host| !host.is_empty()) {

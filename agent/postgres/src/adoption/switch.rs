@@ -5,9 +5,11 @@ use super::survey::RunningServer;
 use crate::error::Error;
 use crate::handle::Postgres;
 use crate::names::{ARCHIVE_SLOT, IDENTITY, MANAGED_SLOTS, SOURCES_CONF};
+use crate::process::postmaster::wait;
 use crate::server::config::sources::Sources;
 use crate::server::config::sync_standbys::SyncStandbys;
-use crate::server::process::postmaster::wait;
+use crate::settings::Setup;
+use crate::sql::Sessions;
 use crate::util::files;
 use crate::util::quoting::{literal, quoted};
 use std::collections::BTreeSet;
@@ -22,11 +24,11 @@ const RECONNECT_WAIT: Duration = Duration::from_secs(2);
 impl Postgres {
     /// The reasons why the agent could not manage this server before its next restart.
     pub fn takeover_obstacles(&self, server: &RunningServer) -> Vec<String> {
-        let (settings, listeners, mut found) = (self.setup(), self.listeners(), Vec::new());
+        let (settings, listeners, mut found) = (self.setup(), self.setup().listeners(), Vec::new());
         if listeners.port != settings.port.to_string() {
             found.push(format!("PostgreSQL listens on port {}; correct postgresql.listen", listeners.port));
         }
-        if self.running_socket().is_none() {
+        if running_socket(&self.setup()).is_none() {
             found.push(
                 "PostgreSQL has no Unix socket that this user can reach, and the agent needs one; set \
                  unix_socket_directories and restart it, or adopt it without --running"
@@ -85,17 +87,6 @@ impl Postgres {
         links::import(used, &self.setup().data_dir.join("pg_hba.conf"))
     }
 
-    fn running_socket(&self) -> Option<PathBuf> {
-        let listeners = self.listeners();
-        let directory = listeners.socket_dir?.canonicalize().ok()?;
-        Some(directory.join(format!(".s.PGSQL.{}", listeners.port))).filter(|socket| socket.exists())
-    }
-
-    /// The path at which the agent expects the server's socket.
-    fn own_socket(&self) -> PathBuf {
-        self.setup().run_dir.join(format!(".s.PGSQL.{}", self.setup().port))
-    }
-
     /// Writes the agent's configuration files and reloads the server. A primary's commits keep waiting for
     /// `sync_standbys` throughout, and a standby reconnects to its upstream. The call can be repeated after an
     /// interruption at any point.
@@ -109,10 +100,11 @@ impl Postgres {
         deadline: Instant,
     ) -> Result<(), Error> {
         let settings = self.setup();
-        self.state().primary = !server.in_recovery;
+        self.requested.set_primary(!server.in_recovery);
         // The user's own lines admit the standbys until the agent knows their addresses.
         self.set_member_addresses(BTreeSet::new());
-        let receiver = self.query_unconfigured("SELECT pid FROM pg_stat_wal_receiver", deadline).await?;
+        let receiver =
+            self.setup().query_unconfigured("SELECT pid FROM pg_stat_wal_receiver", deadline).await?;
         // The included files come first, so that no reload sees `postgresql.conf` without them.
         if server.in_recovery {
             self.prepare_standby(server, deadline).await?;
@@ -128,7 +120,7 @@ impl Postgres {
         }
         self.switch_access(server, deadline).await?;
         links::back_up(&server.config_file)?;
-        self.write_desired_config(&self.role_config()).await?;
+        self.write_desired_config(&self.requested.for_role()).await?;
         let main = settings.data_dir.join("postgresql.conf");
         if !links::is_same_file(&server.config_file, &main) {
             let text = format!(
@@ -138,16 +130,16 @@ impl Postgres {
             );
             files::write(server.config_file.clone(), text.into_bytes()).await?;
         }
-        self.clean_auto_conf().await?;
+        self.setup().clean_auto_conf().await?;
         // PostgreSQL replaces the link with a socket at its next start.
-        if let Some(socket) =
-            self.running_socket().filter(|socket| !links::is_same_file(socket, &self.own_socket()))
+        if let Some(socket) = running_socket(&self.setup())
+            .filter(|socket| !links::is_same_file(socket, &own_socket(&self.setup())))
         {
-            links::link(&self.own_socket(), &socket)?;
+            links::link(&own_socket(&self.setup()), &socket)?;
         }
-        self.reload_and_wait(deadline).await?;
-        self.check_reload(deadline).await?;
-        if server.in_recovery { self.await_stream(&receiver, deadline).await } else { Ok(()) }
+        self.postmaster.reload_and_wait(deadline).await?;
+        check_reload(&self.sql, deadline).await?;
+        if server.in_recovery { await_stream(&self.sql, &receiver, deadline).await } else { Ok(()) }
     }
 
     /// Writes the connection settings that the agent will use, so that the standby does not reconnect when the agent
@@ -181,38 +173,15 @@ impl Postgres {
         }
         let path = self.setup().data_dir.join("pg_hba.conf");
         let before = files::read_bytes(&path)?;
-        self.write_hba(&self.role_config().pg_hba).await?;
+        self.hba.write(&self.requested.for_role().pg_hba).await?;
         // Each message is cut at the first colon, because the rest may quote a secret.
         let query = "SELECT split_part(error, ': ', 1) FROM pg_hba_file_rules WHERE error IS NOT NULL AND type IS NULL";
-        let errors = self.query_unconfigured(query, deadline).await?;
+        let errors = self.setup().query_unconfigured(query, deadline).await?;
         if errors.is_empty() {
             return Ok(());
         }
         files::write(path, before).await?;
         Err(Error::Unfit(format!("pg_hba: {errors}")))
-    }
-
-    /// Fails if the server has ignored the reload, which it does if any file contains an error.
-    async fn check_reload(&self, deadline: Instant) -> Result<(), Error> {
-        let query = "SELECT sourcefile FROM pg_settings WHERE name = 'primary_slot_name'";
-        if self.value("check the new configuration", query, deadline).await?.ends_with(SOURCES_CONF) {
-            return Ok(());
-        }
-        Err(Error::Unfit(
-            "PostgreSQL has not loaded its configuration; look for errors in pg_file_settings".to_owned(),
-        ))
-    }
-
-    async fn await_stream(&self, old_receiver: &str, deadline: Instant) -> Result<(), Error> {
-        let query = "SELECT max(pid) FROM pg_stat_wal_receiver WHERE status = 'streaming'";
-        let patience = Instant::now() + RECONNECT_WAIT;
-        loop {
-            let receiver = self.value("check the WAL receiver", query, deadline).await?;
-            if !receiver.is_empty() && (receiver != old_receiver || Instant::now() >= patience) {
-                return Ok(());
-            }
-            wait(deadline, "stream from the primary").await?;
-        }
     }
 
     /// Removes everything that only the agent would maintain, so that another manager can take the instance. The
@@ -227,7 +196,7 @@ impl Postgres {
                 "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE slot_name = {}",
                 literal(ARCHIVE_SLOT)
             );
-            self.query_unconfigured(&drop_slot, deadline).await?;
+            self.setup().query_unconfigured(&drop_slot, deadline).await?;
             links::restore(&server.hba_file, &settings.data_dir.join("pg_hba.conf"))?;
             links::restore(&server.ident_file, &settings.ident_path())?;
         } else {
@@ -236,13 +205,47 @@ impl Postgres {
         if settings.is_standby()? && files::exists(&settings.data_dir.join(SOURCES_CONF))? {
             // The setting that a standby keeps for its promotion would block all commits.
             settings.clear_sync_conf().await?;
-            self.signal(rustix::process::Signal::HUP)?;
+            self.postmaster.signal(rustix::process::Signal::HUP)?;
         }
-        if self.own_socket().is_symlink() {
-            files::remove(&self.own_socket())?;
+        if own_socket(&self.setup()).is_symlink() {
+            files::remove(&own_socket(&self.setup()))?;
         }
         files::remove(&settings.data_dir.join(MANAGED_SLOTS))?;
         files::remove(&settings.run_dir.join(IDENTITY))?;
         files::remove(&settings.data_dir.join(IDENTITY))
+    }
+}
+
+fn running_socket(settings: &Setup) -> Option<PathBuf> {
+    let listeners = settings.listeners();
+    let directory = listeners.socket_dir?.canonicalize().ok()?;
+    Some(directory.join(format!(".s.PGSQL.{}", listeners.port))).filter(|socket| socket.exists())
+}
+
+/// The path at which the agent expects the server's socket.
+fn own_socket(settings: &Setup) -> PathBuf {
+    settings.run_dir.join(format!(".s.PGSQL.{}", settings.port))
+}
+
+/// Fails if the server has ignored the reload, which it does if any file contains an error.
+async fn check_reload(sql: &Sessions, deadline: Instant) -> Result<(), Error> {
+    let query = "SELECT sourcefile FROM pg_settings WHERE name = 'primary_slot_name'";
+    if sql.value("check the new configuration", query, deadline).await?.ends_with(SOURCES_CONF) {
+        return Ok(());
+    }
+    Err(Error::Unfit(
+        "PostgreSQL has not loaded its configuration; look for errors in pg_file_settings".to_owned(),
+    ))
+}
+
+async fn await_stream(sql: &Sessions, old_receiver: &str, deadline: Instant) -> Result<(), Error> {
+    let query = "SELECT max(pid) FROM pg_stat_wal_receiver WHERE status = 'streaming'";
+    let patience = Instant::now() + RECONNECT_WAIT;
+    loop {
+        let receiver = sql.value("check the WAL receiver", query, deadline).await?;
+        if !receiver.is_empty() && (receiver != old_receiver || Instant::now() >= patience) {
+            return Ok(());
+        }
+        wait(deadline, "stream from the primary").await?;
     }
 }

@@ -48,7 +48,7 @@ impl Postgres {
             return Err(Error::Unfit("cannot enable archiving: the server is a standby".to_owned()));
         }
         self.setup().write_sources(&Sources::Archiving).await?;
-        self.reload_and_wait(deadline).await
+        self.postmaster.reload_and_wait(deadline).await
     }
 }
 
@@ -58,7 +58,7 @@ impl Archive {
     /// # Errors
     /// If the query fails.
     pub async fn stats(&self, deadline: Instant) -> Result<ArchiverStats, Error> {
-        let row = self.postgres.row("read pg_stat_archiver", STATS, deadline).await?;
+        let row = self.postgres.sql.row("read pg_stat_archiver", STATS, deadline).await?;
         let text = |column: usize| row.get(column).cloned().flatten();
         let count = |column| text(column).and_then(|count| count.parse().ok()).unwrap_or(0);
         let enabled = text(0).as_deref() == Some("t");
@@ -83,10 +83,10 @@ impl Archive {
              SELECT pg_create_physical_replication_slot('{ARCHIVE_SLOT}', true) WHERE NOT EXISTS (SELECT {slot});
              SELECT pg_replication_slot_advance(slot_name, {target}) {slot} AND restart_lsn < {target}"
         );
-        self.postgres.execute(WHAT, &script, deadline).await?;
+        self.postgres.sql.execute(WHAT, &script, deadline).await?;
         let query =
             format!("SELECT restart_lsn, pg_size_bytes(current_setting('max_slot_wal_keep_size')) {slot}");
-        let mut row = self.postgres.row(WHAT, &query, deadline).await?.into_iter();
+        let mut row = self.postgres.sql.row(WHAT, &query, deadline).await?.into_iter();
         let restart = row.next().flatten().and_then(|lsn| parse_lsn(&lsn));
         let restart = restart.ok_or_else(|| Error::Unfit(format!("slot {ARCHIVE_SLOT} was invalidated")))?;
         let limit = row.next().flatten().and_then(|bytes| bytes.parse().ok()).unwrap_or(u64::MAX);
@@ -101,6 +101,7 @@ impl Archive {
         let path = self.postgres.setup().data_dir.join("pg_replslot").join(ARCHIVE_SLOT);
         if blocking(move || files::exists(&path)).await? {
             self.postgres
+                .sql
                 .execute(
                     "drop a slot",
                     &format!("SELECT pg_drop_replication_slot('{ARCHIVE_SLOT}')"),
@@ -114,7 +115,7 @@ impl Archive {
     /// Makes PostgreSQL's archiver check its queue now instead of within a minute.
     pub async fn wake(&self, deadline: Instant) {
         let query = "SELECT max(pid) FROM pg_stat_activity WHERE backend_type = 'archiver'";
-        let row = self.postgres.row("find the archiver", query, deadline).await.unwrap_or_default();
+        let row = self.postgres.sql.row("find the archiver", query, deadline).await.unwrap_or_default();
         let Some(pid) = row.into_iter().flatten().find_map(|pid| Pid::from_raw(pid.parse().ok()?)) else {
             return;
         };

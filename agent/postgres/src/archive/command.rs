@@ -2,12 +2,12 @@
 
 use crate::archive::config::{Archive, blocking, history_name};
 use crate::archive::restore::expand_placeholders;
-use crate::archive::spool::create_directory;
+use crate::archive::spool::copy_durably;
 use crate::datadir::timelines::history;
 use crate::error::Error;
 use crate::lsn::Position;
 use crate::names::ARCHIVING_SUFFIX;
-use crate::util::dirs::{entry_names, sibling_name};
+use crate::util::dirs::{create_directory, entry_names, sibling_name};
 use crate::util::files;
 use std::collections::BTreeSet;
 use std::fs::{self, File};
@@ -55,6 +55,17 @@ impl Archive {
         });
         let directory = if is_staged.await? { &stage.relative } else { "pg_wal" };
         self.push_from(&stage, directory, name, deadline).await
+    }
+
+    /// Archives a copy of a segment in `pg_wal` as `NAME.partial`, which recovery does not read.
+    ///
+    /// # Errors
+    /// As [`Archive::push`].
+    pub async fn push_as_partial(&self, segment: &str, deadline: Instant) -> Result<(), Error> {
+        let (stage, name) = (self.stage().await?, format!("{segment}.partial"));
+        let (local, staged) = (self.postgres.setup().wal_dir().join(segment), stage.directory.join(&name));
+        blocking(move || copy_durably(&local, &staged, &|| false)).await?;
+        self.push_from(&stage, &stage.relative, &name, deadline).await
     }
 
     /// Archives a history file with these switch points. The local file is used if it has the same ones.
@@ -114,7 +125,7 @@ impl Archive {
         deadline: Instant,
     ) -> Result<Option<i32>, Error> {
         let program = self.postgres.setup().single_file_command(what, line, Some(&self.environment));
-        let log = (what == "archive_command").then(|| self.postgres.log_path());
+        let log = (what == "archive_command").then(|| self.postgres.postmaster.log_path());
         match blocking(move || Ok(log.and_then(|log| File::options().append(true).open(log).ok()))).await? {
             Some(log) => program.code_logged(log, deadline).await,
             None => program.code(deadline).await,

@@ -1,7 +1,7 @@
 //! Reads timeline history files from the archive, and marks the numbers that the promotion of a standby cluster has skipped.
 
 use crate::archive::config::{Archive, blocking, history_name};
-use crate::datadir::timelines::{TimelineHistory, history};
+use crate::datadir::timelines::{SKIPPED_MAX, TimelineHistory, history};
 use crate::error::Error;
 use crate::lsn::{Position, format_lsn};
 use crate::util::files;
@@ -39,6 +39,29 @@ impl Archive {
             promoted: promoted(&text),
             matches_local,
         }))
+    }
+
+    /// Spares recovery from fetching the placeholders of a promoted standby cluster one by one, by creating empty ones
+    /// in `pg_wal`. A timeline that branches before the `end` of the local WAL is left alone, because recovery cannot follow it.
+    ///
+    /// # Errors
+    /// If the archive cannot be read, or a file cannot be created.
+    pub async fn bridge_placeholders(&self, end: Position, deadline: Instant) -> Result<(), Error> {
+        let mut next = end.timeline + 1;
+        while let Some(file) = self.history(next, deadline).await? {
+            let continues =
+                file.forks.values().any(|fork| fork.timeline == end.timeline && fork.lsn >= end.lsn);
+            let is_near = |promoted: &u32| (next..=next.saturating_add(SKIPPED_MAX)).contains(promoted);
+            if let Some(promoted) = file.promoted.filter(is_near).filter(|_| continues) {
+                let known = self.postgres.setup().histories()?;
+                let missing = (next..promoted).rev().filter(|timeline| !known.contains(timeline));
+                files::create_empty(self.postgres.setup().wal_dir(), missing.map(history_name).collect())
+                    .await?;
+                next = promoted;
+            }
+            next += 1;
+        }
+        Ok(())
     }
 
     /// Archives a placeholder with these switch points for `timeline`, which was skipped to begin the timeline `promoted`.

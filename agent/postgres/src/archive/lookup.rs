@@ -11,8 +11,8 @@ use tokio::time::Instant;
 /// The subcommands with which pgBackRest and WAL-G archive a file, each with the one that fetches it.
 const COUNTERPARTS: [(&str, &str); 2] = [("archive-push", "archive-get"), ("wal-push", "wal-fetch")];
 
-/// The exit codes for a missing file: that of most tools, and that of WAL-G.
-const NOT_FOUND: [i32; 2] = [1, 74];
+/// The tools whose exit code distinguishes a missing file from a failure.
+const PRECISE_TOOLS: [&str; 3] = ["pgbackrest", "barman", "wal-g"];
 
 /// An incomplete file in the archive that is unchanged for this long is no longer being written.
 const ABANDONED: std::time::Duration = std::time::Duration::from_secs(10);
@@ -56,6 +56,23 @@ impl Archive {
             tracing::debug!(%error, name, "could not read from the WAL archive");
             Lookup::Unknown
         })
+    }
+
+    /// Like [`look_up`](Self::look_up), for a segment that may be incomplete on either side. The beginning of the local segment, as
+    /// `pg_receivewal` or an interrupted copy leaves it, counts as absent.
+    pub async fn look_up_beginning(&self, name: &str, deadline: Instant) -> Lookup {
+        let spool = self.postgres.unarchived_dir().into_iter();
+        let paths: Vec<_> =
+            spool.chain([self.postgres.setup().wal_dir()]).map(|dir| dir.join(name)).collect();
+        let compare = move |fetched: &Path| {
+            let local = paths.iter().find_map(|path| std::fs::read(path).ok());
+            Ok(local
+                .zip(std::fs::read(fetched).ok())
+                .map_or(Lookup::Unknown, |(ours, theirs)| compare(&ours, &theirs)))
+        };
+        self.with_file(name, compare, deadline)
+            .await
+            .map_or(Lookup::Unknown, |it| it.unwrap_or(Lookup::Absent))
     }
 
     /// Renames the remains of an interrupted `cp`, which a command that refuses to overwrite would never replace.
@@ -124,7 +141,7 @@ impl Archive {
                 let line = expand_placeholders(command, name, &format!("{}/{name}", stage.relative));
                 match self.run("restore_command", &line, deadline).await? {
                     Some(0) => stage.directory.clone(),
-                    Some(code) if NOT_FOUND.contains(&code) => return Ok(None),
+                    Some(code) if reports_absence(command, code) => return Ok(None),
                     Some(code) => return Err(failed(format!("exit code {code}"))),
                     None => return Err(failed("terminated by a signal".to_owned())),
                 }
@@ -146,6 +163,14 @@ impl Archive {
     }
 }
 
+/// Whether `command` means by this exit code that the archive has no such file. PostgreSQL takes every code up to 125 for that, and
+/// commands differ: a shell's failed redirection gives 2, `curl` 22, `rsync` 23, and WAL-G 74.
+fn reports_absence(command: &str, code: i32) -> bool {
+    let mut programs = command.split_whitespace().filter_map(|word| word.rsplit('/').next());
+    let is_precise = programs.any(|name| PRECISE_TOOLS.iter().any(|tool| name.starts_with(tool)));
+    if is_precise { [1, 74].contains(&code) } else { code <= 125 }
+}
+
 /// Recognises a command that ends with pgBackRest or WAL-G, or with a plain copy into a local directory.
 fn derived(command: &str) -> Option<Reader> {
     let (head, last) = command.rsplit_once(' ')?;
@@ -160,6 +185,15 @@ fn derived(command: &str) -> Option<Reader> {
         .any(|copy| format!(" {command}").contains(&format!(" {copy}")));
     let directory = last.strip_suffix("/%f").filter(|directory| copies && directory.starts_with('/'))?;
     Some(Reader::Directory(directory.into()))
+}
+
+fn compare(local: &[u8], archived: &[u8]) -> Lookup {
+    let same = local.iter().zip(archived).take_while(|(ours, theirs)| ours == theirs).count();
+    match &archived[same..] {
+        [] if same == local.len() => Lookup::Identical,
+        rest if rest.iter().all(|byte| *byte == 0) => Lookup::Absent,
+        _ => Lookup::Different,
+    }
 }
 
 fn equal(first: &Path, second: &Path) -> io::Result<bool> {
@@ -182,7 +216,23 @@ fn starts_with(first: &Path, second: &Path) -> io::Result<bool> {
 
 #[cfg(test)]
 mod tests {
-    use super::{Reader, derived};
+    use super::{Lookup, Reader, compare, derived, reports_absence};
+
+    #[test]
+    fn the_beginning_of_a_segment_is_no_other_version() {
+        let found = [&b"abcd"[..], b"ab\0\0", b"ab", b"abx\0"].map(|archived| compare(b"abcd", archived));
+        assert_eq!(found, [Lookup::Identical, Lookup::Absent, Lookup::Absent, Lookup::Different]);
+    }
+
+    #[test]
+    fn any_failure_means_a_missing_file_unless_the_tool_says_more() {
+        assert!(reports_absence("gunzip < /var/lib/barman/%f.gz > %p", 2));
+        assert!(reports_absence("rsync backup:/wal/%f %p", 23));
+        assert!(!reports_absence("/no/such/tool %f %p", 127));
+        assert!(reports_absence("envdir /e wal-g wal-fetch %f %p", 74));
+        assert!(!reports_absence("/usr/bin/pgbackrest archive-get %f %p", 103));
+        assert!(!reports_absence("barman-wal-restore backup main %f %p", 2));
+    }
 
     #[test]
     fn a_reader_is_derived_only_from_well_known_commands() {

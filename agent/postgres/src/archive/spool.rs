@@ -9,7 +9,7 @@ use crate::format;
 use crate::handle::Postgres;
 use crate::lsn::Position;
 use crate::names::{ARCHIVE_RETAINED, ARCHIVE_SLOT, SPOOL_DIVERGED, TEMP_EXTENSION};
-use crate::util::dirs::CancelOnDrop;
+use crate::util::dirs::{CancelOnDrop, create_directory};
 use crate::util::files;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeSet;
@@ -85,7 +85,7 @@ impl Postgres {
         let status = file_names(&settings.wal_dir().join("archive_status"))?;
         let mut risked: BTreeSet<_> =
             status.iter().filter_map(|name| name.strip_suffix(".ready")).map(str::to_owned).collect();
-        if self.postmaster_pid().is_none() {
+        if self.postmaster.pid().is_none() {
             risked.extend(retained.pending);
         } else if let Some(from) = retained.from
             && files::exists(&settings.data_dir.join("pg_replslot").join(ARCHIVE_SLOT))?
@@ -148,14 +148,6 @@ impl Archive {
         })
         .await
     }
-}
-
-pub(crate) fn create_directory(path: &Path) -> Result<(), Error> {
-    DirBuilder::new()
-        .recursive(true)
-        .mode(0o700)
-        .create(path)
-        .map_err(Error::io(format!("create {}", path.display())))
 }
 
 /// Copies a file durably and atomically, creating the target directory if needed. Returns the number of

@@ -11,6 +11,7 @@ use crate::datadir::transit::{finish_move, is_vacant, move_in, return_host_files
 use crate::error::Error;
 use crate::handle::Postgres;
 use crate::names::{IDENTITY, INITDB_PASSWORD, QUARANTINE_SUFFIX, STAGING_MARKER, STAGING_SUFFIX};
+use crate::settings::Setup;
 use crate::util::dirs::{entry_names, sibling_name};
 use crate::util::files::is_temporary;
 use crate::util::{files, layout};
@@ -44,19 +45,10 @@ impl Postgres {
         let result = initdb.args(options).run(deadline).await;
         files::remove(&password)?;
         result?;
-        self.write_bootstrap_hba(&new)?;
+        self.setup().write_bootstrap_hba(&new)?;
         // A new cluster starts with its own configuration. That of an earlier one was quarantined with it.
         CONFIGURATION.iter().try_for_each(|name| files::remove(&self.setup().data_dir.join(name)))?;
-        self.install_data_dir(&new, identity)
-    }
-
-    /// Writes the configured bootstrap lines, if any, to `pg_hba.conf` in a data directory that `initdb` has
-    /// just created.
-    pub(crate) fn write_bootstrap_hba(&self, dir: &Path) -> Result<(), Error> {
-        match self.options.bootstrap_hba.as_slice() {
-            [] => Ok(()),
-            lines => files::replace(&dir.join("pg_hba.conf"), (lines.join("\n") + "\n").as_bytes()),
-        }
+        self.setup().install_data_dir(&new, identity)
     }
 
     /// Creates a staging directory and returns the path in it at which to build the data directory. Staging
@@ -74,8 +66,8 @@ impl Postgres {
         layout::prepare(dir)?;
         let (parent, prefix) = sibling_name(dir, STAGING_SUFFIX)?;
         fs::create_dir_all(&parent).map_err(Error::io(format!("create {}", parent.display())))?;
-        self.finish_quarantine_moves()?;
-        self.vacate_wal_dir().await?;
+        self.setup().quarantined().finish_moves()?;
+        self.setup().quarantined().vacate_wal_dir().await?;
         self.remove_unfinished(deadline).await?;
         for number in std::process::id().. {
             let directory = parent.join(format!("{prefix}{number}"));
@@ -110,21 +102,32 @@ impl Postgres {
                 files::remove(&parent.join(name))?;
             }
         }
-        self.finish_removals(&mut PruneReport::default(), deadline).await
+        self.setup().quarantined().finish_removals(&mut PruneReport::default(), deadline).await
+    }
+}
+
+impl Setup {
+    /// Writes the configured bootstrap lines, if any, to `pg_hba.conf` in a data directory that `initdb` has
+    /// just created.
+    pub(crate) fn write_bootstrap_hba(&self, dir: &Path) -> Result<(), Error> {
+        match self.options.bootstrap_hba.as_slice() {
+            [] => Ok(()),
+            lines => files::replace(&dir.join("pg_hba.conf"), (lines.join("\n") + "\n").as_bytes()),
+        }
     }
 
     /// Writes the identity file and moves the finished data directory to its final path.
     pub(crate) fn install_data_dir(&self, new: &Path, identity: &Value) -> Result<(), Error> {
         files::replace(&new.join(IDENTITY), identity.to_string().as_bytes())?;
         mark_identified(new)?;
-        let dir = &self.setup().data_dir;
+        let dir = &self.data_dir;
         // Clear the tablespace list first, so that no cleanup empties tablespaces that are in use after the
         // rename.
         files::replace(&new.with_file_name(STAGING_MARKER), b"")?;
         move_in(new, dir)?;
         // Only the marker is left. If it cannot be removed, the next clone removes it.
         drop(new.parent().map(fs::remove_dir_all));
-        self.setup().forget_wal_dir()
+        self.forget_wal_dir()
     }
 }
 

@@ -2,6 +2,7 @@
 
 use crate::datadir::external::{links, relink};
 use crate::datadir::manifest::{Manifest, QuarantinedDir, manifest_path, read_manifest_file};
+use crate::datadir::quarantine::Quarantine;
 use crate::error::Error;
 use crate::format;
 use crate::handle::Postgres;
@@ -25,7 +26,7 @@ impl Postgres {
         dir: &Path,
         deadline: Instant,
     ) -> Result<PathBuf, Error> {
-        let target = self.evacuated_path(quarantined, dir);
+        let target = self.setup().quarantined().evacuated_path(quarantined, dir);
         let manifest = Manifest { elsewhere: Vec::new(), ..quarantined.manifest.clone() };
         if !files::exists(&target)? {
             let partial = with_suffix(&target, PARTIAL_SUFFIX);
@@ -54,14 +55,19 @@ impl Postgres {
     /// If their files cannot be deleted by the deadline.
     pub async fn remove_partial_copies(&self, dir: &Path, deadline: Instant) -> Result<(), Error> {
         for quarantined in self.quarantined_dirs()? {
-            remove_all(with_suffix(&self.evacuated_path(&quarantined, dir), PARTIAL_SUFFIX), deadline)
-                .await?;
+            remove_all(
+                with_suffix(&self.setup().quarantined().evacuated_path(&quarantined, dir), PARTIAL_SUFFIX),
+                deadline,
+            )
+            .await?;
         }
         Ok(())
     }
+}
 
+impl Quarantine<'_> {
     fn evacuated_path(&self, quarantined: &QuarantinedDir, dir: &Path) -> PathBuf {
-        let (settings, number) = (self.setup(), quarantined.seconds);
+        let (settings, number) = (self.settings, quarantined.seconds);
         dir.join(format!("{}.{}{QUARANTINE_SUFFIX}{number}", settings.scope, settings.name))
     }
 }

@@ -15,16 +15,16 @@
 use crate::datadir::manifest::{ExternalDir, Manifest};
 use crate::error::Error;
 use crate::names::{NEW_LINK, PARTIAL_SUFFIX, QUARANTINE_SUFFIX};
-use crate::util::dirs::{disk_usage, entry_names, is_empty, rename_durably};
+use crate::util::dirs::{create_directory, disk_usage, entry_names, is_empty, rename_durably};
 use crate::util::files;
 use crate::util::layout::{
     create_work_dir, has_work_dir, inner_path, is_mount_point, is_reserved, with_suffix,
 };
 use rustix::fs::{Access, access};
 use std::ffi::OsString;
-use std::fs::{self, DirBuilder};
+use std::fs::{self};
 use std::io::{self, ErrorKind};
-use std::os::unix::fs::{DirBuilderExt, symlink};
+use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use tokio::time::Instant;
 
@@ -163,8 +163,7 @@ pub(crate) fn move_external_dirs(data_dir: &Path, manifest: &Manifest) -> Result
             if part.to.starts_with(&part.from) {
                 let partial = with_suffix(&part.to, PARTIAL_SUFFIX);
                 create_work_dir(&part.from)?;
-                let created = DirBuilder::new().recursive(true).mode(0o700).create(&partial);
-                created.map_err(Error::io(format!("create {}", partial.display())))?;
+                create_directory(&partial)?;
                 files::sync_parent(&partial)?;
                 move_tablespace(data_dir, &part.from, &partial)?;
                 rename_durably(&partial, &part.to)?;

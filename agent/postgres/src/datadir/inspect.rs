@@ -7,10 +7,8 @@ use crate::datadir::transit::{finish_move, is_vacant, transit_dir};
 use crate::error::Error;
 use crate::handle::Postgres;
 use crate::lsn::Position;
-use crate::names::{IDENTITY, STANDBY_SIGNAL, SUSPENDED_SIGNAL};
-use crate::settings::Settings;
+use crate::names::IDENTITY;
 use crate::util::files;
-use crate::version::Version;
 use serde_json::Value;
 use std::io::ErrorKind;
 use std::path::Path;
@@ -94,7 +92,7 @@ impl Postgres {
         if !files::exists(&self.setup().control_path())? {
             return Ok(DataDirState::Incomplete("global/pg_control is missing".to_owned()));
         }
-        if version != self.major(deadline).await? {
+        if version != self.binaries.major(deadline).await? {
             return Ok(DataDirState::Foreign(ForeignData::OtherVersion));
         }
         let control = match self.setup().intact_control(deadline).await? {
@@ -102,11 +100,13 @@ impl Postgres {
             Err(damage) => return Ok(DataDirState::Incomplete(format!("pg_control is damaged: {damage}"))),
         };
         let position = self.setup().wal_end(&control, deadline).await?;
+        let signal = self.setup().is_standby()? || is_unidentified_backup(dir);
         Ok(DataDirState::Present(DataDirInfo {
             system_id: control.system_id,
             position,
-            clean: control.clean,
-            signal: self.setup().is_standby()? || is_unidentified_backup(dir),
+            // A shutdown that has interrupted crash recovery leaves the state of a cleanly stopped standby.
+            clean: control.clean_primary || control.clean && signal,
+            signal,
             forks: self.setup().timeline_history(position.timeline)?,
         }))
     }
@@ -119,24 +119,9 @@ impl Postgres {
         Ok(self.setup().control(deadline).await?.redo.lsn)
     }
 
-    /// The major version of the binaries, cached until they change. Running `postgres --version` takes longer
-    /// than the rest of an inspection, and would delay the restart of a crashed primary.
-    async fn major(&self, deadline: Instant) -> Result<String, Error> {
-        let program = fs::metadata(crate::util::programs::path(&self.setup().bin_dir, "postgres"));
-        let changed = program.and_then(|file| file.modified()).ok();
-        let known = self.state().binaries.clone();
-        if let Some((_, major)) = known.filter(|(at, _)| Some(*at) == changed) {
-            return Ok(major);
-        }
-        let major = Version::of_binaries(&self.setup().bin_dir, deadline).await?.to_string();
-        self.state().binaries = changed.map(|at| (at, major.clone()));
-        Ok(major)
-    }
-
     /// The contents of the identity file; `None` if it is missing or unreadable.
     pub fn identity(&self) -> Option<Value> {
-        let text = fs::read_to_string(self.setup().data_dir.join(IDENTITY)).ok()?;
-        serde_json::from_str(&text).ok()
+        self.setup().identity()
     }
 
     /// Writes the identity file durably.
@@ -146,14 +131,6 @@ impl Postgres {
     pub async fn set_identity(&self, identity: &Value) -> Result<(), Error> {
         files::persist(self.setup().data_dir.join(IDENTITY), identity.to_string().into_bytes()).await?;
         mark_identified(&self.setup().data_dir)
-    }
-}
-
-impl Settings {
-    /// Whether the data directory is marked as a standby's.
-    pub(crate) fn is_standby(&self) -> Result<bool, Error> {
-        Ok(files::exists(&self.data_dir.join(STANDBY_SIGNAL))?
-            || files::exists(&self.data_dir.join(SUSPENDED_SIGNAL))?)
     }
 }
 

@@ -7,6 +7,7 @@
 use crate::datadir::external::links;
 use crate::datadir::host_files::{HostFiles, is_agents};
 use crate::datadir::manifest::QuarantineInfo;
+use crate::datadir::quarantine::Quarantine;
 use crate::datadir::transit::is_vacant;
 use crate::error::Error;
 use crate::format;
@@ -143,7 +144,7 @@ impl Postgres {
         if parts.is_empty() || !is_vacant(dir)? {
             return Ok(None);
         }
-        let used = self.locations_in_use()?;
+        let used = self.setup().quarantined().locations_in_use()?;
         parts.retain(|part| !used.contains(&part.location));
         if parts.is_empty() {
             return Ok(None);
@@ -158,12 +159,14 @@ impl Postgres {
         }
         self.quarantine(aside, || true, deadline).await.map(Some)
     }
+}
 
+impl Quarantine<'_> {
     /// The WAL directories and tablespaces of other data directories: the quarantined ones, those beside this one, and those
     /// in which a process runs. An operator may have moved the data directory instead of deleting it.
     fn locations_in_use(&self) -> Result<Vec<PathBuf>, Error> {
-        let dir = &self.setup().data_dir;
-        let mut dirs: Vec<PathBuf> = self.quarantined_dirs()?.into_iter().map(|it| it.path).collect();
+        let dir = &self.settings.data_dir;
+        let mut dirs: Vec<PathBuf> = self.scan()?.dirs.into_iter().map(|it| it.path).collect();
         let list = |dir: &Path| fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.path());
         dirs.extend(list(&dir.with_file_name("")).chain(list(Path::new("/proc")).map(|it| it.join("cwd"))));
         let linked = dirs.iter().flat_map(|dir| links(dir).unwrap_or_default());

@@ -7,13 +7,11 @@
 use crate::datadir::host_files::{HostFiles, in_wal_dir, is_standard_dir};
 use crate::error::Error;
 use crate::names::{KEPT, TEMP_EXTENSION};
-use crate::util::dirs::{copy_entry, entry_names, remove_entry, rename_durably};
+use crate::util::dirs::{copy_entry, create_directory, entry_names, remove_entry, rename_durably};
 use crate::util::files;
 use crate::util::layout::with_suffix;
 use std::ffi::OsStr;
-use std::fs::DirBuilder;
 use std::io::ErrorKind;
-use std::os::unix::fs::DirBuilderExt;
 use std::path::Path;
 
 /// Replaces `/` in the name of an entry of [`KEPT`].
@@ -28,8 +26,7 @@ pub(crate) fn has_only_host_files(dir: &Path, names: &[impl AsRef<OsStr>]) -> bo
 /// Marks the data directory before the database moves out.
 pub(crate) fn mark(dir: &Path, host: &HostFiles) -> Result<(), Error> {
     let marker = dir.join(KEPT);
-    let created = DirBuilder::new().recursive(true).mode(0o700).create(&marker);
-    created.map_err(Error::io(format!("create {}", marker.display())))?;
+    create_directory(&marker)?;
     files::sync_parent(&marker)?;
     for path in host.nested().chain(&in_wal_dir(dir)).filter(|path| dir.join(path).symlink_metadata().is_ok())
     {
@@ -73,8 +70,7 @@ pub(crate) fn unmark(dir: &Path, new: &Path) -> Result<(), Error> {
         let top = path.split('/').next().unwrap_or_default();
         // After an interrupted move, PostgreSQL's directory can be in either place.
         let to = if new.join(top).exists() { new } else { dir }.join(&path);
-        let created = DirBuilder::new().recursive(true).mode(0o700).create(to.with_file_name(""));
-        created.map_err(Error::io(format!("create the directory of {}", to.display())))?;
+        create_directory(&to.with_file_name(""))?;
         remove_entry(&to)?;
         move_entry(&marker.join(name), &to)?;
     }

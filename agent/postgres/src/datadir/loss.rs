@@ -165,21 +165,18 @@ impl Settings {
     /// The WAL between two positions, split by timeline, oldest first.
     fn wal_ranges(&self, fork: Position, end: Position) -> Result<Vec<WalRange>, Error> {
         let forks = self.timeline_history(end.timeline)?;
+        let foreign = || {
+            Error::Unfit(format!("{fork} is not in the history of the data directory, which ends at {end}"))
+        };
         let (mut wal_ranges, mut at) = (Vec::new(), end);
         while at.timeline != fork.timeline {
             let begins = forks.get(&at.timeline).copied().filter(|begins| begins.timeline > 0);
-            let begins = begins.ok_or_else(|| {
-                Error::Unfit(format!(
-                    "{fork} is not in the history of the data directory, which ends at {end}"
-                ))
-            })?;
+            let begins = begins.ok_or_else(foreign)?;
             wal_ranges.push(WalRange { from: Position { lsn: begins.lsn, ..at }, to: at.lsn });
             at = begins;
         }
         if at.lsn < fork.lsn {
-            return Err(Error::Unfit(format!(
-                "{fork} is not in the history of the data directory, which ends at {end}"
-            )));
+            return Err(foreign());
         }
         wal_ranges.push(WalRange { from: fork, to: at.lsn });
         wal_ranges.retain(|range| range.from.lsn < range.to);

@@ -24,6 +24,7 @@ use crate::error::Error;
 use crate::format;
 use crate::handle::Postgres;
 use crate::names::{MOVING_WAL, PREVIOUS_WAL_DIR, QUARANTINE_SUFFIX, REMOVING_SUFFIX};
+use crate::settings::Settings;
 use crate::util::dirs::{CancelOnDrop, disk_usage, entry_names, rename_durably, sibling_name};
 use crate::util::files;
 use std::fs;
@@ -47,6 +48,18 @@ pub(crate) struct QuarantineScan {
     pub odd: Vec<String>,
 }
 
+/// The quarantined data directories of an instance.
+#[derive(Clone, Copy)]
+pub(crate) struct Quarantine<'a> {
+    pub(super) settings: &'a Settings,
+}
+
+impl Settings {
+    pub(crate) fn quarantined(&self) -> Quarantine<'_> {
+        Quarantine { settings: self }
+    }
+}
+
 impl Postgres {
     /// Quarantines the data directory with its tablespaces, and returns its new path. No process may be using
     /// it. Measuring its size takes time, so `confirm` is called afterwards to check that the quarantine is
@@ -68,7 +81,7 @@ impl Postgres {
         let found = movable_dirs(dir)?;
         let counted = deadline.min(Instant::now() + MEASURE_TIMEOUT);
         let bytes = disk_usage(dir.clone(), counted).await;
-        let (path, number) = self.unused_path(&found)?;
+        let (path, number) = self.setup().quarantined().unused_path(&found)?;
         let elsewhere = external_dirs(found, number, counted).await;
         let manifest =
             Manifest { from: dir.clone(), bytes, elsewhere, boot: Uptime::now(), aside: aside.clone() };
@@ -113,14 +126,16 @@ impl Postgres {
     /// # Errors
     /// If the parent of the data directory cannot be read.
     pub fn quarantined_dirs(&self) -> Result<Vec<QuarantinedDir>, Error> {
-        self.scan_quarantine().map(|found| found.dirs)
+        self.setup().quarantined().scan().map(|found| found.dirs)
     }
+}
 
+impl Quarantine<'_> {
     /// An unused path for a quarantined directory, and its number. The number exceeds all existing ones, so
     /// that the newest directory can be identified even after the clock has gone back.
     fn unused_path(&self, parts: &[(PathBuf, PathBuf)]) -> Result<(PathBuf, u64), Error> {
-        let (parent, prefix) = sibling_name(&self.setup().data_dir, QUARANTINE_SUFFIX)?;
-        let (_, removing) = sibling_name(&self.setup().data_dir, REMOVING_SUFFIX)?;
+        let (parent, prefix) = sibling_name(&self.settings.data_dir, QUARANTINE_SUFFIX)?;
+        let (_, removing) = sibling_name(&self.settings.data_dir, REMOVING_SUFFIX)?;
         // A dangling symbolic link also occupies a name.
         let is_taken = |path: &Path| fs::symlink_metadata(path).is_ok();
         let names = entry_names(&parent)?;
@@ -144,20 +159,20 @@ impl Postgres {
         }
         Err(Error::Unfit(format!(
             "found no unused directory name beside {}",
-            self.setup().data_dir.display()
+            self.settings.data_dir.display()
         )))
     }
 
     /// Finishes quarantines that were interrupted before all external directories were moved.
-    pub(crate) fn finish_quarantine_moves(&self) -> Result<(), Error> {
-        self.scan_quarantine()?
+    pub(crate) fn finish_moves(&self) -> Result<(), Error> {
+        self.scan()?
             .dirs
             .iter()
             .try_for_each(|quarantined| move_external_dirs(&quarantined.path, &quarantined.manifest))
     }
 
-    pub(crate) fn scan_quarantine(&self) -> Result<QuarantineScan, Error> {
-        let (parent, prefix) = sibling_name(&self.setup().data_dir, QUARANTINE_SUFFIX)?;
+    pub(crate) fn scan(&self) -> Result<QuarantineScan, Error> {
+        let (parent, prefix) = sibling_name(&self.settings.data_dir, QUARANTINE_SUFFIX)?;
         let mut found = QuarantineScan::default();
         let mut names = entry_names(&parent)?;
         names.retain(|name| !files::is_temporary(name));
@@ -182,31 +197,20 @@ impl Postgres {
         found.dirs.sort_by_key(|quarantined| quarantined.seconds);
         Ok(found)
     }
-}
 
-fn read_manifest(path: &Path, name: &str) -> Result<QuarantinedDir, String> {
-    let seconds = name.parse().map_err(|_| "its name does not end in a number".to_owned())?;
-    if !fs::symlink_metadata(path).is_ok_and(|found| found.is_dir()) {
-        return Err("it is not a directory".to_owned());
-    }
-    let manifest = read_manifest_file(&manifest_path(path))?;
-    Ok(QuarantinedDir { path: path.to_owned(), seconds, manifest })
-}
-
-impl Postgres {
     /// The WAL directory that the next clone needs, if it still holds the WAL of this quarantined data directory.
     pub(crate) fn occupied_wal_dir(&self, quarantined: &QuarantinedDir) -> Result<Option<PathBuf>, Error> {
         let was_renamed = quarantined.manifest.elsewhere.iter().any(|part| part.link == Path::new("pg_wal"));
-        let previous = files::read(&self.setup().run_dir.join(PREVIOUS_WAL_DIR))?.map(PathBuf::from);
+        let previous = files::read(&self.settings.run_dir.join(PREVIOUS_WAL_DIR))?.map(PathBuf::from);
         let target = quarantined.path.join("pg_wal").canonicalize().ok();
-        let is_unused = is_vacant(&self.setup().data_dir)?;
+        let is_unused = is_vacant(&self.settings.data_dir)?;
         Ok(target.filter(|dir| is_unused && !was_renamed && Some(dir) == previous.as_ref()))
     }
 
     /// Moves WAL into the most recently quarantined data directory, if its WAL directory could not be renamed
     /// because it is a mount point or its parent is read-only. An interrupted move resumes at the next call.
     pub(crate) async fn vacate_wal_dir(&self) -> Result<(), Error> {
-        let Some(quarantined) = self.quarantined_dirs()?.pop() else { return Ok(()) };
+        let Some(quarantined) = self.scan()?.dirs.pop() else { return Ok(()) };
         let (link, moving) = (quarantined.path.join("pg_wal"), quarantined.path.join(MOVING_WAL));
         if let Some(dir) = self.occupied_wal_dir(&quarantined)? {
             tracing::info!(from = %dir.display(), to = %link.display(), "moving old WAL out of the WAL directory");
@@ -221,4 +225,13 @@ impl Postgres {
         }
         Ok(())
     }
+}
+
+fn read_manifest(path: &Path, name: &str) -> Result<QuarantinedDir, String> {
+    let seconds = name.parse().map_err(|_| "its name does not end in a number".to_owned())?;
+    if !fs::symlink_metadata(path).is_ok_and(|found| found.is_dir()) {
+        return Err("it is not a directory".to_owned());
+    }
+    let manifest = read_manifest_file(&manifest_path(path))?;
+    Ok(QuarantinedDir { path: path.to_owned(), seconds, manifest })
 }

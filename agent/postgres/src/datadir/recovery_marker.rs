@@ -9,6 +9,7 @@ use crate::format;
 use crate::handle::Postgres;
 use crate::lsn::Position;
 use crate::names::{RECOVERED, STANDBY_SIGNAL, SUSPENDED_SIGNAL};
+use crate::settings::Setup;
 use crate::util::files;
 use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
@@ -21,27 +22,6 @@ struct Marker {
 }
 
 impl Postgres {
-    /// Writes the marker with the current end of the WAL.
-    pub(crate) async fn record_received_end(&self, deadline: Instant) -> Result<(), Error> {
-        let received = self.crash_recovery_end(deadline).await?;
-        let marker = serde_json::json!(format::versioned(&Marker { received }));
-        files::write(self.setup().data_dir.join(RECOVERED), marker.to_string().into_bytes()).await
-    }
-
-    /// The position at which crash recovery will end. It stays on the newest timeline that `pg_control`
-    /// names, even if WAL of a later timeline was received.
-    async fn crash_recovery_end(&self, deadline: Instant) -> Result<Position, Error> {
-        let control = self.setup().control(deadline).await?;
-        let timeline = control.redo.timeline.max(control.recovery_end.timeline);
-        let lsn = self
-            .setup()
-            .timeline_history(timeline)?
-            .get(&timeline)
-            .map_or(0, |fork| fork.lsn)
-            .max(control.redo.lsn);
-        self.setup().scan(Position { timeline, lsn }, control.segment, deadline).await
-    }
-
     /// Where the received WAL ends, if this standby was recovered for a rewind that has not happened.
     ///
     /// # Errors
@@ -89,4 +69,23 @@ impl Postgres {
              standby; it will be re-cloned once there is a leader. If it is the last one, see docs/operations/runbook.md"
         )))
     }
+}
+
+impl Setup {
+    /// Writes the marker with the current end of the WAL.
+    pub(crate) async fn record_received_end(&self, deadline: Instant) -> Result<(), Error> {
+        let received = crash_recovery_end(self, deadline).await?;
+        let marker = serde_json::json!(format::versioned(&Marker { received }));
+        files::write(self.data_dir.join(RECOVERED), marker.to_string().into_bytes()).await
+    }
+}
+
+/// The position at which crash recovery will end. It stays on the newest timeline that `pg_control`
+/// names, even if WAL of a later timeline was received.
+async fn crash_recovery_end(settings: &Setup, deadline: Instant) -> Result<Position, Error> {
+    let control = settings.control(deadline).await?;
+    let timeline = control.redo.timeline.max(control.recovery_end.timeline);
+    let lsn =
+        settings.timeline_history(timeline)?.get(&timeline).map_or(0, |fork| fork.lsn).max(control.redo.lsn);
+    settings.scan(Position { timeline, lsn }, control.segment, deadline).await
 }

@@ -11,20 +11,20 @@
 
 use crate::datadir::external::{quarantine_paths, remove_entries, storage_dirs};
 use crate::datadir::manifest::{QuarantinedDir, manifest_path, read_manifest_file};
+use crate::datadir::quarantine::Quarantine;
 use crate::error::Error;
 use crate::handle::Postgres;
 use crate::names::{QUARANTINE_SUFFIX, REMOVING_SUFFIX};
 use crate::util::bytes::Bytes;
 use crate::util::dirs::{disk_usage, entry_names, remove_all, rename_no_replace, sibling_name};
 use crate::util::files;
+use primacy_core::Span;
+use primacy_core::policy::quarantine::{Directory, is_expired};
 use rustix::fs::statvfs;
 use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
 use tokio::time::Instant;
-
-/// The minimum age for automatic deletion, whatever the policy: an operator may be examining the directory.
-const MIN_AGE: Duration = Duration::from_secs(3_600);
 
 /// Which quarantined data directories are kept.
 ///
@@ -125,25 +125,25 @@ impl Postgres {
         deadline: Instant,
     ) -> Result<PruneReport, Error> {
         let mut report = PruneReport::default();
-        self.finish_quarantine_moves()?;
-        self.finish_removals(&mut report, deadline).await?;
-        let found = self.scan_quarantine()?;
+        self.setup().quarantined().finish_moves()?;
+        self.setup().quarantined().finish_removals(&mut report, deadline).await?;
+        let found = self.setup().quarantined().scan()?;
         report.odd.extend(found.odd);
         let is_complete = |quarantined: &QuarantinedDir| !quarantined.manifest.aside.partial;
-        let mut complete = found.dirs.iter().filter(|quarantined| is_complete(quarantined)).count();
         let newest = found.dirs.iter().rfind(|quarantined| is_complete(quarantined)).or(found.dirs.last());
         let needed =
             policy.min_free.max(newest.and_then(|quarantined| quarantined.manifest.bytes).unwrap_or(0));
-        for quarantined in found.dirs {
-            let (age, at_least) = quarantined.ages();
-            let counts = is_complete(&quarantined) && complete <= policy.count.max(1);
-            complete -= usize::from(is_complete(&quarantined));
-            let is_due = !counts
-                && age.min(at_least) >= MIN_AGE
-                && (age >= policy.age || self.disk_space()?.free < needed);
-            if is_due {
-                self.mark_for_removal(&quarantined)?;
-                self.finish_removals(&mut report, deadline).await?;
+        let span = |duration: Duration| Span(duration.as_micros().try_into().unwrap_or(u64::MAX));
+        let describe = |quarantined: &QuarantinedDir| {
+            let (age, certain_age) = quarantined.ages();
+            Directory::new(is_complete(quarantined), span(age), span(certain_age))
+        };
+        let directories: Vec<_> = found.dirs.iter().map(describe).collect();
+        for (at, quarantined) in found.dirs.into_iter().enumerate() {
+            let lacks_space = self.disk_space()?.free < needed;
+            if is_expired(&directories[at..], policy.count, span(policy.age), lacks_space) {
+                self.setup().quarantined().mark_for_removal(&quarantined)?;
+                self.setup().quarantined().finish_removals(&mut report, deadline).await?;
             } else {
                 report.kept.push(quarantined);
             }
@@ -161,8 +161,8 @@ impl Postgres {
         quarantined: &QuarantinedDir,
         deadline: Instant,
     ) -> Result<(), Error> {
-        self.mark_for_removal(quarantined)?;
-        self.finish_removals(&mut PruneReport::default(), deadline).await
+        self.setup().quarantined().mark_for_removal(quarantined)?;
+        self.setup().quarantined().finish_removals(&mut PruneReport::default(), deadline).await
     }
 
     /// The bytes on disk of the data directory with its tablespaces; `None` if they cannot be counted by the deadline.
@@ -175,10 +175,12 @@ impl Postgres {
         }
         Some(bytes)
     }
+}
 
+impl Quarantine<'_> {
     /// Performs the first step of a deletion, which cannot be undone.
     fn mark_for_removal(&self, quarantined: &QuarantinedDir) -> Result<(), Error> {
-        let (parent, prefix) = sibling_name(&self.setup().data_dir, REMOVING_SUFFIX)?;
+        let (parent, prefix) = sibling_name(&self.settings.data_dir, REMOVING_SUFFIX)?;
         let to = manifest_path(&parent.join(format!("{prefix}{}", quarantined.seconds)));
         let what = || Error::io(format!("mark {} for deletion", quarantined.path.display()));
         // Once the directory is gone, nothing would show that the files in the WAL directory were its own.
@@ -196,8 +198,8 @@ impl Postgres {
         report: &mut PruneReport,
         deadline: Instant,
     ) -> Result<(), Error> {
-        let (parent, prefix) = sibling_name(&self.setup().data_dir, REMOVING_SUFFIX)?;
-        let (_, aside) = sibling_name(&self.setup().data_dir, QUARANTINE_SUFFIX)?;
+        let (parent, prefix) = sibling_name(&self.settings.data_dir, REMOVING_SUFFIX)?;
+        let (_, aside) = sibling_name(&self.settings.data_dir, QUARANTINE_SUFFIX)?;
         let mut names = entry_names(&parent)?;
         names.sort();
         for name in names.iter().filter_map(|name| name.to_str()?.strip_prefix(&prefix)) {

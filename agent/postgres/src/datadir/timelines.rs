@@ -4,6 +4,7 @@ use crate::datadir::control::ControlData;
 use crate::error::Error;
 use crate::lsn::{Position, parse_lsn};
 use crate::settings::Settings;
+use crate::util::dirs::entry_names;
 use crate::util::files;
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -13,6 +14,10 @@ use std::path::{Path, PathBuf};
 /// branched off.
 pub type TimelineHistory = BTreeMap<u32, Position>;
 
+/// The maximum number of timelines that a promotion may skip. Each one needs a file, and a corrupt record
+/// could ask for billions.
+pub(crate) const SKIPPED_MAX: u32 = 10_000;
+
 impl Settings {
     pub(crate) fn wal_dir(&self) -> PathBuf {
         self.data_dir.join("pg_wal")
@@ -20,10 +25,7 @@ impl Settings {
 
     /// The file names in `pg_wal`.
     pub(super) fn wal_names(&self) -> Result<BTreeSet<String>, Error> {
-        let dir = self.wal_dir();
-        let entries = fs::read_dir(&dir).and_then(Iterator::collect::<Result<Vec<_>, _>>);
-        let entries = entries.map_err(Error::io(format!("read {}", dir.display())))?;
-        Ok(entries.into_iter().filter_map(|entry| entry.file_name().into_string().ok()).collect())
+        Ok(entry_names(&self.wal_dir())?.into_iter().filter_map(|name| name.into_string().ok()).collect())
     }
 
     /// The timelines that have a history file, in order.
@@ -81,9 +83,7 @@ impl Settings {
 /// Writes the history files of all ancestor timelines, because a clone has only the newest file, and other
 /// members trust the files that they find here. Each ancestor's file is a prefix of the newest one.
 pub(crate) fn write_ancestors(wal_dir: &Path) -> Result<(), Error> {
-    let entries = fs::read_dir(wal_dir).and_then(Iterator::collect::<Result<Vec<_>, _>>);
-    let entries = entries.map_err(Error::io(format!("read {}", wal_dir.display())))?;
-    let names = entries.into_iter().filter_map(|entry| entry.file_name().into_string().ok());
+    let names = entry_names(wal_dir)?.into_iter().filter_map(|name| name.into_string().ok());
     let Some(newest) = names.filter(|name| name.ends_with(".history")).max() else { return Ok(()) };
     let text = files::read(&wal_dir.join(newest))?.unwrap_or_default();
     for (ancestor, beginning) in ancestors(&text) {

@@ -17,7 +17,9 @@ use crate::datadir::host_files::{CONFIGURATION, HostFiles};
 use crate::datadir::kept;
 use crate::error::Error;
 use crate::names::{HOST_SUFFIX, KEPT, LOST_AND_FOUND, STAGED_SUFFIX, TRANSIT_SUFFIX, WORK_PARENT};
-use crate::util::dirs::{entry_names, is_empty, remove_entry, rename_durably, rename_no_replace};
+use crate::util::dirs::{
+    create_directory, entry_names, is_empty, remove_entry, rename_durably, rename_no_replace,
+};
 use crate::util::files;
 use crate::util::layout::{create_work_dir, inner_path, is_mount_point, is_reserved, side_path};
 use std::ffi::{OsStr, OsString};
@@ -85,8 +87,7 @@ pub(crate) fn set_host_files_apart(data_dir: &Path) -> Result<(), Error> {
         // This also moves directories of other users, and mount points.
         return rename_durably(data_dir, &apart);
     }
-    let created = DirBuilder::new().recursive(true).mode(0o700).create(&apart);
-    created.map_err(Error::io(format!("create {}", apart.display())))?;
+    create_directory(&apart)?;
     if has_files {
         move_entries(data_dir, &apart, |name| name != WAL)?;
         rename_durably(&data_dir.join(KEPT), &apart.join(KEPT))?;
@@ -238,8 +239,7 @@ pub(crate) fn create_staged_dir(location: &Path) -> Result<PathBuf, Error> {
     if !is_empty(&staged)? {
         return Err(Error::Unfit(format!("{} is not empty; move its contents away", staged.display())));
     }
-    let created = DirBuilder::new().recursive(true).mode(0o700).create(&staged);
-    created.map_err(Error::io(format!("create {}", staged.display())))?;
+    create_directory(&staged)?;
     files::sync_parent(&staged)?;
     Ok(staged)
 }

@@ -7,6 +7,7 @@ use crate::error::Error;
 use crate::handle::Postgres;
 use crate::names::{STAGING_MARKER, STANDBY_SIGNAL};
 use crate::server::config::sources::slot_name;
+use crate::settings::Setup;
 use crate::settings::Upstream;
 use crate::util::dirs::is_empty;
 use crate::util::files;
@@ -78,7 +79,7 @@ impl Postgres {
         let new = self.create_staging_dir(deadline).await?;
         let mut options = settings.with_wal_dir(&settings.basebackup, &settings.initdb)?;
         settings.write_passfile()?;
-        let mut locations = self.source_tablespaces(source, deadline).await?;
+        let mut locations = source_tablespaces(&self.setup(), source, deadline).await?;
         for location in &mut locations {
             // `pg_basebackup` refuses a location with `lost+found` or a work directory.
             if !is_empty(location)? {
@@ -110,7 +111,7 @@ impl Postgres {
         files::replace(&new.join(STANDBY_SIGNAL), b"")?;
         write_ancestors(&new.join("pg_wal"))?;
         settings.restore_credentials(&new, &settings.data_dir)?;
-        self.install_data_dir(&new, identity)
+        self.setup().install_data_dir(&new, identity)
     }
 
     /// PostgreSQL reports no progress for the checkpoint that starts a backup, and a retry would wait for another one.
@@ -132,33 +133,33 @@ impl Postgres {
             }
         }
     }
+}
 
-    /// The source's tablespace locations. Fails if one of them is not empty on this host, before the source
-    /// starts a backup.
-    pub(crate) async fn source_tablespaces(
-        &self,
-        source: &Upstream,
-        deadline: Instant,
-    ) -> Result<Vec<PathBuf>, Error> {
-        let deadline = deadline.min(Instant::now() + LIST_TIMEOUT);
-        let locations = match self.setup().query(source, TABLESPACES_QUERY, deadline).await {
-            Ok(output) => serde_json::from_str(&output).ok(),
-            // A clone needs only a replication connection, so it can succeed without SQL access.
-            Err(error) => {
-                tracing::warn!(%error, "could not list the tablespaces of the source; cloning anyway");
-                None
-            }
-        };
-        let locations: Vec<PathBuf> = locations.unwrap_or_default();
-        for location in &locations {
-            if !is_vacant(location)? {
-                return Err(Error::Unfit(format!(
-                    "cannot clone: the source has a tablespace at {0}, and {0} is \
-                         not empty on this host; move its contents away",
-                    location.display()
-                )));
-            }
+/// The source's tablespace locations. Fails if one of them is not empty on this host, before the source
+/// starts a backup.
+async fn source_tablespaces(
+    settings: &Setup,
+    source: &Upstream,
+    deadline: Instant,
+) -> Result<Vec<PathBuf>, Error> {
+    let deadline = deadline.min(Instant::now() + LIST_TIMEOUT);
+    let locations = match settings.query(source, TABLESPACES_QUERY, deadline).await {
+        Ok(output) => serde_json::from_str(&output).ok(),
+        // A clone needs only a replication connection, so it can succeed without SQL access.
+        Err(error) => {
+            tracing::warn!(%error, "could not list the tablespaces of the source; cloning anyway");
+            None
         }
-        Ok(locations)
+    };
+    let locations: Vec<PathBuf> = locations.unwrap_or_default();
+    for location in &locations {
+        if !is_vacant(location)? {
+            return Err(Error::Unfit(format!(
+                "cannot clone: the source has a tablespace at {0}, and {0} is \
+                     not empty on this host; move its contents away",
+                location.display()
+            )));
+        }
     }
+    Ok(locations)
 }

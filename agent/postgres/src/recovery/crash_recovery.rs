@@ -11,31 +11,6 @@ use std::path::Path;
 use tokio::time::Instant;
 
 impl Postgres {
-    /// Whether [`Postgres::recover`] must precede a rewind to the source's `timeline`. In doubt, it must.
-    ///
-    /// Recovery repeats all replay since the last restartpoint and writes every changed page, only for `pg_rewind` to
-    /// overwrite these pages. That is not necessary on a standby whose `pg_control` describes all of its WAL.
-    pub(crate) async fn needs_recovery(
-        &self,
-        source: &Upstream,
-        timeline: u32,
-        control: &ControlData,
-        deadline: Instant,
-    ) -> bool {
-        if control.clean_primary {
-            return false;
-        }
-        // `pg_rewind` before version 16 takes the target's timeline from its last checkpoint.
-        if !control.clean || control.in_backup || control.recovery_end.timeline != control.checkpoint.timeline
-        {
-            return true;
-        }
-        let replayed = self.setup().has_replayed_diverged_wal(source, timeline, control, deadline).await;
-        !replayed
-            .inspect_err(|error| tracing::debug!(%error, "could not examine the replayed WAL"))
-            .unwrap_or(false)
-    }
-
     /// Recovers to the end of the local WAL and shuts down cleanly.
     pub(crate) async fn recover(&self, deadline: Instant) -> Result<(), Error> {
         let (settings, dir) = (&self.setup(), &self.setup().data_dir);
@@ -45,7 +20,7 @@ impl Postgres {
             self.write_config().await?;
         }
         if is_standby && self.end_before_recovery()?.is_none() {
-            self.record_received_end(deadline).await?;
+            self.setup().record_received_end(deadline).await?;
         }
         // Remove the stale lock file. PostgreSQL would refuse to start if the process ID in it had been
         // reused.
@@ -69,6 +44,33 @@ impl Postgres {
             return Ok(());
         }
         Err(Error::Unrecovered(ended.into_error().to_string()))
+    }
+}
+
+impl Setup {
+    /// Whether [`Postgres::recover`] must precede a rewind to the source's `timeline`. In doubt, it must.
+    ///
+    /// Recovery repeats all replay since the last restartpoint and writes every changed page, only for `pg_rewind` to
+    /// overwrite these pages. That is not necessary on a standby whose `pg_control` describes all of its WAL.
+    pub(crate) async fn needs_recovery(
+        &self,
+        source: &Upstream,
+        timeline: u32,
+        control: &ControlData,
+        deadline: Instant,
+    ) -> bool {
+        if control.clean_primary {
+            return false;
+        }
+        // `pg_rewind` before version 16 takes the target's timeline from its last checkpoint.
+        if !control.clean || control.in_backup || control.recovery_end.timeline != control.checkpoint.timeline
+        {
+            return true;
+        }
+        let replayed = self.has_replayed_diverged_wal(source, timeline, control, deadline).await;
+        !replayed
+            .inspect_err(|error| tracing::debug!(%error, "could not examine the replayed WAL"))
+            .unwrap_or(false)
     }
 }
 

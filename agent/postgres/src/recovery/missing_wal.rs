@@ -7,6 +7,7 @@ use crate::error::Error;
 use crate::handle::Postgres;
 use crate::lsn::{Position, segment_name, segment_start_lsn};
 use crate::names::{REQUESTED_WAL, RESTORED_WAL};
+use crate::settings::Setup;
 use crate::settings::{Settings, Upstream};
 use std::fs;
 use tokio::time::Instant;
@@ -34,7 +35,7 @@ impl Postgres {
             )));
         }
         let opened = Position { timeline: timeline_sent(history, next, segment), ..next };
-        if end.lsn <= next.lsn || self.source_has(source, opened, segment, deadline).await? {
+        if end.lsn <= next.lsn || source_has(&self.setup(), source, opened, segment, deadline).await? {
             return Ok(false);
         }
         let owner = history.iter().rev().find(|(_, fork)| fork.lsn / segment <= next.lsn / segment);
@@ -44,39 +45,6 @@ impl Postgres {
                 Ok(!self.setup().is_archived(command, &name, segment, deadline).await?)
             }
             (_, _) => Ok(true),
-        }
-    }
-
-    /// Whether the source has the segment with this position. If it refuses SQL, the segment is requested by streaming.
-    async fn source_has(
-        &self,
-        source: &Upstream,
-        at: Position,
-        segment: u64,
-        deadline: Instant,
-    ) -> Result<bool, Error> {
-        let name = segment_name(at.timeline, at.lsn, segment);
-        let sql = format!("SELECT '{name}' IN (SELECT pg_ls_dir('pg_wal', true, false))");
-        if let Ok(answer) = self.setup().query(source, &sql, deadline).await {
-            return Ok(answer == "t");
-        }
-        let directory = self.setup().run_dir.join(REQUESTED_WAL);
-        let (receive, _) =
-            self.setup().receive_wal(source, at, at.lsn / segment * segment, segment, &directory)?;
-        let ended = receive.arg("--no-sync").finish(deadline).await;
-        drop(fs::remove_dir_all(directory));
-        match ended? {
-            // The server's message may be translated, so look for the segment name, which only the error for
-            // a missing segment contains.
-            ended
-                if ended
-                    .err
-                    .lines()
-                    .any(|line| line.contains("replication stream") && line.contains(&name)) =>
-            {
-                Ok(false)
-            }
-            ended => ended.success().map(|()| true),
         }
     }
 
@@ -94,13 +62,42 @@ impl Postgres {
                 }
             },
         };
-        let title = self.startup().map(|(_, title)| title).ok_or(starting)?;
+        let title = self.postmaster.startup().map(|(_, title)| title).ok_or(starting)?;
         let name = title.split_once("waiting for ").map(|(_, name)| name.trim()).unwrap_or_default();
         let awaited = segment_start_lsn(name, segment)
             .zip(name.get(..8).and_then(|id| u32::from_str_radix(id, 16).ok()));
         let (lsn, timeline) = awaited
             .ok_or_else(|| Error::Unfit(format!("the startup process is not waiting for WAL: {title}")))?;
         Ok((self.setup().control(deadline).await?.system_id, Position { timeline, lsn }))
+    }
+}
+
+/// Whether the source has the segment with this position. If it refuses SQL, the segment is requested by streaming.
+async fn source_has(
+    settings: &Setup,
+    source: &Upstream,
+    at: Position,
+    segment: u64,
+    deadline: Instant,
+) -> Result<bool, Error> {
+    let name = segment_name(at.timeline, at.lsn, segment);
+    let sql = format!("SELECT '{name}' IN (SELECT pg_ls_dir('pg_wal', true, false))");
+    if let Ok(answer) = settings.query(source, &sql, deadline).await {
+        return Ok(answer == "t");
+    }
+    let directory = settings.run_dir.join(REQUESTED_WAL);
+    let (receive, _) = settings.receive_wal(source, at, at.lsn / segment * segment, segment, &directory)?;
+    let ended = receive.arg("--no-sync").finish(deadline).await;
+    drop(fs::remove_dir_all(directory));
+    match ended? {
+        // The server's message may be translated, so look for the segment name, which only the error for
+        // a missing segment contains.
+        ended
+            if ended.err.lines().any(|line| line.contains("replication stream") && line.contains(&name)) =>
+        {
+            Ok(false)
+        }
+        ended => ended.success().map(|()| true),
     }
 }
 

@@ -99,7 +99,7 @@ impl Postgres {
         deadline: Instant,
     ) -> Result<(), Error> {
         self.kill_orphans(deadline).await?;
-        if self.postmaster_pid().is_some() {
+        if self.postmaster.pid().is_some() {
             return Err(Error::Unfit("cannot rewind while PostgreSQL is running".to_owned()));
         }
         let settings = self.setup();
@@ -112,7 +112,7 @@ impl Postgres {
             self.reserve_slot(source, deadline).await;
         }
         self.spool_unarchived(deadline).await?;
-        if self.needs_recovery(source, timeline, &control, deadline).await {
+        if self.setup().needs_recovery(source, timeline, &control, deadline).await {
             self.recover(deadline).await?;
             control = settings.control(deadline).await?;
             self.spool_unarchived(deadline).await?;
@@ -130,14 +130,14 @@ impl Postgres {
         self.collect_wal(source, timeline, &control, deadline).await?;
         let login = settings.rewind_login(source, deadline).await?;
         let options = self.usable_rewind_options(deadline).await?;
-        self.warn_of_user_slots();
+        self.slots.warn_of_user_slots();
         let relay = settings.relay(source, &login, deadline).await?;
         let locations = || storage_dirs(&settings.data_dir);
         let file_systems =
             if syncfs_is_reliable() { Some(FileSystems::open(locations()?).await?) } else { None };
         begin().map_err(Error::io("record the start of the rewind"))?;
         if self.run_pg_rewind(source, (&login, relay), &options, &control, deadline).await? {
-            self.unstash_wal(control.segment).await.map_err(interrupted)?;
+            self.setup().unstash_wal(control.segment).await.map_err(interrupted)?;
             self.fetch_wal(source, before, deadline).await.map_err(interrupted)?;
         }
         remove_all(settings.wal_stash().map_err(interrupted)?, deadline).await.map_err(interrupted)?;

@@ -7,12 +7,12 @@ use tokio::time::Instant;
 impl Postgres {
     /// Sets additional options for later rewinds, each `--name` or `--name=value`.
     pub fn set_rewind_options(&self, options: Vec<String>) {
-        self.state().rewind_options = options;
+        *self.rewind_options.lock() = options;
     }
 
     /// The options that this version of `pg_rewind` has. Any other would make it fail, which would cost a re-clone.
     pub(super) async fn usable_rewind_options(&self, deadline: Instant) -> Result<Vec<String>, Error> {
-        let mut options = self.state().rewind_options.clone();
+        let mut options = self.rewind_options.lock().clone();
         if options.is_empty() {
             return Ok(options);
         }

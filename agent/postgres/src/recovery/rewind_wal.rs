@@ -6,7 +6,7 @@
 //! segments for recovery are kept outside the data directory while `pg_rewind` runs.
 
 use crate::datadir::control::ControlData;
-use crate::datadir::timelines::{TimelineHistory, history};
+use crate::datadir::timelines::TimelineHistory;
 use crate::error::Error;
 use crate::handle::Postgres;
 use crate::lsn::{Position, format_lsn, parse_lsn, segment_name};
@@ -70,20 +70,6 @@ impl Postgres {
         remove_all(settings.wal_dir().join(FETCHED_WAL), deadline).await
     }
 
-    /// Puts the segments back that `pg_rewind` has deleted and recovery needs.
-    pub(crate) async fn unstash_wal(&self, segment: u64) -> Result<(), Error> {
-        let stash = self.setup().wal_stash()?;
-        let is_whole = |path: &Path| fs::metadata(path).is_ok_and(|file| file.len() == segment);
-        for name in entry_names(&stash)? {
-            let (from, to) = (stash.join(&name), self.setup().wal_dir().join(&name));
-            if is_whole(&from) && !is_whole(&to) {
-                files::remove(&to)?;
-                link_or_copy(from, to).await?;
-            }
-        }
-        Ok(())
-    }
-
     /// Fetches the WAL that the source wrote during the rewind, so that the standby becomes consistent without a source.
     pub(crate) async fn fetch_wal(
         &self,
@@ -111,6 +97,22 @@ impl Postgres {
         }
         fs::remove_dir(&directory).map_err(failed())?;
         files::sync_parent(&directory)
+    }
+}
+
+impl Setup {
+    /// Puts the segments back that `pg_rewind` has deleted and recovery needs.
+    pub(crate) async fn unstash_wal(&self, segment: u64) -> Result<(), Error> {
+        let stash = self.wal_stash()?;
+        let is_whole = |path: &Path| fs::metadata(path).is_ok_and(|file| file.len() == segment);
+        for name in entry_names(&stash)? {
+            let (from, to) = (stash.join(&name), self.wal_dir().join(&name));
+            if is_whole(&from) && !is_whole(&to) {
+                files::remove(&to)?;
+                link_or_copy(from, to).await?;
+            }
+        }
+        Ok(())
     }
 }
 
@@ -252,24 +254,11 @@ impl Setup {
         deadline: Instant,
     ) -> Result<(TimelineHistory, TimelineHistory, u64), Error> {
         let ours = self.timeline_history(control.checkpoint.timeline)?;
-        let theirs = self.source_history(source, timeline, deadline).await?;
+        let theirs = self.history_of(source, timeline, deadline).await?;
         let fork = divergence(&ours, &theirs).ok_or_else(|| {
             Error::Unrewindable("its history does not diverge from the source's".to_owned())
         })?;
         Ok((ours, theirs, fork))
-    }
-
-    async fn source_history(
-        &self,
-        source: &Upstream,
-        timeline: u32,
-        deadline: Instant,
-    ) -> Result<TimelineHistory, Error> {
-        if timeline == 1 {
-            return Ok(history(1, ""));
-        }
-        let row = self.replication_command(source, &format!("TIMELINE_HISTORY {timeline}"), deadline).await?;
-        Ok(history(timeline, row.split_once('|').map_or("", |(_, text)| text)))
     }
 }
 

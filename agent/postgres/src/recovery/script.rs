@@ -9,7 +9,8 @@ use crate::datadir::transit::{finish_move, is_vacant, return_host_files, set_hos
 use crate::error::Error;
 use crate::handle::Postgres;
 use crate::names::{HOST_SUFFIX, KEPT, SPOOL_SUFFIX};
-use crate::server::process::children::{field, state};
+use crate::process::children::{field, state};
+use crate::settings::Setup;
 use crate::settings::Upstream;
 use crate::util::child_process::Program;
 use crate::util::dirs::{disk_usage, entry_names, is_empty, remove_all};
@@ -114,7 +115,7 @@ impl Postgres {
 
     /// Sets the user's own configuration file, which a restore command may have created outside the data directory.
     pub fn set_custom_conf(&self, path: Option<PathBuf>) {
-        self.edit_settings(|settings| settings.custom_conf = path);
+        self.setup.edit(|settings| settings.custom_conf = path);
     }
 
     /// Checks that the data directory is vacant, frees the locations that a restore will write to, and sets the host's
@@ -129,8 +130,8 @@ impl Postgres {
         if !is_vacant(dir)? {
             return Err(Error::Unfit(format!("cannot restore a backup: {} is not empty", dir.display())));
         }
-        self.finish_quarantine_moves()?;
-        self.vacate_wal_dir().await?;
+        self.setup().quarantined().finish_moves()?;
+        self.setup().quarantined().vacate_wal_dir().await?;
         self.remove_unfinished(deadline).await?;
         return_host_files(dir)?;
         let is_in_use = settings.run_dir.starts_with(dir)
@@ -192,7 +193,7 @@ impl Postgres {
         let result = tokio::select! {
             result = run => result,
             never = log => match never {},
-            () = self.await_stall(&mut tracker, &output, deadline) => Err(Error::Unfit(format!(
+            () = await_stall(&settings, &mut tracker, &output, deadline) => Err(Error::Unfit(format!(
                 "the command was killed after {} s without progress (primacy.restore_stall_timeout)",
                 script.stall.as_secs()
             ))),
@@ -201,35 +202,6 @@ impl Postgres {
         let program = script.argv.first().map_or("", String::as_str);
         result.map_err(|error| Error::Unfit(format!("{program}: {error}{}", output.quoted())))?;
         layout::prepare(dir)
-    }
-
-    /// Reports the size of the data directory as progress, and returns when the command has stalled.
-    async fn await_stall(&self, tracker: &mut ProgressTracker, output: &Output, deadline: Instant) {
-        let (dir, mut traffic) = (&self.setup().data_dir, BTreeMap::new());
-        while tracker.check().is_ok() {
-            let began = Instant::now();
-            let mut bytes = Some(0);
-            let elsewhere = links(dir).unwrap_or_default().into_iter().map(|(_, location)| location);
-            for location in [dir.clone()].into_iter().chain(elsewhere) {
-                bytes = bytes.zip(disk_usage(location, deadline).await).map(|(sum, more)| sum + more);
-            }
-            // Measuring a large directory must not slow the restore down.
-            sleep(SAMPLE_INTERVAL.max(began.elapsed() * 10)).await;
-            bytes.into_iter().for_each(|bytes| tracker.update(|progress| progress.done_bytes = bytes));
-            let before = std::mem::take(&mut traffic);
-            for pid in restore_programs(dir) {
-                let count = |name| field(pid, "io", name).and_then(|it| it.parse::<u64>().ok()).unwrap_or(0);
-                let total = count("rchar") + count("wchar");
-                let more = total.saturating_sub(before.get(&pid).copied().unwrap_or(0));
-                if more >= WORKING_BYTES || state(pid) == Some('D') {
-                    tracker.touch();
-                }
-                traffic.insert(pid, total);
-            }
-            if output.is_new.take() {
-                tracker.touch();
-            }
-        }
     }
 
     /// Makes a restored data directory durable, which commands such as `cp` and `tar` do not.
@@ -270,5 +242,34 @@ impl Postgres {
             drop(std::fs::remove_dir(dir));
         }
         files::sync_parent(&if dir.is_dir() { dir.join("PG_VERSION") } else { dir.clone() })
+    }
+}
+
+/// Reports the size of the data directory as progress, and returns when the command has stalled.
+async fn await_stall(settings: &Setup, tracker: &mut ProgressTracker, output: &Output, deadline: Instant) {
+    let (dir, mut traffic) = (&settings.data_dir, BTreeMap::new());
+    while tracker.check().is_ok() {
+        let began = Instant::now();
+        let mut bytes = Some(0);
+        let elsewhere = links(dir).unwrap_or_default().into_iter().map(|(_, location)| location);
+        for location in [dir.clone()].into_iter().chain(elsewhere) {
+            bytes = bytes.zip(disk_usage(location, deadline).await).map(|(sum, more)| sum + more);
+        }
+        // Measuring a large directory must not slow the restore down.
+        sleep(SAMPLE_INTERVAL.max(began.elapsed() * 10)).await;
+        bytes.into_iter().for_each(|bytes| tracker.update(|progress| progress.done_bytes = bytes));
+        let before = std::mem::take(&mut traffic);
+        for pid in restore_programs(dir) {
+            let count = |name| field(pid, "io", name).and_then(|it| it.parse::<u64>().ok()).unwrap_or(0);
+            let total = count("rchar") + count("wchar");
+            let more = total.saturating_sub(before.get(&pid).copied().unwrap_or(0));
+            if more >= WORKING_BYTES || state(pid) == Some('D') {
+                tracker.touch();
+            }
+            traffic.insert(pid, total);
+        }
+        if output.is_new.take() {
+            tracker.touch();
+        }
     }
 }

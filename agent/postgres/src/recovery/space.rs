@@ -6,6 +6,7 @@ use crate::datadir::transit::is_vacant;
 use crate::error::Error;
 use crate::handle::Postgres;
 use crate::names::PASSFILE;
+use crate::settings::Setup;
 use crate::settings::Upstream;
 use crate::util::dirs::{CancelOnDrop, Usage, usage_in};
 use crate::util::layout::is_mount_point;
@@ -130,81 +131,80 @@ impl Postgres {
         let sizes = sizes.ok().and_then(|text| serde_json::from_str(&text).ok());
         let (this, stop) = (self.clone(), CancelOnDrop::default());
         let stopped = stop.flag();
-        let survey = spawn_blocking(move || this.survey(sizes, &|| stopped() || Instant::now() >= deadline));
+        let survey =
+            spawn_blocking(move || survey(&this.setup(), sizes, &|| stopped() || Instant::now() >= deadline));
         survey.await.unwrap_or_else(|panic| Err(Error::io("measure the free space")(panic.into())))
     }
+}
 
-    fn survey(
-        &self,
-        sizes: Option<BTreeMap<PathBuf, u64>>,
-        is_cancelled: &impl Fn() -> bool,
-    ) -> Result<SpaceSurvey, Error> {
-        let (settings, mut survey) = (self.setup(), SpaceSurvey::default());
-        let data_dir = &settings.data_dir;
-        survey
-            .volume(data_dir)
-            .ok_or_else(|| Error::Unfit(format!("cannot access {}", data_dir.display())))?;
-        let mut found: Vec<_> = self.quarantined_dirs()?.into_iter().map(Some).collect();
-        found.extend((!is_vacant(data_dir)?).then_some(None));
-        let mut copies = Vec::new();
-        for quarantined in found {
-            copies.push((self.parts(quarantined.as_ref(), is_cancelled)?, quarantined));
-        }
-        let newest: Vec<_> = copies.last().iter().flat_map(|it| &it.0).filter(|part| !part.is_wal).collect();
-        let local = || newest.iter().map(|part| (part.path.clone(), part.usage.length)).collect();
-        for (location, bytes) in sizes.unwrap_or_else(local) {
-            let Some(at) = survey.volume(&data_dir.join(location)) else { continue };
-            let device = survey.volumes[at].device;
-            let sample = newest.iter().find(|part| part.path.metadata().is_ok_and(|it| it.dev() == device));
-            survey.volumes[at].needed += sample.map_or(bytes, |part| part.usage.scale(bytes));
-        }
-        if let Some(at) = survey.volume(&settings.next_wal_dir()?) {
-            survey.volumes[at].needed += WAL_BYTES;
-        }
-        for (parts, quarantined) in copies {
-            let mut bytes = vec![0; survey.volumes.len()];
-            for Part { path, usage, is_vacated, .. } in &parts {
-                let device = path.metadata().map(|found| found.dev()).ok();
-                match survey.volumes.iter().position(|volume| Some(volume.device) == device) {
-                    Some(at) if *is_vacated && at != 0 => {
-                        survey.volumes[at].free += usage.allocated;
-                        survey.volumes[0].needed += usage.allocated;
-                        bytes[0] += usage.allocated;
-                    }
-                    Some(at) => bytes[at] += usage.allocated,
-                    None => {}
+fn survey(
+    settings: &Setup,
+    sizes: Option<BTreeMap<PathBuf, u64>>,
+    is_cancelled: &impl Fn() -> bool,
+) -> Result<SpaceSurvey, Error> {
+    let (settings, mut survey) = (settings, SpaceSurvey::default());
+    let data_dir = &settings.data_dir;
+    survey.volume(data_dir).ok_or_else(|| Error::Unfit(format!("cannot access {}", data_dir.display())))?;
+    let mut found: Vec<_> = settings.quarantined().scan()?.dirs.into_iter().map(Some).collect();
+    found.extend((!is_vacant(data_dir)?).then_some(None));
+    let mut copies = Vec::new();
+    for quarantined in found {
+        copies.push((parts(settings, quarantined.as_ref(), is_cancelled)?, quarantined));
+    }
+    let newest: Vec<_> = copies.last().iter().flat_map(|it| &it.0).filter(|part| !part.is_wal).collect();
+    let local = || newest.iter().map(|part| (part.path.clone(), part.usage.length)).collect();
+    for (location, bytes) in sizes.unwrap_or_else(local) {
+        let Some(at) = survey.volume(&data_dir.join(location)) else { continue };
+        let device = survey.volumes[at].device;
+        let sample = newest.iter().find(|part| part.path.metadata().is_ok_and(|it| it.dev() == device));
+        survey.volumes[at].needed += sample.map_or(bytes, |part| part.usage.scale(bytes));
+    }
+    if let Some(at) = survey.volume(&settings.next_wal_dir()?) {
+        survey.volumes[at].needed += WAL_BYTES;
+    }
+    for (parts, quarantined) in copies {
+        let mut bytes = vec![0; survey.volumes.len()];
+        for Part { path, usage, is_vacated, .. } in &parts {
+            let device = path.metadata().map(|found| found.dev()).ok();
+            match survey.volumes.iter().position(|volume| Some(volume.device) == device) {
+                Some(at) if *is_vacated && at != 0 => {
+                    survey.volumes[at].free += usage.allocated;
+                    survey.volumes[0].needed += usage.allocated;
+                    bytes[0] += usage.allocated;
                 }
+                Some(at) => bytes[at] += usage.allocated,
+                None => {}
             }
-            let total = parts.iter().map(|part| part.usage.length).sum();
-            survey.copies.push(CopySpace { quarantined, bytes, total });
         }
-        Ok(survey)
+        let total = parts.iter().map(|part| part.usage.length).sum();
+        survey.copies.push(CopySpace { quarantined, bytes, total });
     }
+    Ok(survey)
+}
 
-    /// Measures the directories of a quarantined data directory, or of the one in place.
-    fn parts(
-        &self,
-        quarantined: Option<&QuarantinedDir>,
-        is_cancelled: &impl Fn() -> bool,
-    ) -> Result<Vec<Part>, Error> {
-        let dir = quarantined.map_or_else(|| self.setup().data_dir.clone(), |it| it.path.clone());
-        let wal = dir.join("pg_wal");
-        let is_vacated = match quarantined {
-            Some(quarantined) => self.occupied_wal_dir(quarantined)?.is_some(),
-            None => {
-                let is_renamed = movable_dirs(&dir)?.iter().any(|(link, _)| link == Path::new("pg_wal"));
-                is_mount_point(&wal) || wal.is_symlink() && !is_renamed
-            }
-        };
-        let tablespaces = links(&dir)?.into_iter().filter(|(link, _)| link != Path::new("pg_wal"));
-        let tablespaces = tablespaces.map(|(_, location)| location).filter(|it| !it.starts_with(&dir));
-        let mut parts = Vec::new();
-        for path in [dir.clone(), wal.clone()].into_iter().chain(tablespaces).filter(|path| path.is_dir()) {
-            let usage = usage_in(&path, Some(&wal), is_cancelled);
-            let usage = usage.ok_or_else(|| Error::Unfit(format!("could not measure {}", path.display())))?;
-            let is_wal = path == wal;
-            parts.push(Part { path, usage, is_wal, is_vacated: is_wal && is_vacated });
+/// Measures the directories of a quarantined data directory, or of the one in place.
+fn parts(
+    settings: &Setup,
+    quarantined: Option<&QuarantinedDir>,
+    is_cancelled: &impl Fn() -> bool,
+) -> Result<Vec<Part>, Error> {
+    let dir = quarantined.map_or_else(|| settings.data_dir.clone(), |it| it.path.clone());
+    let wal = dir.join("pg_wal");
+    let is_vacated = match quarantined {
+        Some(quarantined) => settings.quarantined().occupied_wal_dir(quarantined)?.is_some(),
+        None => {
+            let is_renamed = movable_dirs(&dir)?.iter().any(|(link, _)| link == Path::new("pg_wal"));
+            is_mount_point(&wal) || wal.is_symlink() && !is_renamed
         }
-        Ok(parts)
+    };
+    let tablespaces = links(&dir)?.into_iter().filter(|(link, _)| link != Path::new("pg_wal"));
+    let tablespaces = tablespaces.map(|(_, location)| location).filter(|it| !it.starts_with(&dir));
+    let mut parts = Vec::new();
+    for path in [dir.clone(), wal.clone()].into_iter().chain(tablespaces).filter(|path| path.is_dir()) {
+        let usage = usage_in(&path, Some(&wal), is_cancelled);
+        let usage = usage.ok_or_else(|| Error::Unfit(format!("could not measure {}", path.display())))?;
+        let is_wal = path == wal;
+        parts.push(Part { path, usage, is_wal, is_vacated: is_wal && is_vacated });
     }
+    Ok(parts)
 }

@@ -10,11 +10,12 @@ use crate::datadir::timelines::write_ancestors;
 use crate::error::Error;
 use crate::handle::Postgres;
 use crate::names::{BASE_CONF, IDENTITY, REJECT_ALL_HBA, SOURCES_CONF, STANDBY_SIGNAL, SUSPENDED_SIGNAL};
-use crate::server::config::parser::assignment;
+use crate::process::log::CURRENT_LOGFILES;
 use crate::server::config::sources::Sources;
-use crate::server::process::log::CURRENT_LOGFILES;
+use crate::settings::Setup;
 use crate::util::child_process::Program;
 use crate::util::files;
+use crate::util::parser::assignment;
 use crate::util::quoting::quoted;
 use crate::version::Feature;
 use rustix::process::Signal;
@@ -73,7 +74,7 @@ impl Postgres {
         for name in [IDENTITY, STANDBY_SIGNAL, SUSPENDED_SIGNAL, CURRENT_LOGFILES] {
             files::remove(&dir.join(name))?;
         }
-        self.write_bootstrap_hba(dir)?;
+        self.setup().write_bootstrap_hba(dir)?;
         self.setup().remove_placeholders()?;
         self.write_config().await?;
         found.retain(|_, value| wants_recovery && !value.is_empty());
@@ -99,7 +100,7 @@ impl Postgres {
         if !parameters.contains_key("restore_command") {
             // PostgreSQL takes the number after the highest history file. The empty ones must not become the target.
             let timeline = settings.wal_end(&control, deadline).await?.timeline;
-            self.create_placeholders(timeline + 1..used + 1).await?;
+            create_placeholders(&self.setup(), timeline + 1..used + 1).await?;
             parameters.insert("restore_command".into(), "exit 1".into());
             parameters.insert("recovery_target_timeline".into(), timeline.to_string());
         }
@@ -115,17 +116,12 @@ impl Postgres {
         result?;
         let control = settings.control(deadline).await?;
         if !control.clean_primary || files::exists(&dir.join(RECOVERY_SIGNAL))? {
-            return Err(Error::Unfit(format!("recovery failed: {}", self.startup_error())));
+            return Err(Error::Unfit(format!("recovery failed: {}", self.postmaster.startup_error())));
         }
         settings.write_sources(&Sources::Closed).await?;
         write_ancestors(&settings.wal_dir())?;
         // A standby on an older timeline requests every intermediate history file.
-        self.create_placeholders(2..control.checkpoint.timeline).await
-    }
-
-    async fn create_placeholders(&self, timelines: std::ops::Range<u32>) -> Result<(), Error> {
-        let names = timelines.map(|timeline| format!("{timeline:08X}.history")).collect();
-        files::create_empty(self.setup().wal_dir(), names).await
+        create_placeholders(&self.setup(), 2..control.checkpoint.timeline).await
     }
 
     /// Runs the server until it exits, and asks it to once recovery has ended.
@@ -143,26 +139,27 @@ impl Postgres {
         options.push(format!("hba_file={}", hba.display()));
         options.push(format!("unix_socket_directories={}", settings.socket_list([&settings.run_dir])));
         options.extend(settings.has(Feature::ArchiveLibrary).then(|| "archive_library=".to_owned()));
-        let argv: Vec<String> = self.argv().iter().map(|it| it.to_string_lossy().into_owned()).collect();
+        let argv: Vec<String> =
+            self.setup().argv().iter().map(|it| it.to_string_lossy().into_owned()).collect();
         let server = Program::hook("postgres", &argv)
             .environment(environment)
             .env("PGDATA", &settings.data_dir.to_string_lossy())
             .env(RESTORE_VARIABLE, &settings.data_dir.to_string_lossy())
             .args(settings.raised_limits(&control.limits, deadline).await?)
             .args(options.iter().flat_map(|option| ["-c", option]));
-        let log = File::options().create(true).append(true).mode(0o600).open(self.log_path());
-        let log = log.map_err(Error::io(format!("open {}", self.log_path().display())))?;
+        let log = File::options().create(true).append(true).mode(0o600).open(self.postmaster.log_path());
+        let log = log.map_err(Error::io(format!("open {}", self.postmaster.log_path().display())))?;
         let mut tracker = self.track("recover the backup");
         tracker.set_stall_timeout(stall);
         let watch = async {
             let mut is_stopping = false;
             while tracker.check().is_ok() {
-                self.watch_start(control, &mut tracker);
-                self.wake_summarizer();
+                self.postmaster.watch_start(control, &mut tracker);
+                self.postmaster.wake_summarizer();
                 if is_stopping {
-                    self.record_activity(&mut tracker);
-                } else if self.is_ready() {
-                    is_stopping = self.signal(Signal::INT)?;
+                    self.postmaster.record_activity(&mut tracker);
+                } else if self.postmaster.is_ready() {
+                    is_stopping = self.postmaster.signal(Signal::INT)?;
                 }
                 sleep(POLL_INTERVAL).await;
             }
@@ -176,4 +173,9 @@ impl Postgres {
             stalled = watch => stalled,
         }
     }
+}
+
+async fn create_placeholders(settings: &Setup, timelines: std::ops::Range<u32>) -> Result<(), Error> {
+    let names = timelines.map(|timeline| format!("{timeline:08X}.history")).collect();
+    files::create_empty(settings.wal_dir(), names).await
 }

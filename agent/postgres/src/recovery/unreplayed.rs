@@ -27,7 +27,7 @@ impl Postgres {
         deadline: Instant,
     ) -> Result<bool, Error> {
         let settings = self.setup();
-        if self.postmaster_pid().is_some() || !settings.is_standby()? || self.end_before_recovery()?.is_some()
+        if self.postmaster.pid().is_some() || !settings.is_standby()? || self.end_before_recovery()?.is_some()
         {
             return Ok(false);
         }
@@ -42,7 +42,7 @@ impl Postgres {
             && !files::exists(&settings.data_dir.join("backup_label"))?;
         if !untouched
             || settings.wal_end(&control, deadline).await?.timeline != fork.timeline
-            || !self.setting("recovery_min_apply_delay", deadline).await.is_ok_and(|delay| delay != "0")
+            || !self.sql.setting("recovery_min_apply_delay", deadline).await.is_ok_and(|delay| delay != "0")
         {
             return Ok(false);
         }

@@ -26,7 +26,7 @@ impl Postgres {
     /// # Errors
     /// If the server does not answer by the deadline.
     pub async fn delay_status(&self, deadline: Instant) -> Result<DelayStatus, Error> {
-        let row = self.row("query the replay delay", QUERY, self.brief_deadline(deadline)).await?;
+        let row = self.sql.row("query the replay delay", QUERY, self.sql.brief_deadline(deadline)).await?;
         let column = |at: usize| row.get(at).and_then(Option::as_deref);
         Ok(DelayStatus {
             configured: column(0) == Some("t"),

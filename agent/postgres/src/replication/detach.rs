@@ -2,10 +2,12 @@
 
 use crate::error::Error;
 use crate::handle::Postgres;
+use crate::process::Postmaster;
+use crate::process::children::{Kind, Process, children_of};
+use crate::process::postmaster::{BLOCKED_AFTER, SCAN_INTERVAL, UrgentPoll, step_deadline};
+use crate::process::restore_command::{interrupt_shell, is_interruptible};
 use crate::server::config::sources::Sources;
-use crate::server::process::children::{Kind, Process, children_of};
-use crate::server::process::postmaster::{BLOCKED_AFTER, SCAN_INTERVAL, UrgentPoll};
-use crate::server::process::restore_command::{interrupt_shell, is_interruptible};
+use crate::sql::Sessions;
 use rustix::process::Signal;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -32,23 +34,23 @@ impl Postgres {
     /// # Errors
     /// If that is not verified by the deadline. WAL may still arrive then.
     pub async fn stop_wal_sources(&self, deadline: Instant) -> Result<(), Error> {
-        let deadline = self.step_deadline(deadline);
-        self.clean_auto_conf().await?;
+        let deadline = step_deadline(deadline);
+        self.setup().clean_auto_conf().await?;
         self.setup().write_sources(&Sources::Closed).await?;
-        self.reload_and_wait(deadline).await?;
-        if !self.setting("primary_conninfo", deadline).await?.is_empty()
-            || !self.setting("restore_command", deadline).await?.is_empty()
+        self.postmaster.reload_and_wait(deadline).await?;
+        if !self.sql.setting("primary_conninfo", deadline).await?.is_empty()
+            || !self.sql.setting("restore_command", deadline).await?.is_empty()
         {
-            let log = self.log_path();
+            let log = self.postmaster.log_path();
             let why = format!("PostgreSQL did not apply its configuration files; see {}", log.display());
             return Err(Error::Unfit(why));
         }
         let (closed, poll) = (Instant::now(), UrgentPoll::start());
-        let mut current = (self.wal_source()?, Instant::now());
+        let mut current = (self.postmaster.wal_source()?, Instant::now());
         loop {
             let lasted = current.1.elapsed();
-            let is_waiting = current.0.is_none() && poll.is_urgent() && self.waits_for_wal_source().await;
-            let source = self.wal_source()?;
+            let is_waiting = current.0.is_none() && poll.is_urgent() && waits_for_wal_source(&self.sql).await;
+            let source = self.postmaster.wal_source()?;
             match source {
                 _ if source != current.0 => current = (source, Instant::now()),
                 // No more WAL is arriving. Remove a partly streamed first segment of a new timeline:
@@ -71,16 +73,9 @@ impl Postgres {
             poll.wait(deadline, "stop streaming and archive restore").await?;
         }
     }
+}
 
-    /// Whether the startup process sleeps because all its WAL sources have failed. It has then stopped its WAL receiver, and handles
-    /// a pending reload before it tries a source again.
-    async fn waits_for_wal_source(&self) -> bool {
-        let query = "SELECT count(*) FROM pg_stat_get_activity(NULL) \
-                      WHERE backend_type = 'startup' AND wait_event = 'RecoveryRetrieveRetryInterval'";
-        let count = self.value("check the startup process", query, Instant::now() + SCAN_INTERVAL).await;
-        count.is_ok_and(|count| count == "1")
-    }
-
+impl Postmaster {
     fn wal_source(&self) -> Result<Option<WalSource>, Error> {
         for child in self.children()? {
             if child.kind == Kind::WalReceiver {
@@ -94,4 +89,13 @@ impl Postgres {
         }
         Ok(None)
     }
+}
+
+/// Whether the startup process sleeps because all its WAL sources have failed. It has then stopped its WAL receiver, and handles
+/// a pending reload before it tries a source again.
+async fn waits_for_wal_source(sql: &Sessions) -> bool {
+    let query = "SELECT count(*) FROM pg_stat_get_activity(NULL) \
+                  WHERE backend_type = 'startup' AND wait_event = 'RecoveryRetrieveRetryInterval'";
+    let count = sql.value("check the startup process", query, Instant::now() + SCAN_INTERVAL).await;
+    count.is_ok_and(|count| count == "1")
 }

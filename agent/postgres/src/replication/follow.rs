@@ -3,12 +3,14 @@
 use crate::datadir::timelines::TimelineHistory;
 use crate::error::Error;
 use crate::handle::Postgres;
+use crate::lsn::Position;
 use crate::names::SPOOL_PENDING;
+use crate::process::Postmaster;
+use crate::process::children::{Child, Kind, Process};
+use crate::process::postmaster::wait;
+use crate::process::restore_command::interruptible;
 use crate::server::config::sources::{Sources, slot_name};
 use crate::server::observe::has_received;
-use crate::server::process::children::{Child, Kind, Process};
-use crate::server::process::postmaster::wait;
-use crate::server::process::restore_command::interruptible;
 use crate::settings::Upstream;
 use crate::util::files;
 use crate::util::quoting::conninfo;
@@ -48,6 +50,13 @@ pub enum SlotChoice {
     /// No slot.
     None,
 }
+
+/// Makes recovery use an empty history file in `pg_wal`, which stands for a skipped timeline, without asking the archive.
+const SKIP_PLACEHOLDERS: &str =
+    "case %f in *.history) [ -s pg_wal/%f ] || [ ! -e pg_wal/%f ] || exit 1 ;; esac";
+
+/// The file in the run directory that holds the position of [`Postgres::limit_restore`].
+const RESTORE_LIMIT: &str = "restore-limit";
 
 /// The `restore_command` of a standby.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -103,19 +112,22 @@ impl Postgres {
             files::remove(&marker)?;
         }
         let restore = match &sources.restore {
-            RestoreChoice::Configured => self.setup().restore(history, deadline).await?,
+            RestoreChoice::Configured => {
+                let limit = self.setup().run_dir.join(RESTORE_LIMIT);
+                self.setup().restore(history, Some(&limit), deadline).await?
+            }
             RestoreChoice::Unfiltered(command) if command.is_empty() => String::new(),
-            RestoreChoice::Unfiltered(command) => interruptible(command),
+            RestoreChoice::Unfiltered(command) => format!("{SKIP_PLACEHOLDERS}; {}", interruptible(command)),
         };
         let settings = self.setup();
         files::off_thread(move || settings.write_passfile().map(drop)).await?;
-        self.clean_auto_conf().await?;
+        self.setup().clean_auto_conf().await?;
         // Synchronous mode requires a slot, which admits only one connection. Otherwise the source could
         // count both a dead connection of this standby and the new one. The slot is created only if streaming
         // does not start, because the new primary has usually created it already and its commits are waiting.
         let (source, needed) = (sources.upstream.as_ref(), self.setup().synchronous);
         let slot = match (source, &sources.slot) {
-            (Some(source), SlotChoice::Own) if needed || self.try_create_slot(source, deadline).await => {
+            (Some(source), SlotChoice::Own) if needed || self.slots.try_create_on(source, deadline).await => {
                 slot_name(&self.setup().name)
             }
             (Some(_), SlotChoice::Named(name)) => name.clone(),
@@ -127,28 +139,42 @@ impl Postgres {
         }
         let sparse_segments = sources.sparse_segments;
         let open = Sources::Open { source, slot, restore, walsender_options, sparse_segments };
-        let replaced = if self.setup().has_connection(&open)? { None } else { self.wal_receiver() };
+        let replaced =
+            if self.setup().has_connection(&open)? { None } else { self.postmaster.wal_receiver() };
         self.setup().write_sources(&open).await?;
-        self.reload()?;
+        self.postmaster.reload()?;
         if let Some(source) = source.filter(|_| needed && sources.slot == SlotChoice::Own)
-            && !self.starts_streaming(replaced.map(|child| child.process), deadline).await
+            && !self.postmaster.starts_streaming(replaced.map(|child| child.process), deadline).await
         {
-            self.try_create_slot(source, deadline).await;
+            self.slots.try_create_on(source, deadline).await;
         }
-        if let Err(error) = self.drop_leftover_slots(self.brief_deadline(deadline)).await {
+        if let Err(error) = self.slots.drop_leftovers(self.sql.brief_deadline(deadline)).await {
             tracing::warn!(%error, "could not drop this standby's leftover replication slots; they still retain WAL");
         }
         Ok(())
     }
 
+    /// Lets a standby restore only segments that are complete at `end`, the end of the primary's WAL. A later one in the archive is
+    /// another server's. `None` lifts the limit.
+    ///
+    /// # Errors
+    /// If the file cannot be written.
+    pub async fn limit_restore(&self, end: Option<Position>) -> Result<(), Error> {
+        let path = self.setup().run_dir.join(RESTORE_LIMIT);
+        let Some(end) = end else { return files::remove(&path) };
+        files::write(path, format!("{:08X}{:016X}", end.timeline, end.lsn).into_bytes()).await
+    }
+
     /// Terminates a WAL receiver that has received nothing, so that the next one begins with the first host. A WAL receiver waits
     /// indefinitely for a server that accepts its connection and does not answer.
     pub fn retry_streaming(&self) {
-        if let Some(receiver) = self.wal_receiver().filter(|receiver| !has_received(receiver)) {
+        if let Some(receiver) = self.postmaster.wal_receiver().filter(|receiver| !has_received(receiver)) {
             receiver.process.signal(Signal::TERM);
         }
     }
+}
 
+impl Postmaster {
     fn wal_receiver(&self) -> Option<Child> {
         self.children_of_kind(Kind::WalReceiver).next()
     }

@@ -3,11 +3,12 @@
 use crate::error::Error;
 use crate::handle::Postgres;
 use crate::lsn::format_lsn;
-use crate::sql::session::{Libraries, Repeat, Session, session_config};
+use crate::sql::Sessions;
+use crate::sql::session::{Libraries, Repeat, session_config};
 use crate::util::quoting::literal;
 use crate::version::Feature;
 use std::collections::BTreeSet;
-use tokio::time::{Instant, timeout_at};
+use tokio::time::Instant;
 
 /// The `application_name` of the sessions that work on a slot.
 const APPLICATION: &str = "primacy logical slot";
@@ -70,7 +71,7 @@ impl Postgres {
         let statement = format!(
             "SELECT pg_terminate_backend(pid) FROM pg_stat_get_activity(NULL) WHERE application_name = '{APPLICATION}'"
         );
-        self.execute("end the sessions that use a slot", &statement, deadline).await
+        self.sql.execute("end the sessions that use a slot", &statement, deadline).await
     }
 
     /// Drops a slot of either type, unless it is in use.
@@ -82,7 +83,7 @@ impl Postgres {
             "SELECT pg_drop_replication_slot(slot_name) FROM pg_replication_slots WHERE slot_name = {} AND NOT active",
             literal(name)
         );
-        self.execute("drop a slot", &statement, deadline).await
+        self.sql.execute("drop a slot", &statement, deadline).await
     }
 
     /// The names that [`Postgres::record_logical_slots`] has stored, on this primary or an earlier one, also in another cluster.
@@ -94,7 +95,7 @@ impl Postgres {
             "SELECT string_agg(split_part(setting, '/', -1), ',') \
                FROM pg_db_role_setting, unnest(setconfig) AS setting WHERE starts_with(setting, '{CREATED}=')"
         );
-        let names = self.value("read the list of logical slots", &query, deadline).await?;
+        let names = self.sql.value("read the list of logical slots", &query, deadline).await?;
         Ok(names.split(',').filter(|name| !name.is_empty()).map(str::to_owned).collect())
     }
 
@@ -114,12 +115,12 @@ impl Postgres {
                FROM pg_db_role_setting, unnest(setconfig) AS setting \
               WHERE setrole <> 0 AND starts_with(setting, '{CREATED}=')"
         );
-        let mut script = self.value("read the list of logical slots", &resets, deadline).await?;
+        let mut script = self.sql.value("read the list of logical slots", &resets, deadline).await?;
         if !list.is_empty() {
             let value = literal(&format!("{}/{list}", self.setup().scope));
             script += &format!("ALTER ROLE SESSION_USER SET {CREATED} = {value}");
         }
-        self.execute("record the logical slots", &script, deadline).await
+        self.sql.execute("record the logical slots", &script, deadline).await
     }
 
     /// Switches WAL segments on a primary until its position is beyond `lsn`.
@@ -130,8 +131,8 @@ impl Postgres {
         // A switch needs a record in the segment. A restore point is one that logical decoding does not show.
         let step = "SELECT pg_create_restore_point('primacy'); SELECT pg_switch_wal()";
         let is_behind = format!("SELECT pg_current_wal_insert_lsn() <= '{}'", format_lsn(lsn));
-        while self.value("read the WAL position", &is_behind, deadline).await? == "t" {
-            self.execute("switch the WAL segment", step, deadline).await?;
+        while self.sql.value("read the WAL position", &is_behind, deadline).await? == "t" {
+            self.sql.execute("switch the WAL segment", step, deadline).await?;
         }
         Ok(())
     }
@@ -147,15 +148,6 @@ impl Postgres {
         let mut config = session_config(&self.setup(), database, Libraries::Skip);
         config.application_name(APPLICATION);
         let script = format!("SET lock_timeout = 0; SELECT {call}");
-        let run = async {
-            let session = Session::connect(&config).await.map_err(|error| error.during(what))?;
-            let closed = || Error::Sql { what, why: "the connection was closed".to_owned(), state: None };
-            session
-                .run(&script, Repeat::Never, deadline)
-                .await
-                .ok_or_else(closed)?
-                .map_err(|error| error.during(what))
-        };
-        timeout_at(deadline, run).await.map_err(|_| Error::TimedOut(what))?.map(drop)
+        Sessions::value_in(&config, what, &script, Repeat::Never, deadline).await.map(drop)
     }
 }

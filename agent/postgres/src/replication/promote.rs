@@ -1,11 +1,14 @@
 //! Promoting a standby.
 
+use crate::datadir::timelines::SKIPPED_MAX;
 use crate::error::Error;
 use crate::handle::Postgres;
 use crate::names::STANDBY_SIGNAL;
+use crate::process::Postmaster;
+use crate::process::children::{Kind, field, state};
+use crate::process::postmaster::{BLOCKED_AFTER, UrgentPoll, step_deadline};
 use crate::server::config::sources::Sources;
-use crate::server::process::children::{Kind, field, state};
-use crate::server::process::postmaster::{BLOCKED_AFTER, UrgentPoll};
+use crate::sql::Sessions;
 use crate::util::files;
 use rustix::process::Signal;
 use std::convert::Infallible;
@@ -31,10 +34,6 @@ SELECT pg_terminate_backend(pid) FROM process
 /// How often a promotion wakes the processes that it may be waiting for.
 const WAKE_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The maximum number of timelines that a promotion may skip. Each one needs a file, and a corrupt record
-/// could ask for billions.
-pub(crate) const SKIPPED_MAX: u32 = 10_000;
-
 impl Postgres {
     /// Promotes the standby to exactly this timeline. Archiving stays suspended until
     /// [`Postgres::enable_archiving`]. In synchronous mode, client sessions are terminated and rejected until
@@ -49,10 +48,10 @@ impl Postgres {
     /// If the server is not writable by the deadline, its replay stalls, or it reaches another timeline; it
     /// may be writable nevertheless. If the timeline is too far ahead; nothing is changed then.
     pub async fn promote(&self, timeline: u32, deadline: Instant) -> Result<(), Error> {
-        let (own, archives, paused) = match self.probe(self.brief_deadline(deadline)).await {
+        let (own, archives, paused) = match self.probe(self.sql.brief_deadline(deadline)).await {
             Ok(status) if !status.in_recovery => return Err(not_a_standby()),
             Ok(status) => (status.position.timeline, status.archives, status.paused),
-            Err(_) => match self.observe(self.step_deadline(deadline)).await? {
+            Err(_) => match self.observe(step_deadline(deadline)).await? {
                 observed if observed.consistent => (observed.position.timeline, true, false),
                 _ => return Err(not_a_standby()),
             },
@@ -74,17 +73,20 @@ impl Postgres {
         let names = others.map(|other| format!("{other:08X}.history")).collect();
         files::create_empty(self.setup().data_dir.join("pg_wal"), names).await?;
         if self.setup().synchronous {
-            self.allow_clients(false).await?;
-            self.reload()?;
+            self.hba.allow_clients(false).await?;
+            self.postmaster.reload()?;
         }
         fs::write(self.setup().data_dir.join(PROMOTE_FILE), b"")
             .map_err(Error::io("request the promotion"))?;
-        self.signal(Signal::USR1)?;
+        self.postmaster.signal(Signal::USR1)?;
         if paused {
             // Promotion ends the pause by itself, but up to a second later. The statement fails if that has
             // already happened.
             let resume = "SELECT pg_wal_replay_resume()";
-            self.execute("resume replay", resume, self.brief_deadline(deadline)).await.unwrap_or_default();
+            self.sql
+                .execute("resume replay", resume, self.sql.brief_deadline(deadline))
+                .await
+                .unwrap_or_default();
         }
         // New sessions are rejected by now, so the existing ones can be terminated while PostgreSQL copies the last segment.
         let terminate =
@@ -94,8 +96,8 @@ impl Postgres {
                 biased;
                 reached = self.end_of_recovery(deadline) => reached,
                 stalled = self.stalled("replay what is left of the WAL") => Err(stalled),
-                never = self.end_conflicts(deadline) => match never {},
-                never = self.release_workers() => match never {},
+                never = end_conflicts(&self.postmaster, &self.sql, deadline) => match never {},
+                never = self.postmaster.release_workers() => match never {},
             }
         };
         let (reached, terminated) = tokio::join!(promote, terminate);
@@ -108,15 +110,15 @@ impl Postgres {
 
     /// Waits until the server is writable, and returns its timeline.
     async fn end_of_recovery(&self, deadline: Instant) -> Result<u32, Error> {
-        let (poll, startup) = (UrgentPoll::start(), self.children_of_kind(Kind::Startup).next());
-        while self.postmaster_pid().is_some() {
+        let (poll, startup) = (UrgentPoll::start(), self.postmaster.children_of_kind(Kind::Startup).next());
+        while self.postmaster.pid().is_some() {
             // After a failed connection to the old primary, the startup process sleeps for `wal_retrieve_retry_interval`
             // although it has seen the request. Repeating the postmaster's signal wakes it.
             if let Some(startup) = startup.as_ref().filter(|_| poll.is_urgent()) {
                 startup.process.signal(Signal::USR2);
             }
             if !files::exists(&self.setup().data_dir.join(STANDBY_SIGNAL))?
-                && self.is_ready()
+                && self.postmaster.is_ready()
                 && let Ok(Some(timeline)) = self.written_timeline(deadline).await
             {
                 return Ok(timeline);
@@ -125,8 +127,17 @@ impl Postgres {
         }
         Err(Error::Unfit(format!(
             "PostgreSQL exited during promotion: {}",
-            self.last_failure().unwrap_or_default()
+            self.postmaster.last_failure().unwrap_or_default()
         )))
+    }
+}
+
+impl Postmaster {
+    /// Sets the latch of the WAL summarizer. With `summarize_wal` and `archive_mode`, the end of recovery waits for the last summary
+    /// of the old timeline, but does not wake the summarizer, which sleeps for up to 30 s on a quiet server.
+    pub(crate) fn wake_summarizer(&self) {
+        self.children_of_kind(Kind::WalSummarizer)
+            .for_each(|summarizer| summarizer.process.signal(Signal::USR1));
     }
 
     /// Keeps the end of recovery from waiting for the WAL summarizer, or for a slot synchronization worker whose query the old
@@ -141,40 +152,52 @@ impl Postgres {
             }
         }
     }
+}
 
-    /// Sets the latch of the WAL summarizer. With `summarize_wal` and `archive_mode`, the end of recovery waits for the last summary
-    /// of the old timeline, but does not wake the summarizer, which sleeps for up to 30 s on a quiet server.
-    pub(crate) fn wake_summarizer(&self) {
-        self.children_of_kind(Kind::WalSummarizer)
-            .for_each(|summarizer| summarizer.process.signal(Signal::USR1));
-    }
+/// Whether replay is blocked by a conflicting query. With `max_standby_streaming_delay = -1` that can
+/// last forever.
+async fn has_recovery_conflict(sql: &Sessions, deadline: Instant) -> Result<bool, Error> {
+    // PostgreSQL 19 calls the wait for a buffer pin `BufferCleanup`.
+    let query = "SELECT count(*) FROM pg_stat_get_activity(NULL) WHERE backend_type = 'startup' \
+                    AND (wait_event LIKE 'RecoveryConflict%' OR wait_event_type IN ('Lock', 'BufferPin') \
+                         OR wait_event = 'BufferCleanup')";
+    Ok(sql.value("check for recovery conflicts", query, deadline).await? == "1")
+}
 
-    /// Repeatedly terminates the sessions that block replay. If SQL is unavailable, it terminates all client
-    /// sessions.
-    async fn end_conflicts(&self, deadline: Instant) -> Infallible {
-        let mut waited = false;
-        let mut read = (None, Instant::now());
-        loop {
-            sleep(BLOCKED_AFTER).await;
-            let sleeping = self.startup().filter(|(pid, _)| state(*pid) == Some('S'));
-            let bytes = sleeping.and_then(|(pid, _)| field(pid, "io", "rchar"));
-            if bytes.is_none() || bytes != read.0 {
-                read = (bytes, Instant::now());
+/// Terminates all client sessions that are in a transaction. PostgreSQL does not reveal which one blocks
+/// replay.
+async fn terminate_readers(sql: &Sessions, deadline: Instant) -> Result<(), Error> {
+    let statement = "SELECT pg_terminate_backend(pid) FROM pg_stat_get_activity(NULL) WHERE backend_type = 'client backend' \
+                 AND pid <> pg_backend_pid() AND xact_start IS NOT NULL";
+    sql.execute("terminate sessions that block the promotion", statement, deadline).await
+}
+
+/// Repeatedly terminates the sessions that block replay. If SQL is unavailable, it terminates all client
+/// sessions.
+async fn end_conflicts(postmaster: &Postmaster, sql: &Sessions, deadline: Instant) -> Infallible {
+    let mut waited = false;
+    let mut read = (None, Instant::now());
+    loop {
+        sleep(BLOCKED_AFTER).await;
+        let sleeping = postmaster.startup().filter(|(pid, _)| state(*pid) == Some('S'));
+        let bytes = sleeping.and_then(|(pid, _)| field(pid, "io", "rchar"));
+        if bytes.is_none() || bytes != read.0 {
+            read = (bytes, Instant::now());
+        }
+        let unblock =
+            sql.execute("terminate stuck sessions", END_STUCK_SESSIONS, sql.brief_deadline(deadline));
+        unblock.await.unwrap_or_default();
+        match has_recovery_conflict(sql, sql.brief_deadline(deadline)).await {
+            Ok(true) if waited => {
+                terminate_readers(sql, sql.brief_deadline(deadline)).await.unwrap_or_default()
             }
-            let unblock =
-                self.execute("terminate stuck sessions", END_STUCK_SESSIONS, self.brief_deadline(deadline));
-            unblock.await.unwrap_or_default();
-            match self.has_recovery_conflict(self.brief_deadline(deadline)).await {
-                Ok(true) if waited => {
-                    self.terminate_readers(self.brief_deadline(deadline)).await.unwrap_or_default()
-                }
-                Ok(waits) => waited = waits,
-                Err(_) if read.1.elapsed() >= BLOCKED => {
-                    self.children_of_kind(Kind::Client)
-                        .for_each(|client| client.process.signal(Signal::TERM));
-                }
-                Err(_) => {}
+            Ok(waits) => waited = waits,
+            Err(_) if read.1.elapsed() >= BLOCKED => {
+                postmaster
+                    .children_of_kind(Kind::Client)
+                    .for_each(|client| client.process.signal(Signal::TERM));
             }
+            Err(_) => {}
         }
     }
 }
@@ -184,25 +207,6 @@ fn not_a_standby() -> Error {
 }
 
 impl Postgres {
-    /// Whether replay is blocked by a conflicting query. With `max_standby_streaming_delay = -1` that can
-    /// last forever.
-    pub(crate) async fn has_recovery_conflict(&self, deadline: Instant) -> Result<bool, Error> {
-        // PostgreSQL 19 calls the wait for a buffer pin `BufferCleanup`.
-        let query = "SELECT count(*) FROM pg_stat_get_activity(NULL) WHERE backend_type = 'startup' \
-                        AND (wait_event LIKE 'RecoveryConflict%' OR wait_event_type IN ('Lock', 'BufferPin') \
-                             OR wait_event = 'BufferCleanup')";
-        let row = self.row("check for recovery conflicts", query, deadline).await?;
-        Ok(row.first().and_then(Option::as_deref) == Some("1"))
-    }
-
-    /// Terminates all client sessions that are in a transaction. PostgreSQL does not reveal which one blocks
-    /// replay.
-    pub(crate) async fn terminate_readers(&self, deadline: Instant) -> Result<(), Error> {
-        let statement = "SELECT pg_terminate_backend(pid) FROM pg_stat_get_activity(NULL) WHERE backend_type = 'client backend' \
-                     AND pid <> pg_backend_pid() AND xact_start IS NOT NULL";
-        self.execute("terminate sessions that block the promotion", statement, deadline).await
-    }
-
     /// Writes the epoch and its nonce to the WAL, and to a role setting that is replicated and visible from
     /// every database.
     ///
@@ -214,6 +218,6 @@ impl Postgres {
             "SELECT pg_logical_emit_message(false, 'primacy', '{mark}'); \
              ALTER ROLE \"{name}\" SET primacy.epoch = '{mark}'"
         );
-        self.execute("write the epoch marker", &script, deadline).await
+        self.sql.execute("write the epoch marker", &script, deadline).await
     }
 }

@@ -3,6 +3,7 @@
 //! Physical replication connections use no database, no role settings and no client connection slot, so they are
 //! preferred. SQL sessions override every default that could break them and fall back to other databases.
 
+use crate::datadir::timelines::{TimelineHistory, history};
 use crate::error::Error;
 use crate::handle::Postgres;
 use crate::lsn::{Position, parse_lsn};
@@ -157,6 +158,20 @@ impl Setup {
             Some((system.parse().ok()?, Position { timeline: timeline.parse().ok()?, lsn: parse_lsn(lsn)? }))
         };
         parse().ok_or_else(|| Error::Unfit(format!("unexpected reply to IDENTIFY_SYSTEM: {row}")))
+    }
+
+    /// The history of one of the timelines of another member.
+    pub(crate) async fn history_of(
+        &self,
+        source: &Upstream,
+        timeline: u32,
+        deadline: Instant,
+    ) -> Result<TimelineHistory, Error> {
+        if timeline == 1 {
+            return Ok(history(1, ""));
+        }
+        let row = self.replication_command(source, &format!("TIMELINE_HISTORY {timeline}"), deadline).await?;
+        Ok(history(timeline, row.split_once('|').map_or("", |(_, text)| text)))
     }
 
     async fn psql(&self, login: &str, command: &str, deadline: Instant) -> Result<String, Error> {

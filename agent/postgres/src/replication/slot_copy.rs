@@ -11,6 +11,8 @@ use crate::datadir::slot_file::SlotFile;
 use crate::error::Error;
 use crate::handle::Postgres;
 use crate::lsn::{format_lsn, segment_start_lsn};
+use crate::process::Postmaster;
+use crate::settings::Setup;
 use crate::settings::Upstream;
 use crate::util::bytes::Bytes;
 use crate::util::dirs::{entry_names, remove_all};
@@ -20,7 +22,7 @@ use base64::Engine as _;
 use rustix::fs::statvfs;
 use std::fs::{self, File};
 use std::io::{self, Write as _};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
@@ -55,7 +57,7 @@ impl Postgres {
     ) -> Result<SlotCopy, Error> {
         let settings = self.setup();
         let (state, restart) =
-            (state_of(name), self.read_state(primary, name, deadline).await?.restart_lsn());
+            (state_of(name), read_state(&self.setup(), primary, name, deadline).await?.restart_lsn());
         let snapshot_name = format!("{}.snap", format_lsn(restart).replace('/', "-"));
         let snapshot = base64_of(&format!(
             "pg_read_binary_file('pg_logical/snapshots/{snapshot_name}', 0, 1 << 29, true)"
@@ -72,7 +74,7 @@ impl Postgres {
         if state.restart_lsn() != restart {
             return Box::pin(self.fetch_slot(primary, name, deadline)).await;
         }
-        let segments = self.stage_wal(primary, restart, wal_files, deadline).await?;
+        let segments = stage_wal(&self.setup(), primary, restart, wal_files, deadline).await?;
         let snapshot = (!snapshot.is_empty()).then_some((snapshot_name, snapshot));
         Ok(SlotCopy { name: name.to_owned(), state, snapshot, segments })
     }
@@ -88,59 +90,7 @@ impl Postgres {
         name: &str,
         deadline: Instant,
     ) -> Result<Option<u64>, Error> {
-        Ok(self.read_state(primary, name, deadline).await?.two_phase_lsn())
-    }
-
-    async fn read_state(&self, primary: &Upstream, name: &str, deadline: Instant) -> Result<SlotFile, Error> {
-        parse_state(
-            name,
-            &self.setup().query(primary, &format!("SELECT {}", state_of(name)), deadline).await?,
-        )
-    }
-
-    /// Fetches those of `wal_files` from `restart` on that this server no longer has or never had, and returns their names.
-    async fn stage_wal(
-        &self,
-        primary: &Upstream,
-        restart: u64,
-        wal_files: &str,
-        deadline: Instant,
-    ) -> Result<Vec<String>, Error> {
-        let (control, wal_dir) = (self.setup().control(deadline).await?, self.setup().wal_dir());
-        let (size, staging) = (control.segment, wal_dir.join(STAGING_DIR));
-        let needed = restart - restart % size..control.redo.lsn - control.redo.lsn % size;
-        let is_needed =
-            |name: &&str| segment_start_lsn(name, size).is_some_and(|start| needed.contains(&start));
-        let names = wal_files.split(' ').filter(is_needed).filter(|name| !wal_dir.join(name).exists());
-        let names: Vec<String> = names.map(str::to_owned).collect();
-        let missing: Vec<&String> = names.iter().filter(|name| !staging.join(name).exists()).collect();
-        let volume =
-            statvfs(&wal_dir).map_err(|why| Error::io("read the free space of pg_wal")(why.into()))?;
-        let (bytes, free) = (size * missing.len() as u64, volume.f_bavail * volume.f_frsize);
-        if bytes > free / 2 {
-            return Err(Error::Unfit(format!(
-                "the slot needs {} of older WAL, but pg_wal has only {} free; let its consumer catch up",
-                Bytes(bytes),
-                Bytes(free)
-            )));
-        }
-        for name in missing {
-            let partial = staging.join(name).with_extension("tmp");
-            for offset in (0..size).step_by(CHUNK_BYTES as usize) {
-                let length = CHUNK_BYTES.min(size);
-                // A segment that was switched early consists mostly of zeros.
-                let chunk = base64_of(&format!(
-                    "rtrim(pg_read_binary_file('pg_wal/{name}', {offset}, {length}, false), decode('00', 'hex'))"
-                ));
-                let text = self.setup().query(primary, &format!("SELECT {chunk}"), deadline).await?;
-                let path = partial.clone();
-                // This bypasses the queue of small writes, for which a promotion may be waiting.
-                let written = spawn_blocking(move || write_chunk(&path, offset, length, &text)).await;
-                written.unwrap_or_else(|panic| Err(Error::io("write a WAL segment")(panic.into())))?;
-            }
-            files::rename(partial, staging.join(name)).await?;
-        }
-        Ok(names)
+        Ok(read_state(&self.setup(), primary, name, deadline).await?.two_phase_lsn())
     }
 
     /// Checks that PostgreSQL would start with its configuration files if these logical slots were added.
@@ -149,17 +99,13 @@ impl Postgres {
     /// If `wal_level` or `max_replication_slots` is too low.
     pub async fn check_room_for_slots(&self, names: &[&str], deadline: Instant) -> Result<(), Error> {
         let settings = self.setup();
-        let configured = async |name: &str| {
-            let reader = settings.program("postgres").arg("-D").arg(&settings.data_dir);
-            Ok::<_, Error>(reader.args(["-C", name]).run(deadline).await?.trim_end().to_owned())
-        };
-        let level = configured("wal_level").await?;
+        let level = settings.configured("wal_level", deadline).await?;
         if level != "logical" {
             return Err(Error::Unfit(format!("wal_level is {level} on this member; set it to logical")));
         }
         let new = names.iter().filter(|name| !self.has_slot_on_disk(name)).count();
         let needed = entry_names(&settings.data_dir.join("pg_replslot"))?.len() + new;
-        match configured("max_replication_slots").await?.parse::<usize>() {
+        match settings.configured("max_replication_slots", deadline).await?.parse::<usize>() {
             Ok(most) if most >= needed => Ok(()),
             _ => Err(Error::Unfit(format!("this member needs {needed} slots; raise max_replication_slots"))),
         }
@@ -167,7 +113,7 @@ impl Postgres {
 
     /// Whether the data directory has a slot with this name.
     pub fn has_slot_on_disk(&self, name: &str) -> bool {
-        self.slot_dir(name).exists()
+        self.slots.slot_dir(name).exists()
     }
 
     /// Installs a copy, replacing a slot of the same name. With `synced`, a failover slot is left to PostgreSQL's slot
@@ -176,8 +122,8 @@ impl Postgres {
     /// # Errors
     /// If a file cannot be written. The slot appears last, so it is never incomplete.
     pub async fn install_slot(&self, mut copy: SlotCopy, synced: bool) -> Result<(), Error> {
-        self.refuse_running_server()?;
-        let (settings, directory) = (self.setup(), self.slot_dir(&copy.name));
+        refuse_running_server(&self.postmaster)?;
+        let (settings, directory) = (self.setup(), self.slots.slot_dir(&copy.name));
         copy.state.set_synced(synced);
         files::off_thread(move || {
             let wal_dir = settings.wal_dir();
@@ -208,7 +154,7 @@ impl Postgres {
     /// # Errors
     /// If the state file cannot be read or written.
     pub async fn set_slot_synced(&self, name: &str, synced: bool) -> Result<(), Error> {
-        self.refuse_running_server()?;
+        refuse_running_server(&self.postmaster)?;
         let edit = move |bytes: &[u8]| match SlotFile::parse(bytes.to_vec()) {
             Some(mut state) => {
                 state.set_synced(synced);
@@ -216,7 +162,7 @@ impl Postgres {
             }
             None => bytes.to_vec(),
         };
-        files::update(self.slot_dir(name).join("state"), edit).await.map(drop)
+        files::update(self.slots.slot_dir(name).join("state"), edit).await.map(drop)
     }
 
     /// Removes a slot if it is a logical one. The server must be stopped.
@@ -224,8 +170,8 @@ impl Postgres {
     /// # Errors
     /// If its directory cannot be renamed.
     pub async fn remove_logical_slot(&self, name: &str) -> Result<(), Error> {
-        self.refuse_running_server()?;
-        let directory = self.slot_dir(name);
+        refuse_running_server(&self.postmaster)?;
+        let directory = self.slots.slot_dir(name);
         match SlotFile::parse(files::read_bytes(&directory.join("state"))?) {
             Some(_) => files::rename(directory.clone(), directory.with_extension("tmp")).await,
             None => Ok(()),
@@ -239,18 +185,64 @@ impl Postgres {
     pub async fn discard_staged_wal(&self, deadline: Instant) -> Result<(), Error> {
         remove_all(self.setup().wal_dir().join(STAGING_DIR), deadline).await
     }
+}
 
-    fn slot_dir(&self, name: &str) -> PathBuf {
-        self.setup().data_dir.join("pg_replslot").join(name)
+async fn read_state(
+    settings: &Setup,
+    primary: &Upstream,
+    name: &str,
+    deadline: Instant,
+) -> Result<SlotFile, Error> {
+    parse_state(name, &settings.query(primary, &format!("SELECT {}", state_of(name)), deadline).await?)
+}
+
+/// Fetches those of `wal_files` from `restart` on that this server no longer has or never had, and returns their names.
+async fn stage_wal(
+    settings: &Setup,
+    primary: &Upstream,
+    restart: u64,
+    wal_files: &str,
+    deadline: Instant,
+) -> Result<Vec<String>, Error> {
+    let (control, wal_dir) = (settings.control(deadline).await?, settings.wal_dir());
+    let (size, staging) = (control.segment, wal_dir.join(STAGING_DIR));
+    let needed = restart - restart % size..control.redo.lsn - control.redo.lsn % size;
+    let is_needed = |name: &&str| segment_start_lsn(name, size).is_some_and(|start| needed.contains(&start));
+    let names = wal_files.split(' ').filter(is_needed).filter(|name| !wal_dir.join(name).exists());
+    let names: Vec<String> = names.map(str::to_owned).collect();
+    let missing: Vec<&String> = names.iter().filter(|name| !staging.join(name).exists()).collect();
+    let volume = statvfs(&wal_dir).map_err(|why| Error::io("read the free space of pg_wal")(why.into()))?;
+    let (bytes, free) = (size * missing.len() as u64, volume.f_bavail * volume.f_frsize);
+    if bytes > free / 2 {
+        return Err(Error::Unfit(format!(
+            "the slot needs {} of older WAL, but pg_wal has only {} free; let its consumer catch up",
+            Bytes(bytes),
+            Bytes(free)
+        )));
     }
-
-    fn refuse_running_server(&self) -> Result<(), Error> {
-        match self.postmaster_pid() {
-            Some(_) => {
-                Err(Error::Unfit("cannot change a slot's files while PostgreSQL is running".to_owned()))
-            }
-            None => Ok(()),
+    for name in missing {
+        let partial = staging.join(name).with_extension("tmp");
+        for offset in (0..size).step_by(CHUNK_BYTES as usize) {
+            let length = CHUNK_BYTES.min(size);
+            // A segment that was switched early consists mostly of zeros.
+            let chunk = base64_of(&format!(
+                "rtrim(pg_read_binary_file('pg_wal/{name}', {offset}, {length}, false), decode('00', 'hex'))"
+            ));
+            let text = settings.query(primary, &format!("SELECT {chunk}"), deadline).await?;
+            let path = partial.clone();
+            // This bypasses the queue of small writes, for which a promotion may be waiting.
+            let written = spawn_blocking(move || write_chunk(&path, offset, length, &text)).await;
+            written.unwrap_or_else(|panic| Err(Error::io("write a WAL segment")(panic.into())))?;
         }
+        files::rename(partial, staging.join(name)).await?;
+    }
+    Ok(names)
+}
+
+fn refuse_running_server(postmaster: &Postmaster) -> Result<(), Error> {
+    match postmaster.pid() {
+        Some(_) => Err(Error::Unfit("cannot change a slot's files while PostgreSQL is running".to_owned())),
+        None => Ok(()),
     }
 }
 

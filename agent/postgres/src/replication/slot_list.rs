@@ -98,7 +98,7 @@ impl Postgres {
     /// # Errors
     /// If the server does not answer by the deadline.
     pub async fn list_slots(&self, deadline: Instant) -> Result<SlotList, Error> {
-        SlotList::parse(&self.value("list the slots", QUERY, deadline).await?)
+        SlotList::parse(&self.sql.value("list the slots", QUERY, deadline).await?)
     }
 
     /// Lists the slots of another member.

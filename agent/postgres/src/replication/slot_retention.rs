@@ -3,7 +3,7 @@
 use crate::error::Error;
 use crate::handle::Postgres;
 use crate::lsn::{format_lsn, parse_lsn};
-use crate::server::process::postmaster::wait;
+use crate::process::postmaster::wait;
 use crate::settings::Upstream;
 use crate::util::quoting::literal;
 use rustix::fs::statvfs;
@@ -63,8 +63,7 @@ impl Postgres {
     /// # Errors
     /// If the server or the file system cannot be queried.
     pub async fn slot_report(&self, deadline: Instant) -> Result<SlotReport, Error> {
-        let json = self.row("read the slots", LOCAL, deadline).await?.into_iter().next().flatten();
-        let report = serde_json::from_str(&json.unwrap_or_default());
+        let report = serde_json::from_str(&self.sql.value("read the slots", LOCAL, deadline).await?);
         let report = report.map_err(|why| Error::io("read the slots")(why.into()))?;
         let wal = self.setup().wal_dir();
         let volume = tokio::task::spawn_blocking(move || Ok(statvfs(&wal)?)).await;
@@ -98,7 +97,7 @@ impl Postgres {
             "SELECT pg_replication_slot_advance(slot_name, {target}) {} AND NOT active AND restart_lsn < {target}",
             from_slot(slot)
         );
-        self.execute("advance a slot", &sql, deadline).await
+        self.sql.execute("advance a slot", &sql, deadline).await
     }
 
     /// Drops a physical slot, disconnecting its consumer. The next checkpoint removes its WAL.
@@ -113,7 +112,7 @@ impl Postgres {
              SELECT pg_drop_replication_slot(slot_name) {from}"
         );
         loop {
-            match self.execute("drop a slot", &sql, deadline).await {
+            match self.sql.execute("drop a slot", &sql, deadline).await {
                 Err(Error::Sql { state: Some(state), .. }) if state == OBJECT_IN_USE => {
                     wait(deadline, "drop a slot").await?
                 }

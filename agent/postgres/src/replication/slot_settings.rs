@@ -12,7 +12,7 @@ use rustix::process::Signal;
 impl Postgres {
     /// The settings last passed to [`Postgres::set_slot_settings`].
     pub fn slot_settings(&self) -> SlotSettings {
-        self.state().slots.clone()
+        self.slots.settings()
     }
 
     /// Applies the settings, and reloads a running server if they have changed.
@@ -21,15 +21,12 @@ impl Postgres {
     /// If a file cannot be written or the server cannot be signaled. The next call tries again, as it does after a
     /// cancellation.
     pub async fn set_slot_settings(&self, new: &SlotSettings) -> Result<(), Error> {
-        {
-            let mut state = self.state();
-            if state.slots_applied && state.slots == *new {
-                return Ok(());
-            }
-            (state.slots, state.slots_applied) = (new.clone(), false);
+        if !self.slots.request(new) {
+            return Ok(());
         }
+        self.hba.admit_synchronization(new.admit_synchronization);
         self.write_slot_settings(new).await?;
-        self.state().slots_applied = true;
+        self.slots.mark_applied();
         Ok(())
     }
 
@@ -44,13 +41,8 @@ impl Postgres {
         let is_relevant = !text.is_empty() || files::exists(&path)?;
         files::write(path, text.into_bytes()).await?;
         if is_relevant {
-            self.signal(Signal::HUP)?;
+            self.postmaster.signal(Signal::HUP)?;
         }
         if settings.admit_synchronization { self.refresh_hba().await.map(drop) } else { Ok(()) }
-    }
-
-    /// Whether this member creates its slot on a source.
-    pub(crate) fn uses_member_slot(&self) -> bool {
-        self.setup().synchronous || !self.state().slots.no_member_slot
     }
 }

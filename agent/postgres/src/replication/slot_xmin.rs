@@ -5,7 +5,7 @@
 use crate::error::Error;
 use crate::handle::Postgres;
 use crate::lsn::format_lsn;
-use crate::util::layout::client_socket_dir;
+use crate::settings::Setup;
 use bytes::BytesMut;
 use postgres_protocol::message::frontend;
 use std::io;
@@ -23,38 +23,34 @@ impl Postgres {
     /// # Errors
     /// If the slot is in use or no WAL sender is free.
     pub async fn clear_slot_xmin(&self, slot: &str, lsn: u64, deadline: Instant) -> Result<(), Error> {
-        let sent = timeout_at(deadline, self.send_empty_feedback(slot, lsn)).await;
+        let sent = timeout_at(deadline, send_empty_feedback(&self.setup(), slot, lsn)).await;
         let sent = sent.map_err(|_| Error::TimedOut("clear the xmin of a slot"))?;
         sent.map_err(Error::io(format!("clear the xmin of slot {slot}")))
     }
+}
 
-    async fn send_empty_feedback(&self, slot: &str, lsn: u64) -> io::Result<()> {
-        let settings = self.setup();
-        let mut stream = UnixStream::connect(
-            client_socket_dir(&settings.run_dir).join(format!(".s.PGSQL.{}", settings.port)),
-        )
-        .await?;
-        let mut request = BytesMut::new();
-        let user = settings.superuser.name.as_str();
-        // The agent's own pg_hba.conf line asks for no password.
-        let login = [("user", user), ("replication", "true"), ("application_name", "primacy slot upkeep")];
-        frontend::startup_message(login, &mut request)?;
-        exchange(&mut stream, &mut request, READY_FOR_QUERY).await?;
-        // A standby of PostgreSQL 14 refuses to stream before this command.
-        frontend::query("IDENTIFY_SYSTEM", &mut request)?;
-        exchange(&mut stream, &mut request, READY_FOR_QUERY).await?;
-        let start =
-            format!("START_REPLICATION SLOT \"{}\" PHYSICAL {}", slot.replace('"', "\"\""), format_lsn(lsn));
-        frontend::query(&start, &mut request)?;
-        exchange(&mut stream, &mut request, COPY_BOTH_RESPONSE).await?;
-        // The message type, then the time, xmin and catalog_xmin with their epochs, all zero.
-        let feedback = [&b"h"[..], &[0; 24]].concat();
-        frontend::CopyData::new(&feedback[..])?.write(&mut request);
-        frontend::copy_done(&mut request);
-        exchange(&mut stream, &mut request, READY_FOR_QUERY).await?;
-        frontend::terminate(&mut request);
-        stream.write_all(&request).await
-    }
+async fn send_empty_feedback(settings: &Setup, slot: &str, lsn: u64) -> io::Result<()> {
+    let mut stream = UnixStream::connect(settings.socket()).await?;
+    let mut request = BytesMut::new();
+    let user = settings.superuser.name.as_str();
+    // The agent's own pg_hba.conf line asks for no password.
+    let login = [("user", user), ("replication", "true"), ("application_name", "primacy slot upkeep")];
+    frontend::startup_message(login, &mut request)?;
+    exchange(&mut stream, &mut request, READY_FOR_QUERY).await?;
+    // A standby of PostgreSQL 14 refuses to stream before this command.
+    frontend::query("IDENTIFY_SYSTEM", &mut request)?;
+    exchange(&mut stream, &mut request, READY_FOR_QUERY).await?;
+    let start =
+        format!("START_REPLICATION SLOT \"{}\" PHYSICAL {}", slot.replace('"', "\"\""), format_lsn(lsn));
+    frontend::query(&start, &mut request)?;
+    exchange(&mut stream, &mut request, COPY_BOTH_RESPONSE).await?;
+    // The message type, then the time, xmin and catalog_xmin with their epochs, all zero.
+    let feedback = [&b"h"[..], &[0; 24]].concat();
+    frontend::CopyData::new(&feedback[..])?.write(&mut request);
+    frontend::copy_done(&mut request);
+    exchange(&mut stream, &mut request, READY_FOR_QUERY).await?;
+    frontend::terminate(&mut request);
+    stream.write_all(&request).await
 }
 
 /// Sends the request and reads up to a message of the expected type. The parser of `postgres-protocol` rejects

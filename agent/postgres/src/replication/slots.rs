@@ -11,13 +11,12 @@
 //! The agent records the names of the slots that it manages in the data directory, and drops no other slot
 //! here. The names are the same as Patroni's, so a migrated cluster keeps its slots.
 
+use crate::config::Slots;
 use crate::error::Error;
 use crate::handle::Postgres;
-use crate::names::MANAGED_SLOTS;
 use crate::server::config::sources::slot_name;
 use crate::settings::Upstream;
 use crate::util::dirs::entry_names;
-use crate::util::files;
 use crate::util::quoting::literal;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -67,7 +66,7 @@ impl Postgres {
     pub async fn ensure_slots(&self, members: &BTreeSet<String>, deadline: Instant) -> Result<(), Error> {
         let others = members.iter().filter(|name| **name != self.setup().name);
         let mut wanted: BTreeSet<String> = others.map(|name| slot_name(name)).collect();
-        wanted.extend(self.permanent_slots());
+        wanted.extend(self.slots.permanent());
         self.ensure_physical_slots(&wanted, deadline).await
     }
 
@@ -81,16 +80,16 @@ impl Postgres {
         wanted: &BTreeSet<String>,
         deadline: Instant,
     ) -> Result<(), Error> {
-        let mut existing = self.slots(deadline).await?;
-        let mut managed = self.managed_slots()?;
+        let mut existing = self.slots.existing(deadline).await?;
+        let mut managed = self.slots.managed()?;
         managed.extend(wanted.iter().cloned());
-        let mut failed = self.drop_slots(&managed, wanted, &mut existing, deadline).await.err();
+        let mut failed = self.slots.drop_unwanted(&managed, wanted, &mut existing, deadline).await.err();
         managed.retain(|name| wanted.contains(name) || self.has_slot_on_disk(name));
         // Record the names before creating the slots, because an unrecorded slot would never be dropped.
-        self.set_managed_slots(&managed).await?;
+        self.slots.set_managed(&managed).await?;
         for name in wanted.iter().filter(|name| !existing.contains_key(*name)) {
             let statement = format!("SELECT pg_create_physical_replication_slot({}, true)", literal(name));
-            let created = self.execute("create a slot", &statement, deadline).await;
+            let created = self.sql.execute("create a slot", &statement, deadline).await;
             failed = failed.or(created.err());
         }
         failed.map_or(Ok(()), Err)
@@ -106,7 +105,7 @@ impl Postgres {
         deadline: Instant,
     ) -> Result<BTreeSet<String>, Error> {
         if !members.is_empty() {
-            let existing = self.slots(deadline).await?;
+            let existing = self.slots.existing(deadline).await?;
             members.retain(|name| existing.contains_key(&slot_name(name)));
         }
         Ok(members)
@@ -118,53 +117,86 @@ impl Postgres {
     /// # Errors
     /// If the source or this server cannot be queried, or a slot cannot be created or advanced.
     pub async fn sync_permanent_slots(&self, source: &Upstream, deadline: Instant) -> Result<(), Error> {
-        self.drop_leftover_slots(deadline).await?;
-        let wanted = self.permanent_slots();
+        self.slots.drop_leftovers(deadline).await?;
+        let wanted = self.slots.permanent();
         if wanted.is_empty() {
             return Ok(());
         }
         let positions = self.source_slots(source, deadline).await?;
         // Invalidated slots have just been dropped, and are recreated below.
-        let existing = self.slots(deadline).await?;
-        let mut managed = self.managed_slots()?;
+        let existing = self.slots.existing(deadline).await?;
+        let mut managed = self.slots.managed()?;
         managed.extend(wanted.iter().cloned());
-        self.set_managed_slots(&managed).await?;
+        self.slots.set_managed(&managed).await?;
         for (name, lsn) in positions.iter().filter(|(name, _)| wanted.contains(*name)) {
             if !existing.contains_key(name) {
                 let statement =
                     format!("SELECT pg_create_physical_replication_slot({}, true)", literal(name));
-                self.execute("create a slot", &statement, deadline).await?;
+                self.sql.execute("create a slot", &statement, deadline).await?;
             }
             self.advance_slot(name, *lsn, deadline).await?;
         }
         Ok(())
     }
 
+    /// Makes a source retain WAL for this member from now on, before a clone or a rewind. Returns whether it does.
+    pub async fn reserve_slot(&self, source: &Upstream, deadline: Instant) -> bool {
+        let created = async {
+            self.setup().write_passfile()?;
+            self.slots.create_on(source, deadline).await
+        };
+        let warn = |error: &Error| {
+            tracing::warn!(
+                %error,
+                "could not create this member's slot on the source, which may remove WAL that is still needed"
+            )
+        };
+        self.slots.uses_member_slot() && created.await.inspect_err(warn).is_ok()
+    }
+
+    /// Adds names to the [managed](Postgres::managed_slots) slots.
+    ///
+    /// # Errors
+    /// If the list cannot be read or written.
+    pub async fn manage_slots(&self, names: &BTreeSet<String>) -> Result<(), Error> {
+        self.slots.set_managed(&(&self.slots.managed()? | names)).await
+    }
+
+    /// The names of the slots that belong to the agent, which drops them when they are no longer wanted.
+    ///
+    /// # Errors
+    /// If the list cannot be read.
+    pub fn managed_slots(&self) -> Result<BTreeSet<String>, Error> {
+        self.slots.managed()
+    }
+}
+
+impl Slots {
     /// The user's permanent slots, without the one named after this member: that slot belongs on the other
     /// members.
-    fn permanent_slots(&self) -> BTreeSet<String> {
-        let mut slots = self.setup().permanent_slots.clone();
-        slots.remove(&slot_name(&self.setup().name));
+    fn permanent(&self) -> BTreeSet<String> {
+        let mut slots = self.setup.get().permanent_slots.clone();
+        slots.remove(&slot_name(&self.setup.get().name));
         slots
     }
 
     /// Drops the member slots that a standby has left over, for example from its time as a primary. Nothing
     /// advances them, so they would retain WAL forever.
-    pub(crate) async fn drop_leftover_slots(&self, deadline: Instant) -> Result<(), Error> {
-        let mut managed = self.managed_slots()?;
-        if managed.is_empty() || self.options.standby_slots {
+    pub(crate) async fn drop_leftovers(&self, deadline: Instant) -> Result<(), Error> {
+        let mut managed = self.managed()?;
+        if managed.is_empty() || self.setup.get().options.standby_slots {
             return Ok(());
         }
-        let mut existing = self.slots(deadline).await?;
-        let permanent = self.permanent_slots();
-        let dropped = self.drop_slots(&managed, &permanent, &mut existing, deadline).await;
+        let mut existing = self.existing(deadline).await?;
+        let permanent = self.permanent();
+        let dropped = self.drop_unwanted(&managed, &permanent, &mut existing, deadline).await;
         managed.retain(|name| existing.contains_key(name) || permanent.contains(name));
-        self.set_managed_slots(&managed).await?;
+        self.set_managed(&managed).await?;
         dropped
     }
 
     /// Drops the managed slots that are inactive and either unwanted or invalidated.
-    async fn drop_slots(
+    async fn drop_unwanted(
         &self,
         managed: &BTreeSet<String>,
         wanted: &BTreeSet<String>,
@@ -178,7 +210,7 @@ impl Postgres {
         let mut failed = None;
         for name in due.collect::<Vec<_>>() {
             let statement = format!("SELECT pg_drop_replication_slot({})", literal(&name));
-            match self.execute("drop a slot", &statement, deadline).await {
+            match self.sql.execute("drop a slot", &statement, deadline).await {
                 Ok(()) => drop(existing.remove(&name)),
                 Err(error) => failed = failed.or(Some(error)),
             }
@@ -186,9 +218,8 @@ impl Postgres {
         failed.map_or(Ok(()), Err)
     }
 
-    async fn slots(&self, deadline: Instant) -> Result<BTreeMap<String, Slot>, Error> {
-        let row = self.row("read the slots", SLOTS_QUERY, deadline).await?;
-        let text = row.into_iter().next().flatten().unwrap_or_default();
+    async fn existing(&self, deadline: Instant) -> Result<BTreeMap<String, Slot>, Error> {
+        let text = self.sql.value("read the slots", SLOTS_QUERY, deadline).await?;
         let slots = text.lines().filter_map(|line| {
             let mut fields = line.split(' ');
             let (name, active, status) = (fields.next()?, fields.next()?, fields.next()?);
@@ -199,37 +230,22 @@ impl Postgres {
     }
 
     /// Creates this member's slot on a source before streaming. Returns whether to stream through it.
-    pub(crate) async fn try_create_slot(&self, source: &Upstream, deadline: Instant) -> bool {
+    pub(crate) async fn try_create_on(&self, source: &Upstream, deadline: Instant) -> bool {
         if !self.uses_member_slot() {
             return false;
         }
-        let created = self.create_slot(source, deadline.min(Instant::now() + CREATE_TIMEOUT)).await;
+        let created = self.create_on(source, deadline.min(Instant::now() + CREATE_TIMEOUT)).await;
         let Err(error) = created else { return true };
         tracing::debug!(%error, "could not create this member's slot on the source");
         // The copies of logical slots depend on this slot, and a source that is merely slow has usually created it.
-        matches!(error, Error::TimedOut(_)) && self.state().slots.feedback
+        matches!(error, Error::TimedOut(_)) && self.settings().feedback
     }
 
-    /// Makes a source retain WAL for this member from now on, before a clone or a rewind. Returns whether it does.
-    pub async fn reserve_slot(&self, source: &Upstream, deadline: Instant) -> bool {
-        let created = async {
-            self.setup().write_passfile()?;
-            self.create_slot(source, deadline).await
-        };
-        let warn = |error: &Error| {
-            tracing::warn!(
-                %error,
-                "could not create this member's slot on the source, which may remove WAL that is still needed"
-            )
-        };
-        self.uses_member_slot() && created.await.inspect_err(warn).is_ok()
-    }
-
-    async fn create_slot(&self, source: &Upstream, deadline: Instant) -> Result<(), Error> {
+    async fn create_on(&self, source: &Upstream, deadline: Instant) -> Result<(), Error> {
         const DUPLICATE_OBJECT: &str = " 42710:";
         let command =
-            format!("CREATE_REPLICATION_SLOT \"{}\" PHYSICAL RESERVE_WAL", slot_name(&self.setup().name));
-        match self.setup().replication_command(source, &command, deadline).await {
+            format!("CREATE_REPLICATION_SLOT \"{}\" PHYSICAL RESERVE_WAL", slot_name(&self.setup.get().name));
+        match self.setup.get().replication_command(source, &command, deadline).await {
             Err(Error::Program { words, .. }) if words.contains(DUPLICATE_OBJECT) => Ok(()),
             result => result.map(drop),
         }
@@ -238,40 +254,13 @@ impl Postgres {
     /// Warns that `pg_rewind` will remove the user's slots. It removes all slots, because their positions may
     /// lie on the abandoned timeline.
     pub(crate) fn warn_of_user_slots(&self) {
-        let managed = self.managed_slots().unwrap_or_default();
-        for name in entry_names(&self.setup().data_dir.join("pg_replslot")).unwrap_or_default() {
+        let managed = self.managed().unwrap_or_default();
+        for name in entry_names(&self.setup.get().data_dir.join("pg_replslot")).unwrap_or_default() {
             let slot = name.to_string_lossy();
             if !managed.contains(&*slot) && !slot.starts_with("primacy_") {
                 tracing::warn!(%slot, "pg_rewind removes this replication slot; create it on the leader if it is needed");
             }
         }
-    }
-
-    /// Adds names to the [managed](Postgres::managed_slots) slots.
-    ///
-    /// # Errors
-    /// If the list cannot be read or written.
-    pub async fn manage_slots(&self, names: &BTreeSet<String>) -> Result<(), Error> {
-        self.set_managed_slots(&(&self.managed_slots()? | names)).await
-    }
-
-    /// The names of the slots that belong to the agent, which drops them when they are no longer wanted.
-    ///
-    /// # Errors
-    /// If the list cannot be read.
-    pub fn managed_slots(&self) -> Result<BTreeSet<String>, Error> {
-        let text = files::read(&self.setup().data_dir.join(MANAGED_SLOTS))?;
-        // The agent writes this file atomically, so a malformed one is not its own. No slot counts as managed
-        // then, and none is dropped.
-        Ok(text.and_then(|text| serde_json::from_str(&text).ok()).unwrap_or_default())
-    }
-
-    async fn set_managed_slots(&self, names: &BTreeSet<String>) -> Result<(), Error> {
-        if self.managed_slots()? == *names {
-            return Ok(());
-        }
-        let text = serde_json::json!(names).to_string();
-        files::write(self.setup().data_dir.join(MANAGED_SLOTS), text.into_bytes()).await
     }
 }
 

@@ -1,11 +1,10 @@
 //! The upstream of a standby cluster: a server or an archive whose timelines this cluster has no record of.
 
-use crate::datadir::timelines::{TimelineHistory, history};
+use crate::datadir::timelines::{SKIPPED_MAX, TimelineHistory};
 use crate::error::Error;
 use crate::handle::Postgres;
 use crate::lsn::Position;
-use crate::replication::promote::SKIPPED_MAX;
-use crate::server::process::postmaster::wait;
+use crate::process::postmaster::wait;
 use crate::settings::Upstream;
 use crate::util::files;
 use std::time::Duration;
@@ -48,15 +47,7 @@ impl Postgres {
         let settings = self.setup();
         settings.write_passfile()?;
         let (system_id, end) = settings.identify(source, deadline).await?;
-        let row = match end.timeline {
-            1 => String::new(),
-            timeline => {
-                settings
-                    .replication_command(source, &format!("TIMELINE_HISTORY {timeline}"), deadline)
-                    .await?
-            }
-        };
-        let forks = history(end.timeline, row.split_once('|').map_or("", |(_, content)| content));
+        let forks = settings.history_of(source, end.timeline, deadline).await?;
         Ok(SourceHistory { system_id, end, forks })
     }
 
@@ -78,9 +69,10 @@ impl Postgres {
         let began = Instant::now();
         let (mut position, mut advanced) = (None, began);
         let (mut restores, running): (Vec<(u32, String)>, _) = (Vec::new(), self.running_restore());
-        self.reload()?;
+        self.postmaster.reload()?;
         while Instant::now() < deadline {
-            let row = self.row("check for more WAL", SOURCES_QUERY, self.brief_deadline(deadline)).await?;
+            let row =
+                self.sql.row("check for more WAL", SOURCES_QUERY, self.sql.brief_deadline(deadline)).await?;
             let column = |at: usize| row.get(at).cloned().flatten();
             if std::mem::replace(&mut position, column(0)) != column(0) {
                 advanced = Instant::now();
@@ -153,7 +145,7 @@ impl Postgres {
             return Ok(false);
         }
         self.request_shutdown()?;
-        while self.postmaster_pid().is_some() {
+        while self.postmaster.pid().is_some() {
             wait(deadline, "shut down").await?;
         }
         for timeline in later {

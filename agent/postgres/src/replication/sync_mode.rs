@@ -6,9 +6,10 @@
 
 use crate::error::Error;
 use crate::handle::Postgres;
-use crate::lsn::parse_lsn;
+use crate::lsn::parse_named_lsns;
+use crate::process::postmaster::{UrgentPoll, step_deadline};
 use crate::server::config::sync_standbys::{Form, SyncStandbys, requires_sync_standbys, senders_agree};
-use crate::server::process::postmaster::UrgentPoll;
+use crate::sql::Sessions;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -33,14 +34,15 @@ impl Postgres {
     /// standby disconnects meanwhile. Some processes may use the old setting and some the new one then.
     pub async fn set_sync_standbys(&self, required: &SyncStandbys, deadline: Instant) -> Result<(), Error> {
         if *required != SyncStandbys::block_all() {
-            self.allow_clients(true).await?;
-        } else if SyncStandbys::read(&self.current_standby_names(deadline).await?).as_ref() == Some(required)
+            self.hba.allow_clients(true).await?;
+        } else if SyncStandbys::read(&current_standby_names(&self.sql, deadline).await?).as_ref()
+            == Some(required)
         {
             // The agent that promoted this server may have died before it terminated the read-only sessions.
-            self.allow_clients(false).await?;
+            self.hba.allow_clients(false).await?;
             self.terminate_clients(deadline).await?;
         } else {
-            self.allow_clients(false).await?;
+            self.hba.allow_clients(false).await?;
         }
         tokio::select! {
             done = self.apply_and_verify(required, deadline) => done,
@@ -55,7 +57,7 @@ impl Postgres {
     async fn standbys_lost(&self, required: &SyncStandbys, deadline: Instant) {
         let mut had_enough = false;
         loop {
-            if let Ok(status) = self.probe(self.step_deadline(deadline)).await {
+            if let Ok(status) = self.probe(step_deadline(deadline)).await {
                 let counted = |name: &&String| required.members.contains(*name);
                 let enough = status.followers.keys().filter(counted).count() >= required.needed;
                 if had_enough && !enough {
@@ -68,7 +70,7 @@ impl Postgres {
     }
 
     async fn apply_and_verify(&self, required: &SyncStandbys, deadline: Instant) -> Result<(), Error> {
-        let current = self.current_standby_names(deadline).await?;
+        let current = current_standby_names(&self.sql, deadline).await?;
         // A value in the shifted form is left over from an unfinished change, so it does not prove that all
         // backends know that commits must wait.
         let before = SyncStandbys::read(&current).filter(|before| before.text(Form::Shifted) != current);
@@ -86,7 +88,7 @@ impl Postgres {
         self.apply_form(required, required.form(self.setup().chosen), deadline).await?;
         if required.needed == 0 && self.setup().ends_synchronous {
             self.setup().clear_sync_conf().await?;
-            self.reload()?;
+            self.postmaster.reload()?;
         }
         Ok(())
     }
@@ -98,15 +100,15 @@ impl Postgres {
     /// If the server does not answer by the deadline, or a file cannot be written.
     pub async fn adopt_sync_mode(&self, deadline: Instant) -> Result<(), Error> {
         let in_recovery = self.written_timeline(deadline).await?.is_none();
-        let current = self.current_standby_names(deadline).await?;
+        let current = current_standby_names(&self.sql, deadline).await?;
         let blocks_all = SyncStandbys::read(&current) == Some(SyncStandbys::block_all());
-        self.allow_clients(in_recovery || !self.setup().synchronous || !blocks_all).await?;
+        self.hba.allow_clients(in_recovery || !self.setup().synchronous || !blocks_all).await?;
         if !self.setup().synchronous {
             self.setup().write_sync_conf("", "").await?;
         } else if in_recovery && !current.starts_with("ANY ") {
             self.setup().write_sync_conf(&SyncStandbys::block_all().text(Form::Shifted), "").await?;
         }
-        self.reload()
+        self.postmaster.reload()
     }
 
     /// The end of the replayed WAL of each streaming standby, by `application_name`. Empty unless the server runs with
@@ -115,53 +117,48 @@ impl Postgres {
     /// # Errors
     /// If the server does not answer by the deadline.
     pub async fn remote_apply_positions(&self, deadline: Instant) -> Result<BTreeMap<String, u64>, Error> {
-        let row = self.row("read the replay positions of the standbys", REPLAY_POSITIONS, deadline).await?;
-        let lines = row.into_iter().next().flatten().unwrap_or_default();
-        let positions = lines.lines().filter_map(|line| {
-            let (name, lsn) = line.rsplit_once('=')?;
-            Some((name.to_owned(), parse_lsn(lsn)?))
-        });
-        Ok(positions.collect())
-    }
-
-    async fn current_standby_names(&self, deadline: Instant) -> Result<String, Error> {
-        self.setting("synchronous_standby_names", self.step_deadline(deadline)).await
+        let lines = self.sql.value("read the replay positions of the standbys", REPLAY_POSITIONS, deadline);
+        Ok(parse_named_lsns(&lines.await?))
     }
 
     async fn apply_form(&self, required: &SyncStandbys, form: Form, deadline: Instant) -> Result<(), Error> {
-        let deadline = self.step_deadline(deadline);
+        let deadline = step_deadline(deadline);
         // A value from `ALTER SYSTEM` would override the agent's file.
-        self.clean_auto_conf().await?;
+        self.setup().clean_auto_conf().await?;
         // Disable `restart_after_crash`: after an automatic restart, clients would see commits that no
         // standby has confirmed.
         self.setup().write_sync_conf(&required.text(form), "restart_after_crash = off\n").await?;
-        self.reload_and_wait(deadline).await?;
+        self.postmaster.reload_and_wait(deadline).await?;
         let poll = UrgentPoll::start();
-        while !self.is_in_effect(required, form, deadline).await? {
+        while !is_in_effect(&self.sql, required, form, deadline).await? {
             poll.wait(deadline, "apply synchronous_standby_names").await?;
         }
         Ok(())
     }
+}
 
-    async fn is_in_effect(
-        &self,
-        required: &SyncStandbys,
-        form: Form,
-        deadline: Instant,
-    ) -> Result<bool, Error> {
-        let query = "SELECT current_setting('synchronous_standby_names'), \
-                        (SELECT string_agg(sync_priority || '=' || application_name, E'\\n') \
-                         FROM pg_stat_get_wal_senders() JOIN pg_stat_get_activity(NULL) USING (pid))";
-        let sql_deadline = if required.needed == 0 { self.brief_deadline(deadline) } else { deadline };
-        match self.row("check synchronous_standby_names", query, sql_deadline).await {
-            Ok(row) => {
-                let column = |at: usize| row.get(at).and_then(Option::as_deref).unwrap_or_default();
-                Ok(column(0) == required.text(form) && senders_agree(required, form, column(1)))
-            }
-            // If no standby is required, the WAL senders need not be checked, because no guarantee depends on
-            // when they read the empty list.
-            Err(_) if required.needed == 0 => Ok(self.current_standby_names(deadline).await?.is_empty()),
-            Err(error) => Err(error),
+async fn current_standby_names(sql: &Sessions, deadline: Instant) -> Result<String, Error> {
+    sql.setting("synchronous_standby_names", step_deadline(deadline)).await
+}
+
+async fn is_in_effect(
+    sql: &Sessions,
+    required: &SyncStandbys,
+    form: Form,
+    deadline: Instant,
+) -> Result<bool, Error> {
+    let query = "SELECT current_setting('synchronous_standby_names'), \
+                    (SELECT string_agg(sync_priority || '=' || application_name, E'\\n') \
+                     FROM pg_stat_get_wal_senders() JOIN pg_stat_get_activity(NULL) USING (pid))";
+    let sql_deadline = if required.needed == 0 { sql.brief_deadline(deadline) } else { deadline };
+    match sql.row("check synchronous_standby_names", query, sql_deadline).await {
+        Ok(row) => {
+            let column = |at: usize| row.get(at).and_then(Option::as_deref).unwrap_or_default();
+            Ok(column(0) == required.text(form) && senders_agree(required, form, column(1)))
         }
+        // If no standby is required, the WAL senders need not be checked, because no guarantee depends on
+        // when they read the empty list.
+        Err(_) if required.needed == 0 => Ok(current_standby_names(sql, deadline).await?.is_empty()),
+        Err(error) => Err(error),
     }
 }

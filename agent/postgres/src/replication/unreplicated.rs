@@ -2,10 +2,10 @@
 
 use crate::error::Error;
 use crate::handle::Postgres;
-use crate::sql::session::{Libraries, Repeat, Session, session_config};
+use crate::sql::Sessions;
+use crate::sql::session::{Libraries, Repeat, session_config};
 use serde::Deserialize;
-use tokio::time::{Instant, timeout_at};
-use tokio_postgres::SimpleQueryMessage;
+use tokio::time::Instant;
 
 /// The condition that `level` is a value of `synchronous_commit` that does not wait for a standby to flush.
 const IS_LOW: &str = "lower(level) NOT IN ('on', 'true', 'yes', '1', 'remote_apply')";
@@ -72,7 +72,7 @@ impl Postgres {
     /// If the server does not answer by the deadline.
     pub async fn async_commit_overrides(&self, deadline: Instant) -> Result<Vec<String>, Error> {
         let what = "read the synchronous_commit defaults";
-        parse(what, &self.value(what, &format!("SELECT {}", lowered(SHARED_LEVELS)), deadline).await?)
+        parse(what, &self.sql.value(what, &format!("SELECT {}", lowered(SHARED_LEVELS)), deadline).await?)
     }
 
     /// The remedies for entries of [`Postgres::async_commit_overrides`] and [`UnreplicatedObjects::functions`].
@@ -90,12 +90,12 @@ impl Postgres {
         // A connection limit of -2 marks a database whose removal was interrupted.
         let query = "SELECT coalesce(json_agg(datname), '[]') FROM pg_database \
                       WHERE datallowconn AND NOT datistemplate AND datconnlimit <> -2";
-        parse("list the databases", &self.value("list the databases", query, deadline).await?)
+        parse("list the databases", &self.sql.value("list the databases", query, deadline).await?)
     }
 
     /// A value that changes whenever a transaction ends or the server restarts; `None` if the last probe could not tell.
     pub fn transaction_state(&self) -> Option<String> {
-        self.state().probed_snapshot.clone()
+        self.sql.snapshot()
     }
 
     /// Examines the catalogs of one database, in a session of its own.
@@ -114,15 +114,6 @@ impl Postgres {
             lowered(FUNCTION_LEVELS)
         );
         let config = session_config(&self.setup(), database, Libraries::Skip);
-        let run = async {
-            Session::connect(&config).await?.run(&query, Repeat::Harmless, deadline).await.transpose()
-        };
-        let messages = timeout_at(deadline, run).await.map_err(|_| Error::TimedOut(what))?;
-        let messages = messages.map_err(|error| error.during(what))?.unwrap_or_default();
-        let json = messages.iter().find_map(|message| match message {
-            SimpleQueryMessage::Row(row) => row.get(0),
-            _ => None,
-        });
-        parse(what, json.unwrap_or_default())
+        parse(what, &Sessions::value_in(&config, what, &query, Repeat::Harmless, deadline).await?)
     }
 }

@@ -102,7 +102,7 @@ impl Postgres {
         );
         let setting = match source {
             Some(source) => self.setup().query(source, &query, deadline).await,
-            None => self.value("read the epoch marker", &query, self.brief_deadline(deadline)).await,
+            None => self.sql.value("read the epoch marker", &query, self.sql.brief_deadline(deadline)).await,
         };
         let setting = setting.ok()?;
         let (epoch, nonce) = setting.split_once('=')?.1.split_once(':')?;

@@ -6,7 +6,7 @@
 
 use crate::error::Error;
 use crate::handle::Postgres;
-use crate::server::process::children::Kind;
+use crate::process::children::Kind;
 use crate::util::quoting::literal;
 use rustix::process::Signal;
 use tokio::time::Instant;
@@ -14,21 +14,23 @@ use tokio::time::Instant;
 impl Postgres {
     /// Terminates the sessions of clients, after `pg_hba.conf` was written to reject them.
     pub(crate) async fn terminate_clients(&self, deadline: Instant) -> Result<(), Error> {
-        self.reload_and_wait(deadline).await?;
+        self.postmaster.reload_and_wait(deadline).await?;
         let roles = [&self.setup().superuser.name, &self.setup().rewind.name];
         let statement = format!(
             "SELECT pg_terminate_backend(pid) FROM pg_stat_get_activity(NULL) \
              WHERE backend_type = 'client backend' AND pg_get_userbyid(usesysid) NOT IN ({})",
             roles.map(|role| literal(role)).join(", ")
         );
-        let ended =
-            self.execute("terminate client sessions", &statement, self.brief_deadline(deadline)).await;
+        let ended = self
+            .sql
+            .execute("terminate client sessions", &statement, self.sql.brief_deadline(deadline))
+            .await;
         // If all connection slots are taken, terminate the sessions of every role, because the agent needs a
         // slot to set the synchronous standbys.
         let crowded = ended.is_err_and(|error| error.is_too_many_connections());
         // Also find clients by process title, which needs no SQL and includes those that are still logging
         // in.
-        for client in self.children()?.into_iter().filter(|child| child.kind == Kind::Client) {
+        for client in self.postmaster.children()?.into_iter().filter(|child| child.kind == Kind::Client) {
             if crowded || !roles.iter().any(|role| client.has_role(role)) {
                 client.process.signal(Signal::TERM);
             }

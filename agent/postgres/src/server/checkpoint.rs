@@ -18,11 +18,11 @@ impl Postgres {
     /// If it stalls or is not done by the deadline; the server continues it then.
     pub async fn checkpoint(&self, deadline: Instant) -> Result<(), Error> {
         let written = async {
-            let turn = timeout_at(deadline, Arc::clone(&self.pool.checkpoint).lock_owned()).await;
+            let turn = timeout_at(deadline, Arc::clone(&self.sql.pool.checkpoint).lock_owned()).await;
             let (turn, postgres) = (turn.map_err(|_| Error::TimedOut(WHAT))?, self.clone());
             let statement = tokio::spawn(async move {
                 let _turn = turn;
-                postgres.execute(WHAT, "CHECKPOINT", deadline).await
+                postgres.sql.execute(WHAT, "CHECKPOINT", deadline).await
             });
             statement.await.unwrap_or_else(|why| Err(Error::io(WHAT)(why.into())))
         };

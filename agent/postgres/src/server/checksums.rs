@@ -26,7 +26,7 @@ impl Postgres {
     /// # Errors
     /// If the server does not answer by the deadline.
     pub async fn checksum_status(&self, deadline: Instant) -> Result<ChecksumStatus, Error> {
-        let mut row = self.row("read the checksum statistics", QUERY, deadline).await?.into_iter();
+        let mut row = self.sql.row("read the checksum statistics", QUERY, deadline).await?.into_iter();
         let mut next = || row.next().flatten();
         Ok(ChecksumStatus {
             enabled: next().as_deref() == Some("on"),

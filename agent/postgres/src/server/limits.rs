@@ -7,8 +7,8 @@
 use crate::datadir::control::{LIMITS, LimitValues};
 use crate::error::Error;
 use crate::handle::Postgres;
-use crate::server::config::parser::parameters_in;
 use crate::settings::Settings;
+use crate::util::parser::parameters_in;
 use std::ffi::OsString;
 use tokio::time::Instant;
 
@@ -41,10 +41,8 @@ impl Settings {
             if is_at_least(in_files.get(name).map(String::as_str), default, *minimum) {
                 continue;
             }
-            let ask = self.program("postgres").arg("-D").arg(&self.data_dir).args(["-C", name]);
-            let configured = ask.run(deadline).await?;
-            if configured.trim().parse::<u64>().is_ok_and(|configured| configured < *minimum) {
-                let configured = configured.trim();
+            let configured = self.configured(name, deadline).await?;
+            if configured.parse::<u64>().is_ok_and(|configured| configured < *minimum) {
                 tracing::warn!(
                     parameter = name,
                     configured = configured,
@@ -67,7 +65,7 @@ impl Postgres {
         let minimum = self.setup().control(deadline).await?.limits;
         let columns = LIMITS.map(|(name, _)| format!("current_setting('{name}')")).join(", ");
         let configured =
-            self.row("read the hot standby limits", &format!("SELECT {columns}"), deadline).await?;
+            self.sql.row("read the hot standby limits", &format!("SELECT {columns}"), deadline).await?;
         let configured = configured.iter().map(|configured| configured.as_deref()?.parse::<u64>().ok());
         Ok(configured
             .zip(minimum)

@@ -20,7 +20,7 @@ impl Postgres {
                 "SELECT coalesce(max(rolpassword), '') FROM pg_catalog.pg_authid WHERE rolname = {}::name",
                 literal(&role)
             );
-            let stored = self.value("read a role", &query, deadline).await?;
+            let stored = self.sql.value("read a role", &query, deadline).await?;
             let matches = spawn_blocking(move || secret_matches(&stored, &role, &password)).await;
             if !matches.map_err(|why| Error::io("hash a password")(why.into()))? {
                 return Ok(false);
@@ -43,6 +43,6 @@ impl Postgres {
             literal(&self.current_settings().replication.name),
             kept.join(", ")
         );
-        self.execute("end the replication to former members", &script, deadline).await.map(drop)
+        self.sql.execute("end the replication to former members", &script, deadline).await.map(drop)
     }
 }

@@ -10,7 +10,6 @@ pub(crate) mod limits;
 pub(crate) mod logins;
 pub(crate) mod observe;
 pub(crate) mod process;
-pub(crate) mod query;
 pub(crate) mod reconfigure;
 pub(crate) mod roles;
 pub(crate) mod senders;

@@ -6,8 +6,9 @@ use crate::error::Error;
 use crate::handle::Postgres;
 use crate::lsn::{Position, segment_name, segment_start_lsn};
 use crate::names::STANDBY_SIGNAL;
+use crate::process::children::{Child, Kind};
 use crate::server::config::sync_standbys::SyncStandbys;
-use crate::server::process::children::{Child, Kind};
+use crate::settings::Setup;
 use crate::util::files;
 use std::fs::{self, File};
 use std::io::ErrorKind;
@@ -45,17 +46,17 @@ impl Postgres {
     /// # Errors
     /// If no postmaster runs, the files cannot be read, or the server is neither a standby nor out of recovery.
     pub async fn observe(&self, deadline: Instant) -> Result<Observation, Error> {
-        let children = self.children()?;
+        let children = self.postmaster.children()?;
         let child = |kind| children.iter().find(|child| child.kind == kind);
         // A base backup has the state of its source until recovery begins, and may become a ready standby during the scan.
-        let was_ready = self.is_ready();
-        let (control, position) = self.live_wal_end(deadline).await?;
-        let in_recovery = !(control.state == State::Production && was_ready && self.is_ready());
+        let was_ready = self.postmaster.is_ready();
+        let (control, position) = live_wal_end(&self.setup(), deadline).await?;
+        let in_recovery = !(control.state == State::Production && was_ready && self.postmaster.is_ready());
         if in_recovery && !files::exists(&self.setup().data_dir.join(STANDBY_SIGNAL))? {
             return Err(Error::Unfit("PostgreSQL is starting up or shutting down".to_owned()));
         }
         if in_recovery && child(Kind::WalReceiver).is_none() {
-            self.sync_segment(position, control.segment).await?;
+            sync_segment(&self.setup(), position, control.segment).await?;
         }
         let complete = !control.in_backup && position.lsn >= control.recovery_end.lsn;
         let position = position.max(control.recovery_end);
@@ -69,8 +70,8 @@ impl Postgres {
             forks: self.setup().timeline_history(position.timeline)?,
             checkpoint: control.checkpoint.timeline,
             consistent: control.state == State::ArchiveRecovery
-                && (complete || self.is_ready())
-                && !self.is_stopping()
+                && (complete || self.postmaster.is_ready())
+                && !self.postmaster.is_stopping()
                 && !files::exists(&self.setup().data_dir.join("backup_label"))?,
             replaying: child(Kind::Startup).and_then(segment),
             streaming: child(Kind::WalReceiver).is_some_and(has_received),
@@ -78,49 +79,45 @@ impl Postgres {
             acks: self.setup().written_sync_standbys()?,
         })
     }
+}
 
-    /// Scans a running server's WAL for its end. The scan is repeated if a checkpoint completes meanwhile,
-    /// because that may remove the segment where the scan began.
-    async fn live_wal_end(&self, deadline: Instant) -> Result<(ControlData, Position), Error> {
-        let mut control = self.live_control(deadline).await?;
-        loop {
-            let end = self.setup().wal_end_from(control.redo, control.segment, deadline).await;
-            let after = self.live_control(deadline).await?;
-            // Recovery removes a segment before it renames the copy from the archive into place.
-            if self.setup().wal_dir().join("RECOVERYXLOG").exists()
-                && end.is_err()
-                && Instant::now() < deadline
-            {
-                tokio::time::sleep(std::time::Duration::from_millis(20)).await;
-            } else if after.redo == control.redo {
-                return Ok((control, end?));
-            }
-            control = after;
+/// Scans a running server's WAL for its end. The scan is repeated if a checkpoint completes meanwhile,
+/// because that may remove the segment where the scan began.
+async fn live_wal_end(settings: &Setup, deadline: Instant) -> Result<(ControlData, Position), Error> {
+    let mut control = live_control(settings, deadline).await?;
+    loop {
+        let end = settings.wal_end_from(control.redo, control.segment, deadline).await;
+        let after = live_control(settings, deadline).await?;
+        // Recovery removes a segment before it renames the copy from the archive into place.
+        if settings.wal_dir().join("RECOVERYXLOG").exists() && end.is_err() && Instant::now() < deadline {
+            tokio::time::sleep(std::time::Duration::from_millis(20)).await;
+        } else if after.redo == control.redo {
+            return Ok((control, end?));
         }
+        control = after;
     }
+}
 
-    /// Reads a running server's `pg_control`. It retries once, because a read that overlaps a write by the
-    /// server fails the checksum.
-    async fn live_control(&self, deadline: Instant) -> Result<ControlData, Error> {
-        match self.setup().intact_control(deadline).await? {
-            Ok(control) => Ok(control),
-            Err(_) => self.setup().control(deadline).await,
-        }
+/// Reads a running server's `pg_control`. It retries once, because a read that overlaps a write by the
+/// server fails the checksum.
+async fn live_control(settings: &Setup, deadline: Instant) -> Result<ControlData, Error> {
+    match settings.intact_control(deadline).await? {
+        Ok(control) => Ok(control),
+        Err(_) => settings.control(deadline).await,
     }
+}
 
-    /// Syncs the segment in which the WAL ends, because a WAL receiver that crashed may not have flushed it.
-    async fn sync_segment(&self, end: Position, segment: u64) -> Result<(), Error> {
-        let path =
-            self.setup().wal_dir().join(segment_name(end.timeline, end.lsn.saturating_sub(1), segment));
-        let failed = Error::io(format!("sync {}", path.display()));
-        let synced = tokio::task::spawn_blocking(move || match File::open(path) {
-            // The segment does not exist yet if `end` is a timeline switch or a redo point whose WAL has not
-            // arrived.
-            Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
-            file => file?.sync_data(),
-        });
-        synced.await.unwrap_or_else(|why| Err(why.into())).map_err(failed)
-    }
+/// Syncs the segment in which the WAL ends, because a WAL receiver that crashed may not have flushed it.
+async fn sync_segment(settings: &Setup, end: Position, segment: u64) -> Result<(), Error> {
+    let path = settings.wal_dir().join(segment_name(end.timeline, end.lsn.saturating_sub(1), segment));
+    let failed = Error::io(format!("sync {}", path.display()));
+    let synced = tokio::task::spawn_blocking(move || match File::open(path) {
+        // The segment does not exist yet if `end` is a timeline switch or a redo point whose WAL has not
+        // arrived.
+        Err(error) if error.kind() == ErrorKind::NotFound => Ok(()),
+        file => file?.sync_data(),
+    });
+    synced.await.unwrap_or_else(|why| Err(why.into())).map_err(failed)
 }
 
 /// Whether the WAL receiver has received any WAL. Its process title changes only when new WAL is flushed, so

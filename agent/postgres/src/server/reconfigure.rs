@@ -1,18 +1,22 @@
 //! Applies configuration changes to a running server, after validating them.
 
+use crate::config::hba::{RuleFile, check_rules};
 use crate::error::Error;
 use crate::handle::Postgres;
 use crate::names::{CANDIDATE_CONF, SOURCES_CONF};
+use crate::process::Postmaster;
 use crate::server::config::defaults::STANDBY_DEFAULTS;
-use crate::server::config::parser::parameters_in;
 use crate::settings::DesiredConfig;
+use crate::settings::Setup;
+use crate::sql::session::{Libraries, Session, session_config};
 use crate::util::files;
+use crate::util::parser::parameters_in;
 use crate::util::quoting::{literal, quoted};
 use crate::version::Feature;
 use serde_json::Value;
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout_at};
 
 /// A server that does not answer a query within this time is reconfigured without SQL.
 const SQL_TIMEOUT: Duration = Duration::from_secs(3);
@@ -33,20 +37,20 @@ impl Postgres {
     /// # Errors
     /// If the files cannot be written, or the server is gone.
     pub async fn apply_primary_config(&self, deadline: Instant) -> Result<(), Error> {
-        let _exclusive = self.reconfigure_lock.lock().await;
-        self.state().primary = true;
+        let _exclusive = self.requested.exclusive().await;
+        self.requested.set_primary(true);
         let desired = self.desired_config();
         if desired.primary.is_none() && !self.is_deferred() {
-            return self.remove_standby_defaults().await;
+            return remove_standby_defaults(&self.setup(), &self.postmaster).await;
         }
-        let parameters = self.role_config().parameters.clone();
+        let parameters = self.requested.for_role().parameters.clone();
         let common = DesiredConfig { primary: None, ..desired.clone() };
         let primary = Some(Arc::new(DesiredConfig { parameters, ..common.clone() }));
         for config in [desired, DesiredConfig { primary, ..common.clone() }, common] {
             match self.apply(&Arc::new(config), deadline).await {
                 // An error from a server that has exited is not a rejection of the configuration.
                 Err(why @ (Error::Unfit(_) | Error::Program { .. } | Error::Sql { .. }))
-                    if self.postmaster_pid().is_some() =>
+                    if self.postmaster.pid().is_some() =>
                 {
                     tracing::error!(
                         standing = "configuration",
@@ -57,62 +61,42 @@ impl Postgres {
                 result => return result.map(drop),
             }
         }
-        self.revert();
-        self.remove_standby_defaults().await
-    }
-
-    async fn remove_standby_defaults(&self) -> Result<(), Error> {
-        let remove =
-            |text: &[u8]| String::from_utf8_lossy(text).replacen(STANDBY_DEFAULTS, "", 1).into_bytes();
-        if files::update(self.setup().data_dir.join("postgresql.conf"), remove).await? {
-            self.reload()?;
-        }
-        Ok(())
+        self.requested.revert();
+        remove_standby_defaults(&self.setup(), &self.postmaster).await
     }
 
     /// Whether [`Postgres::reconfigure`] has to be repeated, because the server did not run or did not answer.
     pub fn is_deferred(&self) -> bool {
-        self.state().deferred
-    }
-
-    /// Returns to the configuration that a server last accepted.
-    fn revert(&self) {
-        let mut state = self.state();
-        (state.desired, state.deferred) = (Arc::clone(&state.accepted), false);
+        self.requested.is_deferred()
     }
 
     /// The configured parameters that `ALTER SYSTEM` has set to another value on this server.
     pub fn overridden_parameters(&self) -> Vec<String> {
         let mut altered = parameters_in(&self.setup().data_dir.join("postgresql.auto.conf"));
-        let config = self.role_config();
+        let config = self.requested.for_role();
         altered.retain(|name, value| config.parameters.get(name).is_some_and(|desired| desired != value));
         altered.into_keys().collect()
     }
 
     /// Whether exactly this configuration is already in effect.
     pub fn is_applied(&self, config: &DesiredConfig) -> bool {
-        let state = self.state();
-        !state.deferred && *state.accepted == *config && *state.desired == *config
+        self.requested.is_applied(config)
     }
 
     /// Whether the running server's files were written for a different configuration, by an earlier agent.
     pub async fn has_stale_config(&self) -> bool {
-        if self.postmaster_pid().is_none() || self.identity().is_none() {
+        if !self.postmaster.is_managed() {
             return false;
         }
-        let (settings, config) = (&self.setup(), self.without_unknown(&self.role_config()).await);
+        let (settings, config) =
+            (&self.setup(), self.binaries.without_unknown(&self.requested.for_role()).await);
         let primary = settings.is_standby().is_ok_and(|standby| !standby);
-        let main = settings.main_conf(&config, &self.sockets(&config).await, "", primary);
+        let main = settings.main_conf(&config, &self.sockets.directories(&config).await, "", primary);
         let has_text = |name, text: String| files::has_content(&settings.data_dir.join(name), &text);
-        let ident = self.generated_ident().unwrap_or_default();
+        let ident = self.setup().generated_ident().unwrap_or_default();
         !(has_text("postgresql.conf", main)
-            && self.has_hba(&config.pg_hba)
+            && self.hba.has_lines(&config.pg_hba)
             && ident.lines().skip(1).eq(&config.pg_ident))
-    }
-
-    fn set_desired(&self, config: Arc<DesiredConfig>) {
-        let mut state = self.state();
-        (state.desired, state.deferred) = (config, true);
     }
 
     /// Applies a new configuration, and keeps it for later starts. Parameters that need a restart stay
@@ -125,14 +109,14 @@ impl Postgres {
     /// If PostgreSQL rejects the configuration, or validation does not finish by the deadline. Nothing is
     /// changed then.
     pub async fn reconfigure(&self, config: DesiredConfig, deadline: Instant) -> Result<bool, Error> {
-        let _exclusive = self.reconfigure_lock.lock().await;
-        self.state().default_sockets = None;
+        let _exclusive = self.requested.exclusive().await;
+        self.sockets.forget_default();
         // A backup gets its identity file only after its recovery.
         let is_being_restored = self.identity().is_none() && self.progress().is_some();
-        if is_being_restored || self.postmaster_pid().is_none() {
+        if is_being_restored || self.postmaster.pid().is_none() {
             self.validate_parameters(&config, deadline).await?;
             // Write nothing: a clone or a rewind may be working on the data directory.
-            self.set_desired(Arc::new(config));
+            self.requested.request(Arc::new(config));
             return Ok(false);
         }
         if self.identity().is_none() {
@@ -142,7 +126,7 @@ impl Postgres {
                     .to_owned(),
             ));
         }
-        self.apply(&Arc::new(config), deadline).await.inspect_err(|_| self.revert())
+        self.apply(&Arc::new(config), deadline).await.inspect_err(|_| self.requested.revert())
     }
 
     /// Applies a configuration to the running server. If the server rejects it, the files are restored,
@@ -152,34 +136,35 @@ impl Postgres {
     /// promoted in that state; lines for `pg_hba.conf` wait until it can check them.
     async fn apply(&self, config: &Arc<DesiredConfig>, deadline: Instant) -> Result<bool, Error> {
         self.validate(config, deadline).await?;
-        let answer = self.execute("connect", "SELECT 1", deadline.min(Instant::now() + SQL_TIMEOUT)).await;
-        if self.postmaster_pid().is_none() {
-            self.set_desired(Arc::clone(config));
+        let answer =
+            self.sql.execute("connect", "SELECT 1", deadline.min(Instant::now() + SQL_TIMEOUT)).await;
+        if self.postmaster.pid().is_none() {
+            self.requested.request(Arc::clone(config));
             return Ok(false);
         }
-        self.state().primary = !self.setup().is_standby()?;
+        self.requested.set_primary(!self.setup().is_standby()?);
         let path = self.setup().data_dir.join("postgresql.conf");
-        let (main, hba, ident) = (files::read_bytes(&path)?, self.hba_rules()?, self.generated_ident());
-        self.set_desired(Arc::clone(config));
+        let (main, hba, ident) =
+            (files::read_bytes(&path)?, self.hba.rules()?, self.setup().generated_ident());
+        self.requested.request(Arc::clone(config));
         if answer.is_err() {
-            self.write_parameters(&self.role_config()).await?;
+            self.write_parameters(&self.requested.for_role()).await?;
             if files::read_bytes(&path)? != main {
-                self.reload()?;
+                self.postmaster.reload()?;
             }
             return Ok(false);
         }
         if let Err(error) = self.write_and_reload(deadline).await {
             files::write(path, main).await?;
-            self.edit_hba(|rules| *rules = hba).await?;
-            self.restore_ident(ident).await?;
+            self.hba.edit(|rules| *rules = hba).await?;
+            self.setup().restore_ident(ident).await?;
             // Reload the restored files, because the server may have loaded the bad values and be rejecting
             // sessions. If this fails because the server has exited, `error` already says why.
-            let _ = self.reload();
-            let transient = is_transient(&error) || self.postmaster_pid().is_none();
+            let _ = self.postmaster.reload();
+            let transient = is_transient(&error) || self.postmaster.pid().is_none();
             return if transient { Ok(false) } else { Err(error) };
         }
-        let mut state = self.state();
-        (state.accepted, state.deferred) = (Arc::clone(config), false);
+        self.requested.accept(Arc::clone(config));
         Ok(true)
     }
 
@@ -203,9 +188,9 @@ impl Postgres {
     /// PostgreSQL's objection, or a timeout.
     pub async fn validate_parameters(&self, all: &DesiredConfig, deadline: Instant) -> Result<(), Error> {
         for config in [Some(all), all.primary.as_deref()].into_iter().flatten() {
-            let config = self.without_unknown(config).await;
+            let config = self.binaries.without_unknown(config).await;
             let lines = config.parameters.iter().map(|(name, value)| format!("{name} = {}\n", quoted(value)));
-            let output = self.try_config(lines.collect(), deadline).await?;
+            let output = self.binaries.try_config("port", lines.collect(), deadline).await?;
             if !output.succeeded {
                 let messages = output.err.lines().filter_map(|line| Some(line.split_once(":  ")?.1));
                 let messages = messages.filter(|line| !line.contains("configuration file"));
@@ -226,8 +211,8 @@ impl Postgres {
         let (path, data_dir) = (self.setup().run_dir.join(CANDIDATE_CONF), &self.setup().data_dir);
         for config in [Some(config), config.primary.as_deref()].into_iter().flatten() {
             let text = self.setup().main_conf(
-                &self.without_unknown(config).await,
-                &self.sockets(config).await,
+                &self.binaries.without_unknown(config).await,
+                &self.sockets.directories(config).await,
                 &format!("{}/", data_dir.display()),
                 false,
             );
@@ -247,65 +232,41 @@ impl Postgres {
     }
 
     async fn write_and_reload(&self, deadline: Instant) -> Result<(), Error> {
-        let desired = Arc::clone(&self.state().desired);
-        let current = self.role_config();
-        let other = if self.state().primary { Some(&desired) } else { desired.primary.as_ref() };
+        let desired = self.requested.desired();
+        let current = self.requested.for_role();
+        let other = if self.requested.is_primary() { Some(&desired) } else { desired.primary.as_ref() };
         if let Some(other) = other.filter(|other| other.pg_hba != current.pg_hba) {
             // Also validate the `pg_hba` lines for the other role (primary or standby), so that a mistake in
             // them is not first discovered during a failover.
-            let before = self.append_trial_hba(&other.pg_hba).await?;
-            self.check_hba(before, deadline).await?;
+            let before = self.hba.append_trial(&other.pg_hba).await?;
+            self.hba.check(before, deadline).await?;
         }
         self.write_desired_config(&current).await?;
-        self.check_hba(self.hba_head().lines().count(), deadline).await?;
+        self.hba.check(self.hba.head().lines().count(), deadline).await?;
         if !current.pg_ident.is_empty() && self.setup().has(Feature::IdentFileMappings) {
-            self.check_ident(deadline).await?;
+            // A server that uses another `ident_file` cannot check this one until it is restarted.
+            let path = literal(&self.setup().ident_path().to_string_lossy());
+            let is_used = format!("current_setting('ident_file') = {path}");
+            check_rules(&self.sql, RuleFile::Ident, 1, &is_used, deadline).await?;
         }
         self.reload_and_check(deadline).await?;
-        self.save_accepted_hba().await;
+        self.hba.save_accepted().await;
         Ok(())
     }
 
-    /// Has the server parse `pg_hba.conf` without loading it, and reports errors after the first `before`
-    /// lines.
-    pub(crate) async fn check_hba(&self, before: usize, deadline: Instant) -> Result<(), Error> {
-        // In `pg_hba_file_rules`, a line that has a `type` is valid, and its `error` is only a warning. Each
-        // message is cut at the first colon, because the rest may quote a secret.
-        let included = self.included_file("hba_file");
-        let query = format!(
-            "SELECT string_agg(format('line %s: %s', coalesce(line_number || ' of ' || {included}, \
-             (line_number - {before})::text), split_part(error, ': ', 1)), '; ') FROM pg_hba_file_rules \
-             WHERE error IS NOT NULL AND type IS NULL AND (line_number > {before} OR {included} IS NOT NULL)"
+    /// Reloads the configuration, and fails if that makes the server reject new sessions.
+    async fn reload_and_check(&self, deadline: Instant) -> Result<(), Error> {
+        let config = session_config(&self.setup(), &self.options.database, Libraries::Load);
+        let accepted = matches!(
+            timeout_at(self.sql.brief_deadline(deadline), Session::connect(&config)).await,
+            Ok(Ok(_))
         );
-        let errors = self.row("check pg_hba", &query, deadline).await?;
-        if let Some(errors) = errors.into_iter().next().flatten() {
-            return Err(Error::Unfit(format!("pg_hba: {errors}")));
-        }
-        Ok(())
-    }
-
-    /// An SQL expression for the file that a rule is in; null for the main file, which `parameter` names.
-    fn included_file(&self, parameter: &str) -> String {
-        if self.setup().has(Feature::HbaIncludes) {
-            format!("nullif(file_name, current_setting('{parameter}'))")
-        } else {
-            "NULL::text".to_owned()
-        }
-    }
-
-    /// Has the server parse `pg_ident.conf`, and reports errors. They would not prevent a start.
-    async fn check_ident(&self, deadline: Instant) -> Result<(), Error> {
-        // A server that uses another `ident_file` cannot check this one until it is restarted.
-        let path = literal(&self.setup().ident_path().to_string_lossy());
-        let included = self.included_file("ident_file");
-        let query = format!(
-            "SELECT string_agg(format('line %s: %s', coalesce(line_number || ' of ' || {included}, \
-             (line_number - 1)::text), split_part(error, ': ', 1)), '; ') \
-             FROM pg_ident_file_mappings WHERE error IS NOT NULL AND current_setting('ident_file') = {path}"
-        );
-        let errors = self.row("check pg_ident", &query, deadline).await?;
-        if let Some(errors) = errors.into_iter().next().flatten() {
-            return Err(Error::Unfit(format!("pg_ident: {errors}")));
+        self.postmaster.reload_and_wait(deadline).await?;
+        if accepted
+            && let Ok(Err(error)) = timeout_at(deadline, Session::connect(&config)).await
+            && error.depends_on_database()
+        {
+            return Err(error.during("connect with the new configuration"));
         }
         Ok(())
     }
@@ -316,10 +277,17 @@ impl Postgres {
     /// # Errors
     /// If the server does not answer by the deadline.
     pub async fn pending_restart(&self, deadline: Instant) -> Result<Value, Error> {
-        let row = self.row("list the parameters that need a restart", PENDING_RESTART, deadline).await?;
-        let pending = row.into_iter().next().flatten();
-        Ok(pending.and_then(|text| serde_json::from_str(&text).ok()).unwrap_or_default())
+        let pending = self.sql.value("list the parameters that need a restart", PENDING_RESTART, deadline);
+        Ok(serde_json::from_str(&pending.await?).unwrap_or_default())
     }
+}
+
+async fn remove_standby_defaults(settings: &Setup, postmaster: &Postmaster) -> Result<(), Error> {
+    let remove = |text: &[u8]| String::from_utf8_lossy(text).replacen(STANDBY_DEFAULTS, "", 1).into_bytes();
+    if files::update(settings.data_dir.join("postgresql.conf"), remove).await? {
+        postmaster.reload()?;
+    }
+    Ok(())
 }
 
 /// Whether the server was busy, starting or stopping (SQLSTATE classes 53, 55 and 57), rather than refusing a change.

@@ -3,8 +3,11 @@
 
 use crate::error::Error;
 use crate::handle::Postgres;
+use crate::process::postmaster::step_deadline;
+use crate::settings::Setup;
+use crate::sql::Sessions;
 use crate::util::password::secret_matches;
-use crate::util::quoting::literal;
+use crate::util::quoting::{identifier, literal};
 use postgres_protocol::password::scram_sha_256;
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -51,14 +54,14 @@ impl Postgres {
             }
             let _ = done.send(());
         });
-        if let Some(earlier) = self.state().role_task.replace(task.abort_handle()) {
+        if let Some(earlier) = self.role_task.lock().replace(task.abort_handle()) {
             earlier.abort();
         }
         let _ = timeout(wait, finished).await;
     }
 
     pub(crate) fn runs_as_primary(&self) -> bool {
-        self.postmaster_pid().is_some() && self.setup().is_standby().is_ok_and(|standby| !standby)
+        self.postmaster.pid().is_some() && self.setup().is_standby().is_ok_and(|standby| !standby)
     }
 
     /// Creates missing roles and corrects attributes, passwords and grants that differ from the configuration.
@@ -71,55 +74,9 @@ impl Postgres {
         for name in
             BTreeSet::from([&settings.superuser.name, &settings.replication.name, &settings.rewind.name])
         {
-            result = result.and(self.prepare_role(name, deadline).await);
+            result = result.and(prepare_role(&self.setup(), &self.sql, name, deadline).await);
         }
         result.and(self.grant_rewind(deadline).await)
-    }
-
-    async fn prepare_role(&self, role: &str, deadline: Instant) -> Result<(), Error> {
-        let settings = self.setup();
-        let query = format!(
-            "SELECT rolcanlogin, rolreplication OR rolsuper, rolpassword FROM (SELECT) AS one \
-             LEFT JOIN pg_catalog.pg_authid ON rolname = {}::name",
-            literal(role)
-        );
-        let mut row = self.row("read a role", &query, deadline).await?.into_iter();
-        let [login, replication, stored] = std::array::from_fn(|_| row.next().flatten());
-        let mut attributes = Vec::new();
-        if login.as_deref() != Some("t") {
-            attributes.push("LOGIN");
-        }
-        if role == settings.replication.name && replication.as_deref() != Some("t") {
-            attributes.push("REPLICATION");
-        }
-        let users = [&settings.rewind, &settings.replication, &settings.superuser];
-        let password = users.iter().filter(|user| user.name == role).find_map(|user| user.password.clone());
-        let secret = new_secret(role.to_owned(), password, stored).await?;
-        if attributes.is_empty() && secret.is_none() {
-            return Ok(());
-        }
-        let (verb, attributes) = (if login.is_some() { "ALTER" } else { "CREATE" }, attributes.join(" "));
-        let clause =
-            secret.as_deref().map(|secret| format!("PASSWORD {}", literal(secret))).unwrap_or_default();
-        let script = format!("{SESSION} {verb} ROLE {} {attributes} {clause}", identifier(role));
-        self.execute("set up the roles", &script, deadline).await?;
-        if login.is_none() {
-            tracing::info!(role, "created the role");
-            return Ok(());
-        }
-        if !attributes.is_empty() {
-            tracing::warn!(
-                role,
-                "added {attributes} to the role, because postgresql.authentication names it"
-            );
-        }
-        if secret.is_some() {
-            tracing::warn!(
-                role,
-                "changed the role's password to the one in this member's postgresql.authentication"
-            );
-        }
-        Ok(())
     }
 
     /// On a primary, grants the rewind role the functions that it lacks. Grants belong to a database, so they are
@@ -135,6 +92,7 @@ impl Postgres {
         let checks = REWIND_FUNCTIONS
             .map(|call| format!("has_function_privilege({}::name, '{call}', 'EXECUTE')", literal(role)));
         let granted = self
+            .sql
             .row("read the rewind role's grants", &format!("SELECT {}", checks.join(", ")), deadline)
             .await?;
         let missing =
@@ -142,11 +100,52 @@ impl Postgres {
         let functions = missing.map(|(call, _)| call).collect::<Vec<_>>().join(", ");
         if !functions.is_empty() {
             let script = format!("{SESSION} GRANT EXECUTE ON FUNCTION {functions} TO {}", identifier(role));
-            self.execute("grant the rewind role its functions", &script, deadline).await?;
+            self.sql.execute("grant the rewind role its functions", &script, deadline).await?;
             tracing::info!(role, "granted the role the functions that pg_rewind calls");
         }
         Ok(())
     }
+}
+
+async fn prepare_role(settings: &Setup, sql: &Sessions, role: &str, deadline: Instant) -> Result<(), Error> {
+    let query = format!(
+        "SELECT rolcanlogin, rolreplication OR rolsuper, rolpassword FROM (SELECT) AS one \
+         LEFT JOIN pg_catalog.pg_authid ON rolname = {}::name",
+        literal(role)
+    );
+    let mut row = sql.row("read a role", &query, deadline).await?.into_iter();
+    let [login, replication, stored] = std::array::from_fn(|_| row.next().flatten());
+    let mut attributes = Vec::new();
+    if login.as_deref() != Some("t") {
+        attributes.push("LOGIN");
+    }
+    if role == settings.replication.name && replication.as_deref() != Some("t") {
+        attributes.push("REPLICATION");
+    }
+    let users = [&settings.rewind, &settings.replication, &settings.superuser];
+    let password = users.iter().filter(|user| user.name == role).find_map(|user| user.password.clone());
+    let secret = new_secret(role.to_owned(), password, stored).await?;
+    if attributes.is_empty() && secret.is_none() {
+        return Ok(());
+    }
+    let (verb, attributes) = (if login.is_some() { "ALTER" } else { "CREATE" }, attributes.join(" "));
+    let clause = secret.as_deref().map(|secret| format!("PASSWORD {}", literal(secret))).unwrap_or_default();
+    let script = format!("{SESSION} {verb} ROLE {} {attributes} {clause}", identifier(role));
+    sql.execute("set up the roles", &script, deadline).await?;
+    if login.is_none() {
+        tracing::info!(role, "created the role");
+        return Ok(());
+    }
+    if !attributes.is_empty() {
+        tracing::warn!(role, "added {attributes} to the role, because postgresql.authentication names it");
+    }
+    if secret.is_some() {
+        tracing::warn!(
+            role,
+            "changed the role's password to the one in this member's postgresql.authentication"
+        );
+    }
+    Ok(())
 }
 
 /// A new SCRAM secret for `password`; `None` if there is no password or the stored secret matches. It runs on
@@ -164,10 +163,6 @@ async fn new_secret(
     spawn_blocking(derive).await.map_err(|why| Error::io("hash a password")(why.into()))
 }
 
-fn identifier(name: &str) -> String {
-    format!("\"{}\"", name.replace('"', "\"\""))
-}
-
 impl Postgres {
     /// In synchronous mode, restores the roles if the superuser has lost `LOGIN`. This needs a session that
     /// is still open. After the next restart the agent would have none, and could not set the synchronous
@@ -178,13 +173,13 @@ impl Postgres {
 
     /// Returns whether the login needs no further attention.
     pub(crate) async fn check_login(&self, deadline: Instant) -> bool {
-        if !self.setup().synchronous || self.pool.is_empty() {
+        if !self.setup().synchronous || self.sql.pool.is_empty() {
             return !self.setup().synchronous;
         }
         let query = "SELECT rolcanlogin FROM pg_authid WHERE rolname = session_user";
-        let login = self.value("read the superuser role", query, self.brief_deadline(deadline)).await;
+        let login = self.sql.value("read the superuser role", query, self.sql.brief_deadline(deadline)).await;
         if login.as_ref().is_ok_and(|login| login == "f")
-            && let Err(error) = self.prepare_roles(self.step_deadline(deadline)).await
+            && let Err(error) = self.prepare_roles(step_deadline(deadline)).await
         {
             tracing::warn!(%error, "the superuser cannot log in; run ALTER ROLE ... LOGIN before the next restart");
         }

@@ -6,10 +6,12 @@ use crate::error::Error;
 use crate::handle::Postgres;
 use crate::lsn::segment_start_lsn;
 use crate::names::{SOURCES_CONF, SPOOL_PENDING, STANDBY_SIGNAL, SUSPENDED_SIGNAL};
+use crate::process::Postmaster;
+use crate::process::children::state;
+use crate::process::log::CURRENT_LOGFILES;
+use crate::process::postmaster::wait;
 use crate::runner::Runner;
-use crate::server::process::children::state;
-use crate::server::process::log::CURRENT_LOGFILES;
-use crate::server::process::postmaster::wait;
+use crate::settings::Setup;
 use crate::util::dirs::remove_all;
 use crate::util::files;
 use crate::util::progress::{ProgressTracker, process_counters};
@@ -52,48 +54,17 @@ impl Postgres {
         if !files::exists(&self.setup().data_dir.join(STANDBY_SIGNAL))? {
             files::write(self.setup().data_dir.join(SPOOL_PENDING), Vec::new()).await?;
         }
-        (self.state().clients_rejected, self.state().primary) = (false, false);
+        self.hba.set_rejects_clients(false);
+        self.requested.set_primary(false);
         self.write_config().await?;
-        self.open_archive_for_backup(history, deadline).await?;
+        open_archive_for_backup(&self.setup(), history, deadline).await?;
         self.setup().remove_diverged_histories(&self.setup().control(deadline).await?)?;
         self.setup().remove_placeholders()?;
-        self.remove_conflict_slot(deadline).await?;
+        remove_conflict_slot(&self.setup(), deadline).await?;
         self.setup().remove_partial_segments(false, deadline).await?;
         files::write(self.setup().data_dir.join(STANDBY_SIGNAL), Vec::new()).await?;
         files::remove(&self.setup().data_dir.join(SUSPENDED_SIGNAL))?;
         self.start(runner, false, deadline).await
-    }
-
-    /// Removes the slot that PostgreSQL 19 keeps on a primary for subscriptions with `retain_dead_tuples`. On a standby nothing
-    /// advances it, SQL cannot drop it, and `hot_standby_feedback` would make it block `VACUUM` on the new primary.
-    async fn remove_conflict_slot(&self, deadline: Instant) -> Result<(), Error> {
-        let slot = self.setup().data_dir.join("pg_replslot/pg_conflict_detection");
-        if !self.setup().has(Feature::ConflictSlot) || !files::exists(&slot)? {
-            return Ok(());
-        }
-        // PostgreSQL deletes a directory with this extension at its start.
-        remove_all(slot.with_extension("tmp"), deadline).await?;
-        files::rename(slot.clone(), slot.with_extension("tmp")).await
-    }
-
-    /// Makes the next start of a standby read the archive, if it is a backup that cannot become consistent by itself.
-    async fn open_archive_for_backup(
-        &self,
-        history: &TimelineHistory,
-        deadline: Instant,
-    ) -> Result<(), Error> {
-        let settings = self.setup();
-        if history.is_empty() || settings.restore_command.is_none() {
-            return Ok(());
-        }
-        if settings.lacks_backup_wal() || settings.control(deadline).await?.in_backup {
-            let (path, command) =
-                (settings.data_dir.join(SOURCES_CONF), settings.restore(history, deadline).await?);
-            let text = files::read(&path)?.unwrap_or_default()
-                + &format!("restore_command = {}\n", quoted(&command));
-            files::write(path, text.into_bytes()).await?;
-        }
-        Ok(())
     }
 
     /// Starts the server as a primary on its current timeline, and waits until it accepts connections.
@@ -103,7 +74,8 @@ impl Postgres {
     /// # Errors
     /// If the server does not start by the deadline.
     pub async fn start_primary(&self, runner: &impl Runner, deadline: Instant) -> Result<(), Error> {
-        (self.state().clients_rejected, self.state().primary) = (self.setup().synchronous, true);
+        self.hba.set_rejects_clients(self.setup().synchronous);
+        self.requested.set_primary(true);
         self.write_config().await?;
         files::remove(&self.setup().data_dir.join(SUSPENDED_SIGNAL))?;
         files::remove(&self.setup().data_dir.join(STANDBY_SIGNAL))?;
@@ -115,34 +87,35 @@ impl Postgres {
         // of this user had reused the process ID, as can happen after a reboot.
         files::remove(&self.setup().data_dir.join("postmaster.pid"))?;
         files::remove(&self.setup().data_dir.join(CURRENT_LOGFILES))?;
-        self.pool.clear();
-        self.remove_socket_locks().await?;
-        let log = self.log_path();
+        self.sql.pool.clear();
+        self.sockets.remove_locks(&self.requested.for_role()).await?;
+        let log = self.postmaster.log_path();
         if let Err(error) = files::rotate(&log, LOG_BYTES_MAX) {
             tracing::warn!(%error, "could not rotate PostgreSQL's log; it keeps growing");
         }
         let control = self.setup().control(deadline).await?;
-        let mut tracker = self.track_start();
-        let mut argv = self.argv();
+        let mut tracker = self.track("start PostgreSQL");
+        tracker.set_stall_timeout(self.setup().stall.max(*self.start_timeout.lock()));
+        let mut argv = self.setup().argv();
         if !primary {
             argv.extend(self.setup().raised_limits(&control.limits, deadline).await?);
         }
         runner.start(argv, log, primary).await.map_err(Error::runner("start PostgreSQL"))?;
         let mut title = (None, Instant::now());
         loop {
-            if self.is_ready() {
+            if self.postmaster.is_ready() {
                 // Open the agent's persistent sessions now, before clients can take all connection slots.
-                if let Err(error) = self.check_connection(self.brief_deadline(deadline)).await {
+                if let Err(error) = self.sql.check_connection(self.sql.brief_deadline(deadline)).await {
                     tracing::debug!(%error, "PostgreSQL has started, but SQL is unavailable");
                 }
-                self.save_accepted_hba().await;
+                self.hba.save_accepted().await;
                 return Ok(());
             }
             if !runner.any_left().await.map_err(Error::runner("check for PostgreSQL processes"))? {
-                let why = self.detect_hba_rejection().unwrap_or_else(|| self.startup_error());
+                let why = self.hba.detect_rejection().unwrap_or_else(|| self.postmaster.startup_error());
                 return Err(Error::Unfit(format!("PostgreSQL exited during startup: {why}")));
             }
-            let recovers = self.watch_start(&control, &mut tracker);
+            let recovers = self.postmaster.watch_start(&control, &mut tracker);
             tracker.check()?;
             if recovers != title.0 {
                 title = (recovers, Instant::now());
@@ -156,17 +129,20 @@ impl Postgres {
     /// Whether a starting standby needs an upstream server to make progress. `unchanged` is how long the
     /// title of its startup process has shown the same segment.
     async fn needs_source(&self, unchanged: Duration, deadline: Instant) -> bool {
-        let idle = unchanged >= IDLE && self.startup().is_some_and(|(pid, _)| state(pid) == Some('S'));
+        let idle =
+            unchanged >= IDLE && self.postmaster.startup().is_some_and(|(pid, _)| state(pid) == Some('S'));
         unchanged >= SOURCE_NEEDED_AFTER
             || idle && self.observe(deadline).await.is_ok_and(|observed| observed.consistent)
     }
+}
 
+impl Postmaster {
     /// Records the progress of recovery in `tracker`, and returns the title of the startup process if there is
     /// one.
     ///
     /// The checkpointer's work at the end of recovery counts as progress. Polling for missing WAL does not.
     pub(crate) fn watch_start(&self, control: &ControlData, tracker: &mut ProgressTracker) -> Option<String> {
-        let postmaster = self.postmaster_pid()?;
+        let postmaster = self.pid()?;
         let Some((_, title)) = self.startup() else {
             tracker.record_sample(process_counters(postmaster.unsigned_abs()));
             return None;
@@ -182,4 +158,35 @@ impl Postgres {
         self.record_activity(tracker);
         Some(title)
     }
+}
+
+/// Removes the slot that PostgreSQL 19 keeps on a primary for subscriptions with `retain_dead_tuples`. On a standby nothing
+/// advances it, SQL cannot drop it, and `hot_standby_feedback` would make it block `VACUUM` on the new primary.
+async fn remove_conflict_slot(settings: &Setup, deadline: Instant) -> Result<(), Error> {
+    let slot = settings.data_dir.join("pg_replslot/pg_conflict_detection");
+    if !settings.has(Feature::ConflictSlot) || !files::exists(&slot)? {
+        return Ok(());
+    }
+    // PostgreSQL deletes a directory with this extension at its start.
+    remove_all(slot.with_extension("tmp"), deadline).await?;
+    files::rename(slot.clone(), slot.with_extension("tmp")).await
+}
+
+/// Makes the next start of a standby read the archive, if it is a backup that cannot become consistent by itself.
+async fn open_archive_for_backup(
+    settings: &Setup,
+    history: &TimelineHistory,
+    deadline: Instant,
+) -> Result<(), Error> {
+    if history.is_empty() || settings.restore_command.is_none() {
+        return Ok(());
+    }
+    if settings.lacks_backup_wal() || settings.control(deadline).await?.in_backup {
+        let (path, command) =
+            (settings.data_dir.join(SOURCES_CONF), settings.restore(history, None, deadline).await?);
+        let text =
+            files::read(&path)?.unwrap_or_default() + &format!("restore_command = {}\n", quoted(&command));
+        files::write(path, text.into_bytes()).await?;
+    }
+    Ok(())
 }

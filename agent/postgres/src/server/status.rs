@@ -4,9 +4,10 @@ use crate::datadir::inspect::DataDirState;
 use crate::datadir::timelines::TimelineHistory;
 use crate::error::Error;
 use crate::handle::Postgres;
-use crate::lsn::{Position, parse_lsn};
+use crate::lsn::{Position, parse_lsn, parse_named_lsns};
 use crate::runner::Runner;
 use crate::server::config::sync_standbys::SyncStandbys;
+use crate::settings::Setup;
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::str::FromStr;
@@ -106,94 +107,19 @@ impl Postgres {
     /// If the server refuses the connection or does not answer by the deadline, or its timeline history
     /// cannot be read.
     pub async fn probe(&self, deadline: Instant) -> Result<ServerStatus, Error> {
-        self.state().probed_snapshot = None;
-        let mut row = self.read_row("query the server's status", STATUS_QUERY, deadline).await?;
-        self.state().probed_snapshot = row.pop().flatten();
+        self.sql.set_snapshot(None);
+        let mut row = self.sql.read_row("query the server's status", STATUS_QUERY, deadline).await?;
+        self.sql.set_snapshot(row.pop().flatten());
         let row: Vec<Option<&str>> = row.iter().map(Option::as_deref).collect();
         let row = row.try_into().map_err(|_| parse_error())?;
-        self.parse_status(row, deadline).await
-    }
-
-    async fn parse_status(&self, row: [Option<&str>; 16], deadline: Instant) -> Result<ServerStatus, Error> {
-        let [
-            system,
-            recovery,
-            received,
-            replayed,
-            timeline,
-            streams,
-            followers,
-            version,
-            started,
-            segment,
-            checkpoint,
-            archives,
-            replayed_until,
-            paused,
-            acks,
-            senders,
-        ] = row;
-        let in_recovery = recovery.ok_or_else(parse_error)? == "t";
-        let replayed = replayed.and_then(parse_lsn).ok_or_else(parse_error)?;
-        let segment: u64 = number(segment)?;
-        let position = match timeline {
-            Some(_) => Position { timeline: number(timeline)?, lsn: replayed },
-            None => {
-                let restores = self.setup().restore_command.is_some() && streams != Some("t");
-                let received = received.and_then(parse_lsn);
-                self.standby_wal_end(received, replayed, restores, segment, deadline).await?
-            }
-        };
-        let followers = followers.unwrap_or_default().lines().filter_map(|line| {
-            let (name, lsn) = line.rsplit_once('=')?;
-            Some((name.to_owned(), parse_lsn(lsn)?))
-        });
-        Ok(ServerStatus {
-            system_id: number::<i64>(system)?.cast_unsigned(),
-            in_recovery,
-            position,
-            checkpoint: number(checkpoint)?,
-            replayed,
-            replayed_until: replayed_until.and_then(Timestamp::read),
-            paused: paused == Some("t"),
-            forks: self.setup().timeline_history(position.timeline)?,
-            streaming: streams == Some("t"),
-            followers: followers.collect(),
-            senders: senders.and_then(|senders| serde_json::from_str(senders).ok()).unwrap_or_default(),
-            server_version: number(version)?,
-            started: started.and_then(Timestamp::read).ok_or_else(parse_error)?,
-            archives: archives.ok_or_else(parse_error)? == "t",
-            acks: acks.and_then(SyncStandbys::read),
-        })
-    }
-
-    /// The end of a standby's WAL.
-    ///
-    /// When streaming resumes, the reported receive position falls back to the start of a segment, below WAL
-    /// that is already replayed. After a restart no receive position is reported until streaming resumes,
-    /// although unreplayed WAL may exist; nor is WAL from the archive reported. In those cases the files are
-    /// scanned, which is safe because no stream is writing to them.
-    async fn standby_wal_end(
-        &self,
-        received: Option<u64>,
-        replayed: u64,
-        restores: bool,
-        segment: u64,
-        deadline: Instant,
-    ) -> Result<Position, Error> {
-        let lsn = received.map_or(replayed, |received| received.max(replayed));
-        let known = Position { timeline: self.setup().timeline_at(lsn, segment)?, lsn };
-        match received {
-            Some(_) if !restores => Ok(known),
-            Some(_) | None => self.setup().wal_end_from(known, segment, deadline).await,
-        }
+        parse_status(&self.setup(), row, deadline).await
     }
 
     /// The timeline that a primary writes to; `None` while the server is in recovery.
     pub(crate) async fn written_timeline(&self, deadline: Instant) -> Result<Option<u32>, Error> {
         let query = "SELECT CASE WHEN pg_is_in_recovery() THEN NULL \
                         ELSE ('x' || substr(pg_walfile_name(pg_current_wal_insert_lsn()), 1, 8))::bit(32)::int END";
-        match self.value("read the current timeline", query, self.brief_deadline(deadline)).await {
+        match self.sql.value("read the current timeline", query, self.sql.brief_deadline(deadline)).await {
             Ok(timeline) => Ok(timeline.parse().ok()),
             Err(error) if error.is_starting() => Err(error),
             Err(error) => {
@@ -202,6 +128,81 @@ impl Postgres {
             }
         }
     }
+}
+
+/// The end of a standby's WAL.
+///
+/// When streaming resumes, the reported receive position falls back to the start of a segment, below WAL
+/// that is already replayed. After a restart no receive position is reported until streaming resumes,
+/// although unreplayed WAL may exist; nor is WAL from the archive reported. In those cases the files are
+/// scanned, which is safe because no stream is writing to them.
+async fn standby_wal_end(
+    settings: &Setup,
+    received: Option<u64>,
+    replayed: u64,
+    restores: bool,
+    segment: u64,
+    deadline: Instant,
+) -> Result<Position, Error> {
+    let lsn = received.map_or(replayed, |received| received.max(replayed));
+    let known = Position { timeline: settings.timeline_at(lsn, segment)?, lsn };
+    match received {
+        Some(_) if !restores => Ok(known),
+        Some(_) | None => settings.wal_end_from(known, segment, deadline).await,
+    }
+}
+
+async fn parse_status(
+    settings: &Setup,
+    row: [Option<&str>; 16],
+    deadline: Instant,
+) -> Result<ServerStatus, Error> {
+    let [
+        system,
+        recovery,
+        received,
+        replayed,
+        timeline,
+        streams,
+        followers,
+        version,
+        started,
+        segment,
+        checkpoint,
+        archives,
+        replayed_until,
+        paused,
+        acks,
+        senders,
+    ] = row;
+    let in_recovery = recovery.ok_or_else(parse_error)? == "t";
+    let replayed = replayed.and_then(parse_lsn).ok_or_else(parse_error)?;
+    let segment: u64 = number(segment)?;
+    let position = match timeline {
+        Some(_) => Position { timeline: number(timeline)?, lsn: replayed },
+        None => {
+            let restores = settings.restore_command.is_some() && streams != Some("t");
+            let received = received.and_then(parse_lsn);
+            standby_wal_end(settings, received, replayed, restores, segment, deadline).await?
+        }
+    };
+    Ok(ServerStatus {
+        system_id: number::<i64>(system)?.cast_unsigned(),
+        in_recovery,
+        position,
+        checkpoint: number(checkpoint)?,
+        replayed,
+        replayed_until: replayed_until.and_then(Timestamp::read),
+        paused: paused == Some("t"),
+        forks: settings.timeline_history(position.timeline)?,
+        streaming: streams == Some("t"),
+        followers: parse_named_lsns(followers.unwrap_or_default()),
+        senders: senders.and_then(|senders| serde_json::from_str(senders).ok()).unwrap_or_default(),
+        server_version: number(version)?,
+        started: started.and_then(Timestamp::read).ok_or_else(parse_error)?,
+        archives: archives.ok_or_else(parse_error)? == "t",
+        acks: acks.and_then(SyncStandbys::read),
+    })
 }
 
 fn number<N: FromStr>(text: Option<&str>) -> Result<N, Error> {

@@ -2,8 +2,10 @@
 
 use crate::error::Error;
 use crate::handle::Postgres;
+use crate::process::postmaster::{POLL_INTERVAL, SCAN_INTERVAL, UrgentPoll};
 use crate::runner::Runner;
-use crate::server::process::postmaster::{POLL_INTERVAL, SCAN_INTERVAL, UrgentPoll};
+use crate::settings::Setup;
+use crate::settings::Upstream;
 use rustix::process::Signal;
 use std::fs;
 use std::time::Duration;
@@ -19,7 +21,7 @@ impl Postgres {
     /// # Errors
     /// If the signal cannot be sent.
     pub fn request_shutdown(&self) -> Result<(), Error> {
-        self.signal(Signal::INT).map(drop)
+        self.postmaster.signal(Signal::INT).map(drop)
     }
 
     /// Performs a fast shutdown and waits until no process is left.
@@ -31,21 +33,38 @@ impl Postgres {
     /// # Errors
     /// If the processes cannot be signaled or killed.
     pub async fn stop(&self, runner: &impl Runner, deadline: Instant) -> Result<(), Error> {
+        self.stop_for(&[], runner, deadline).await
+    }
+
+    /// Like [`Postgres::stop`], on a primary that one of the members `successors` is going to replace. The grace period lasts
+    /// longer while none of them has confirmed all WAL.
+    ///
+    /// # Errors
+    /// As [`Postgres::stop`].
+    pub async fn stop_for(
+        &self,
+        successors: &[(String, Upstream)],
+        runner: &impl Runner,
+        deadline: Instant,
+    ) -> Result<(), Error> {
         let logical = self.logical_senders(deadline).await;
+        let successors = self.senders_of(successors, deadline).await;
+        let senders: Vec<_> = successors.iter().map(|(sender, _)| *sender).collect();
         // If the postmaster is already gone, its children exit by themselves or are killed below.
         self.request_shutdown()?;
         let gone = async {
             let poll = UrgentPoll::start();
-            while self.postmaster_pid().is_some() || !matches!(runner.any_left().await, Ok(false)) {
+            while self.postmaster.pid().is_some() || !matches!(runner.any_left().await, Ok(false)) {
                 poll.pause().await;
             }
         };
         let lingering = async {
             loop {
-                self.wait_for_clean_shutdown().await;
-                self.await_senders(GRACE).await;
+                wait_for_clean_shutdown(&self.setup()).await;
+                self.postmaster.await_senders(GRACE).await;
+                self.await_successor(&successors).await;
                 // `pg_control` also shows a clean shutdown while a server is just starting, so check again.
-                if self.is_shut_down().await {
+                if is_shut_down(&self.setup()).await {
                     break;
                 }
             }
@@ -58,7 +77,7 @@ impl Postgres {
                 biased;
                 () = gone => true,
                 () = lingering => false,
-                never = self.end_slow_senders(&logical) => match never {},
+                never = self.postmaster.end_slow_senders(&logical, &senders) => match never {},
                 error = self.stalled("shut down") => {
                     tracing::warn!(%error, "killing PostgreSQL; its next start will need crash recovery");
                     false
@@ -74,26 +93,26 @@ impl Postgres {
         }
         Ok(())
     }
+}
 
-    /// Waits until `pg_control` shows a clean shutdown: the shutdown checkpoint is written, and no session is
-    /// left. The file is decoded while the postmaster still frees its memory, and the next probe reuses the result.
-    async fn wait_for_clean_shutdown(&self) {
-        let read = || fs::read(self.setup().control_path()).ok();
-        let (mut last, began, mut is_checked) = (read(), Instant::now(), false);
-        loop {
-            sleep(if began.elapsed() < GRACE { POLL_INTERVAL } else { SCAN_INTERVAL }).await;
-            let current = read();
-            if current != last || began.elapsed() >= GRACE && (!is_checked || current.is_none()) {
-                (last, is_checked) = (current, true);
-                if self.is_shut_down().await {
-                    return;
-                }
+/// Waits until `pg_control` shows a clean shutdown: the shutdown checkpoint is written, and no session is
+/// left. The file is decoded while the postmaster still frees its memory, and the next probe reuses the result.
+async fn wait_for_clean_shutdown(settings: &Setup) {
+    let read = || fs::read(settings.control_path()).ok();
+    let (mut last, began, mut is_checked) = (read(), Instant::now(), false);
+    loop {
+        sleep(if began.elapsed() < GRACE { POLL_INTERVAL } else { SCAN_INTERVAL }).await;
+        let current = read();
+        if current != last || began.elapsed() >= GRACE && (!is_checked || current.is_none()) {
+            (last, is_checked) = (current, true);
+            if is_shut_down(settings).await {
+                return;
             }
         }
     }
+}
 
-    async fn is_shut_down(&self) -> bool {
-        let output = self.setup().control(Instant::now() + GRACE).await;
-        output.is_ok_and(|control| control.clean)
-    }
+async fn is_shut_down(settings: &Setup) -> bool {
+    let output = settings.control(Instant::now() + GRACE).await;
+    output.is_ok_and(|control| control.clean)
 }

@@ -5,7 +5,7 @@
 
 use crate::error::Error;
 use crate::handle::Postgres;
-use crate::server::process::postmaster::wait;
+use crate::process::postmaster::wait;
 use std::time::Duration;
 use tokio::time::Instant;
 
@@ -29,15 +29,17 @@ impl Postgres {
     /// If the server does not answer in time.
     pub async fn switch_wal_for_promotion(&self, deadline: Instant) -> Result<bool, Error> {
         let deadline = deadline.min(Instant::now() + TIMEOUT);
-        if self.value("switch the WAL segment", SWITCH, deadline).await?.is_empty() {
+        if self.sql.value("switch the WAL segment", SWITCH, deadline).await?.is_empty() {
             return Ok(false);
         }
-        let lsn = self.value("read the WAL position", "SELECT pg_current_wal_flush_lsn()", deadline).await?;
+        let lsn =
+            self.sql.value("read the WAL position", "SELECT pg_current_wal_flush_lsn()", deadline).await?;
         let behind = format!(
             "SELECT count(*) FROM pg_stat_get_wal_senders() JOIN pg_stat_get_activity(NULL) USING (pid) \
              WHERE datid IS NULL AND flush_lsn < '{lsn}'"
         );
-        while self.value("wait for the standbys", &behind, deadline).await.is_ok_and(|count| count != "0") {
+        while self.sql.value("wait for the standbys", &behind, deadline).await.is_ok_and(|count| count != "0")
+        {
             if wait(deadline, "wait for the standbys").await.is_err() {
                 break;
             }

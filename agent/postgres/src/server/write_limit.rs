@@ -21,13 +21,13 @@ impl Postgres {
     /// If a file cannot be written, or a running server cannot be signaled.
     pub async fn limit_writes(&self, is_read_only: bool, rejects_clients: bool) -> Result<(), Error> {
         let path = self.setup().run_dir.join(FULL_DISK_CONF);
-        self.state().lacks_space = rejects_clients;
+        self.hba.set_lacks_space(rejects_clients);
         if is_read_only {
             files::write(path, PARAMETERS.into()).await?;
         } else {
             files::off_thread(move || files::remove(&path)).await?;
         }
-        if self.refresh_hba().await? { self.reload() } else { Ok(()) }
+        if self.refresh_hba().await? { self.postmaster.reload() } else { Ok(()) }
     }
 
     /// Whether this or an earlier agent has limited the writes.
@@ -40,13 +40,13 @@ impl Postgres {
     /// # Errors
     /// If the server does not answer.
     pub async fn terminate_writers(&self, deadline: Instant) -> Result<(), Error> {
-        self.reload_and_wait(deadline).await?;
-        let clients = if self.state().lacks_space { "true" } else { USES_SPACE };
+        self.postmaster.reload_and_wait(deadline).await?;
+        let clients = if self.hba.lacks_space() { "true" } else { USES_SPACE };
         let statement = format!(
             "SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE backend_type = 'autovacuum worker' \
              OR backend_type = 'client backend' AND (application_name, usename) <> ('primacy', session_user) AND ({clients})"
         );
-        self.execute("terminate writing sessions", &statement, deadline).await
+        self.sql.execute("terminate writing sessions", &statement, deadline).await
     }
 
     /// Ends the workers of subscriptions, which ignore the limit. PostgreSQL starts them again after a few seconds.
@@ -55,6 +55,6 @@ impl Postgres {
     /// If the server does not answer.
     pub async fn interrupt_subscriptions(&self, deadline: Instant) -> Result<(), Error> {
         let statement = "SELECT pg_terminate_backend(pid) FROM pg_stat_get_subscription(NULL)";
-        self.execute("interrupt subscriptions", statement, deadline).await
+        self.sql.execute("interrupt subscriptions", statement, deadline).await
     }
 }

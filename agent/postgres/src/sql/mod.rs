@@ -2,3 +2,6 @@
 
 pub(crate) mod pool;
 pub(crate) mod session;
+mod sessions;
+
+pub(crate) use sessions::Sessions;

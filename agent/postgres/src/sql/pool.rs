@@ -35,7 +35,7 @@ const TEMPLATE_TIME: Duration = Duration::from_millis(300);
 /// The server that a [`Pool`] connects to.
 pub(crate) trait Target {
     /// The preferred database.
-    fn configured_database(&self) -> &str;
+    fn configured_database(&self) -> String;
     /// The databases to try, in order.
     fn databases(&self) -> Vec<String>;
     /// The parameters of a connection to `database`.
@@ -187,11 +187,11 @@ impl Pool {
         state.prune();
         if let Some(pooled) = state.idle.pop_front() {
             state.busy += 1;
-            let second = (state.sessions() < KEPT).then_some(pooled.database.as_str());
+            let second = (state.sessions() < KEPT).then(|| pooled.database.clone());
             for database in second.into_iter().chain(pooled.fallback.then(|| target.configured_database())) {
-                let due = state.failed.get(database).is_none_or(|(at, _)| at.elapsed() >= REFILL_PAUSE);
+                let due = state.failed.get(&database).is_none_or(|(at, _)| at.elapsed() >= REFILL_PAUSE);
                 if due && database != TEMPLATE {
-                    self.connect(target, &mut state, database.to_owned());
+                    self.connect(target, &mut state, database);
                 }
             }
             return Ok(Some(pooled));

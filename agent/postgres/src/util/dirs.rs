@@ -37,6 +37,15 @@ pub(crate) fn rename_durably(from: &Path, to: &Path) -> Result<(), Error> {
     if from.parent() == to.parent() { Ok(()) } else { files::sync_parent(from) }
 }
 
+/// Creates a directory and its missing parents, accessible only to this user.
+pub(crate) fn create_directory(path: &Path) -> Result<(), Error> {
+    DirBuilder::new()
+        .recursive(true)
+        .mode(0o700)
+        .create(path)
+        .map_err(Error::io(format!("create {}", path.display())))
+}
+
 /// The disk usage of a directory in bytes; `None` if it cannot be measured by the deadline.
 pub(crate) async fn disk_usage(directory: PathBuf, deadline: Instant) -> Option<u64> {
     let stop = CancelOnDrop::default();

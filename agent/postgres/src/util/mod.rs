@@ -11,4 +11,5 @@ pub mod permissions;
 pub mod programs;
 pub(crate) mod progress;
 pub(crate) mod quoting;
+pub(crate) mod shared;
 pub(crate) mod syncfs;

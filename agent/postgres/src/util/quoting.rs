@@ -10,6 +10,11 @@ pub(crate) fn literal(text: &str) -> String {
     format!("E'{}'", text.replace('\\', "\\\\").replace('\'', "\\'"))
 }
 
+/// Quotes a name for SQL, `pg_hba.conf` or a list in a parameter.
+pub(crate) fn identifier(name: &str) -> String {
+    format!("\"{}\"", name.replace('"', "\"\""))
+}
+
 /// Builds a libpq connection string from keywords and values.
 pub fn conninfo(keywords: &[(&str, String)]) -> String {
     let quoted = |value: &str| value.replace('\\', "\\\\").replace('\'', "\\'");

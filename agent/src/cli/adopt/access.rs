@@ -6,7 +6,6 @@ use anyhow::Context;
 use primacy_postgres::{files, runs_as};
 use std::collections::BTreeSet;
 use std::fs;
-use std::io::ErrorKind;
 use std::path::Path;
 
 /// Lists the changes to the `pg_hba.conf` and `pg_ident.conf` that the server has used. `stored` says whether the
@@ -45,10 +44,8 @@ pub fn save_replaced(postgres: &Postgres, hba: &Path) -> anyhow::Result<()> {
 }
 
 fn read(file: &Path) -> anyhow::Result<Vec<u8>> {
-    match fs::read(file) {
-        Err(error) if error.kind() == ErrorKind::NotFound => Ok(Vec::new()),
-        read => read.with_context(|| format!("could not read {}", file.display())),
-    }
+    let bytes = crate::host::files::if_exists(fs::read(file)).map(Option::unwrap_or_default);
+    bytes.with_context(|| format!("could not read {}", file.display()))
 }
 
 /// The rules of a primary and of a standby. Without configured lines, a role keeps those that it had `before`.

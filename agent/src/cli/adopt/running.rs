@@ -141,8 +141,8 @@ async fn plan(cluster: &Cluster, args: &AdoptArgs, checks: Checks) -> Result<Pla
 
 fn role(source: &Source, server: &RunningServer, patroni: &running::Cluster, report: &Report) -> Role {
     if server.in_recovery {
-        let leader = source.keys.text("leader").and_then(|name| source.keys.members().get(name)?.address());
-        let upstream = server.upstream().map(|upstream| (upstream.host, upstream.port));
+        let leader = source.keys.text("leader").and_then(|name| source.keys.members().get(name)?.upstream());
+        let upstream = server.upstream();
         return Role::Standby { streaming: upstream.is_some() && (leader.is_none() || leader == upstream) };
     }
     // PostgreSQL ignores the case of standby names.
@@ -185,9 +185,7 @@ async fn write(plan: &Plan) -> Result<bool, Failure> {
         let (priority, sync_priority) = (settings.core.priority, settings.core.sync_priority);
         let member = Member { name: settings.name.clone(), copy: plan.state.copy, priority, sync_priority };
         let standby = running::Registration { member, lineage: plan.state.lineage.clone() };
-        let scheme = if settings.rest.tls.is_some() { "https" } else { "http" };
-        let api_url = format!("{scheme}://{}/patroni", settings.rest.connect);
-        register(&client, snapshot, &Registration { standby, api_url }).await
+        register(&client, snapshot, &Registration { standby, api_url: settings.rest.url("/patroni") }).await
     } else {
         let members = former::members(settings, snapshot, keys);
         keys.take_over(&client, snapshot, &plan.records, dynamic.as_ref(), &members).await

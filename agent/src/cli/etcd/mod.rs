@@ -7,7 +7,7 @@ use super::args::Cluster;
 use super::cluster::{check_member, read_store, settings};
 use super::etcd_args::{Config, EtcdCommand};
 use super::failure::{Code, Failure};
-use super::terminal::{confirmed, notify, print_line};
+use super::terminal::{confirm, notify, print_line};
 use crate::config::Settings;
 use crate::host::service_user;
 use crate::store::managed;
@@ -75,10 +75,6 @@ async fn remove(settings: &Settings, member: &str, force: bool) -> Result<(), Fa
     notify(&format!("{}.", managed::preview_removal(settings, Some(member)).await?.ok_or_else(unknown)?));
     confirm(force, &format!("Remove {member} from the etcd cluster?"))?;
     report_removal(member, managed::remove(settings, member).await?.ok_or_else(unknown)?)
-}
-
-fn confirm(force: bool, question: &str) -> Result<(), Failure> {
-    if force || confirmed(question) { Ok(()) } else { Err(Failure::unconfirmed("--force")) }
 }
 
 fn report_removal(member: &str, voters: usize) -> Result<(), Failure> {

@@ -4,7 +4,8 @@ use crate::cli::etcd_args::Format;
 use crate::cli::failure::{Code, Failure};
 use crate::cli::terminal::{print, printable, table};
 use crate::config::Settings;
-use crate::store::{EtcdHealth, EtcdMember, EtcdStatus, etcd_health, managed};
+use crate::store::etcd::{EtcdHealth, EtcdMember, EtcdStatus, etcd_health};
+use crate::store::managed;
 use serde_json::{Value, json};
 use std::time::Duration;
 

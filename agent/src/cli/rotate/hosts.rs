@@ -6,8 +6,9 @@ use crate::config::{Address, Endpoint, Settings, Source};
 use crate::http;
 use crate::rotation::plan::Progress;
 use crate::rotation::protocol::{PATH, Report, Request, Step};
+use crate::store::etcd::etcd_health;
 use crate::store::snapshot::Snapshot;
-use crate::store::{addresses, etcd_health, hosts};
+use crate::store::{addresses, hosts};
 use futures_util::future::join_all;
 use jiff::Timestamp;
 use std::collections::BTreeMap;
@@ -53,13 +54,16 @@ impl Host {
             .ok_or_else(|| failed("it has published no REST address with TLS"))?;
         let signed = Request { member: name.clone(), time: Timestamp::now(), step }.sign(dir)?;
         let body = serde_json::to_string(&signed).map_err(Failure::not_done)?;
-        let response = http::post_within(&settings.rest, endpoint, PATH, &body, STEP_TIMEOUT).await;
-        match response.map_err(|error| Failure::request_failed(format!("{endpoint} ({name})"), error))? {
-            (200, body) => Ok(serde_json::from_str::<Report>(&body)
-                .map_err(|error| failed(&error.to_string()))?
-                .progress),
-            (403 | 409, why) => Err(failed(&why)),
-            (code, _) => Err(failed(&format!("HTTP status {code}; upgrade its agent to this release"))),
+        let response = http::command(&settings.rest, endpoint, PATH, &body, STEP_TIMEOUT).await;
+        let answer =
+            response.map_err(|error| Failure::request_failed(format!("{endpoint} ({name})"), error))?;
+        match answer.code.as_u16() {
+            200 => {
+                let report = serde_json::from_str::<Report>(&answer.text);
+                report.map(|report| report.progress).map_err(|error| failed(&error.to_string()))
+            }
+            403 | 409 => Err(failed(&answer.text)),
+            code => Err(failed(&format!("HTTP status {code}; upgrade its agent to this release"))),
         }
     }
 }
@@ -73,8 +77,7 @@ impl Survey {
         excluded: &[String],
     ) -> Result<Survey, Failure> {
         let snapshot = read_cluster(settings).await?;
-        let dynamic = snapshot.contents.dynamic.borrow().clone().map(|stored| stored.section);
-        let (with_dynamic, _) = source.read(dynamic.as_ref()).map_err(Failure::not_done)?;
+        let (with_dynamic, _) = source.read(snapshot.contents.section()).map_err(Failure::not_done)?;
         let mut hosts = discover(settings, &snapshot).await?;
         let mut absent = hosts::claimed_in(&snapshot.contents.notes);
         absent.retain(|name| !hosts.contains_key(name));

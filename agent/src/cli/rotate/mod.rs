@@ -5,7 +5,7 @@ mod hosts;
 use super::args::{Credential, RotateArgs};
 use super::cluster::{settings, source};
 use super::failure::Failure;
-use super::terminal::{confirmed, notify, print_line};
+use super::terminal::{confirm, confirmed, notify, print_line};
 use crate::config::{Passwords, Settings};
 use crate::pki::CA_CERTIFICATE;
 use crate::rotation::plan::{self, Progress, Stage};
@@ -131,7 +131,7 @@ impl Rotation<'_> {
                 all.join(", ")
             ));
         }
-        if self.args.force || confirmed("Proceed?") { Ok(()) } else { Err(Failure::unconfirmed("--force")) }
+        confirm(self.args.force, "Proceed?")
     }
 
     async fn complete(&self, mut survey: Survey, id: u64, secrets: &Secrets) -> Result<(), Failure> {

@@ -1,10 +1,9 @@
 //! Checks the connection type and the authentication method of `pg_hba` lines. PostgreSQL does not start with a wrong one,
 //! and has no program that checks these lines without a running server.
 
-use crate::config::Settings;
 use crate::config::hba::fields;
+use crate::config::{Settings, refuse};
 use crate::instance::preflight;
-use anyhow::ensure;
 use std::net::IpAddr;
 
 const TYPES: [&str; 6] = ["local", "host", "hostssl", "hostnossl", "hostgssenc", "hostnogssenc"];
@@ -37,11 +36,7 @@ pub(super) fn check(settings: &Settings) -> anyhow::Result<()> {
         ("pg_hba_replica", &postgres.replica.hba),
     ];
     lists.extend((!preflight::has_data(settings)).then_some(("bootstrap.pg_hba", &postgres.bootstrap_hba)));
-    let problems =
-        lists.into_iter().flat_map(|(key, lines)| problems(lines).map(move |it| format!("{key}: {it}")));
-    let problems: Vec<_> = problems.collect();
-    ensure!(problems.is_empty(), "{}", problems.join("\n"));
-    Ok(())
+    refuse(lists.into_iter().flat_map(|(key, lines)| problems(lines).map(move |it| format!("{key}: {it}"))))
 }
 
 fn problems(lines: &[String]) -> impl Iterator<Item = String> {

@@ -1,6 +1,6 @@
 //! Reads the fixtures in `agent/fixtures/v1-init`, which commit `127d6a4e` wrote for a cluster made by `init`.
 
-use super::tests::{init_fixture, init_path, read_all, round_trip};
+use super::tests::read_all;
 use crate::config::Settings;
 use crate::pki::{Authority, Certificate, MEMBER_CERTIFICATE, Token};
 use crate::status::elections::Election;
@@ -8,6 +8,7 @@ use crate::store::hosts::Claim;
 use crate::store::paths::{Meaning, Paths};
 use crate::store::records::{decode, encode};
 use jiff::SignedDuration;
+use primacy_base::fixtures::{init_fixture, init_path, round_trip};
 use serde_json::{Value, json};
 
 #[test]

@@ -5,10 +5,9 @@ use crate::store::paths::{Meaning, Paths};
 use crate::store::records::{decode, encode};
 use crate::telemetry::journal::reader::{Moment, moment};
 use jiff::{SignedDuration, Timestamp};
+use primacy_base::fixtures::{json, round_trip, with_version};
 use primacy_core::instance::PersistentState;
 use primacy_core::store::Key;
-use serde::Serialize;
-use serde::de::DeserializeOwned;
 use serde_json::Value;
 use std::collections::HashSet;
 use std::fs;
@@ -24,41 +23,11 @@ fn fixture(name: &str) -> String {
     fs::read_to_string(path(name)).expect(name)
 }
 
-/// The path of a fixture that commit `127d6a4e` wrote.
-pub fn init_path(name: &str) -> PathBuf {
-    path("../v1-init").join(name)
-}
-
-/// The text of the fixture at [`init_path`].
-pub fn init_fixture(name: &str) -> String {
-    fs::read_to_string(init_path(name)).expect(name)
-}
-
-fn json(text: &str) -> Value {
-    serde_json::from_str(text).expect(text)
-}
-
-fn with_version(text: &str, version: impl Into<Value>) -> String {
-    let mut object = json(text);
-    object["version"] = version.into();
-    object.to_string()
-}
-
 /// The last value of a key that starts with `name`.
 pub fn etcd_value(name: &str) -> String {
     let (all, key) = (fixture("etcd.tsv"), format!("{PREFIX}{name}"));
     let line = all.lines().rfind(|line| line.starts_with(&key)).expect(name);
     line.split_once('\t').expect("a value").1.to_owned()
-}
-
-/// Asserts that no field is lost or renamed, and that other versions are refused.
-pub fn round_trip<T: Serialize + DeserializeOwned>(text: &str) -> T {
-    let value: T = format::decode(text.as_bytes()).expect(text);
-    assert_eq!(serde_json::json!(format::versioned(&value)), json(&with_version(text, 1)));
-    let error = format::decode::<T>(with_version(text, 2).as_bytes()).err().expect("a refusal");
-    assert!(error.to_string().contains("format version 2 is newer"), "{error}");
-    assert!(format::decode::<T>(with_version(text, "two").as_bytes()).is_err());
-    value
 }
 
 #[test]
@@ -87,7 +56,7 @@ fn the_keys_shared_with_patroni_are_read_whole() {
     let mut contents = crate::store::directory::Contents::default();
     contents.update_member("n1", etcd_value("members/n1").as_bytes());
     assert_eq!(serde_json::json!(contents.members["n1"]), json(&etcd_value("members/n1")));
-    assert_eq!(contents.members["n1"].address(), Some(("127.0.0.1".into(), 5432)));
+    assert_eq!(contents.members["n1"].address().expect("an address").to_string(), "127.0.0.1:5432");
     contents.update_history(etcd_value("history").as_bytes());
     assert_eq!(Value::Array(contents.history), json(&etcd_value("history")));
 }
@@ -111,7 +80,7 @@ fn files_are_found_by_their_names_and_read_whole() {
 
     let (status, _commands) = crate::status::StatusHandle::new();
     restart::RestartScheduler::load(status.clone(), &run);
-    assert_eq!(status.lock().scheduled_restart, Some(round_trip(&fixture("primary/data.run/restart.json"))));
+    assert_eq!(*status.scheduled_restart.get(), Some(round_trip(&fixture("primary/data.run/restart.json"))));
     let cluster = crate::store::saved_cluster_id(&run).expect("the etcd cluster");
     assert_eq!(format!("{cluster:x}\n"), fixture("primary/data.run/etcd-cluster"));
 

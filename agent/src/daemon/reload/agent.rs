@@ -1,10 +1,11 @@
 //! The first stage of a reload: validates the configuration and applies it to the agent and its node.
 
-use super::job::{Changes, Job, Trigger, blocking, read};
+use super::job::{Changes, Job, Trigger, read};
 use super::restart_only::{applied_keys, are_equivalent, keep_restart_only, needs_restart, restart_keys};
 use crate::config::live::LiveSettings;
 use crate::config::unsupported::Prevents;
 use crate::config::{Rest, Section, Settings, Source, masking};
+use crate::host::tasks::blocking;
 use crate::peer::client::Credentials;
 use crate::status::StatusHandle;
 use crate::store::directory::Directory;
@@ -82,7 +83,7 @@ impl AgentReloader {
             // A request arrived before this task started.
             requests.mark_changed();
         }
-        let mut stored = directory.lock().dynamic.subscribe();
+        let mut stored = directory.dynamic_changed.subscribe();
         stored.mark_changed();
         let (mut request, mut exposure) = (0, None);
         loop {
@@ -104,7 +105,7 @@ impl AgentReloader {
                 let result = self.apply(&file, self.dynamic.clone()).await;
                 (Trigger::Manual, file, result)
             } else {
-                let Some(stored) = stored.borrow_and_update().clone() else { continue };
+                let Some(stored) = directory.get().dynamic.clone() else { continue };
                 let (file, result) = self.apply_dynamic(&stored.section).await;
                 self.status.config_revision.send_replace(stored.revision);
                 (Trigger::Dynamic(stored.section), file, result)
@@ -160,13 +161,14 @@ impl AgentReloader {
         self.validate(&new)?;
         let running = self.targets.settings.get();
         let mut settings = keep_restart_only(&new, &running);
-        if self.status.lock().watchdog_failed {
+        if *self.status.watchdog_failed.get() {
             settings.core.priority = 0;
         }
         let (rest, previous) = (settings.rest.clone(), running.rest.clone());
-        let (server, credentials) =
-            blocking(move || Ok((load_server_if_changed(&rest, &previous)?, Credentials::load(&rest))))
-                .await?;
+        let (server, credentials) = blocking(move || {
+            Ok::<_, String>((load_server_if_changed(&rest, &previous)?, Credentials::load(&rest)))
+        })
+        .await?;
 
         // Do not await between here and sending the `ConfigChange`. The event loop then passes the new
         // configuration to the node before it polls anything that uses the new settings.
@@ -341,7 +343,7 @@ mod tests {
     #[tokio::test]
     async fn failed_required_watchdog_keeps_the_member_ineligible() {
         let mut fixture = Fixture::new("watchdog");
-        fixture.reloader.status.lock().watchdog_failed = true;
+        fixture.reloader.status.watchdog_failed.claim().set(true);
         fixture.reload("", "tags: {failover_priority: 5}").await.expect("accepted");
         assert_eq!(fixture.node().priority, 0);
     }

@@ -1,8 +1,8 @@
 //! The hand-over from the first stage of a reload to the second, and the message that reports both.
 
 use crate::config::{Section, Settings, Source};
+use crate::host::tasks::blocking;
 use serde_json::Value;
-use tokio::task::spawn_blocking;
 
 /// A reload that the first stage has finished.
 pub struct Job {
@@ -79,13 +79,6 @@ impl Changes {
             "configuration reloaded in part: applied {applied}, but PostgreSQL keeps its previous settings: {error}"
         )
     }
-}
-
-/// Runs file I/O off the event loop's thread, because storage may hang.
-pub(super) async fn blocking<T: Send + 'static>(
-    work: impl FnOnce() -> Result<T, String> + Send + 'static,
-) -> Result<T, String> {
-    spawn_blocking(work).await.map_err(|error| error.to_string())?
 }
 
 /// Reads the settings and their document from `file` and the dynamic configuration.

@@ -9,6 +9,7 @@ use crate::config::{KeyWarning, Section, Settings, Source};
 use crate::host::clock::{now, tick};
 use crate::instance::{desired_config, reload_postgres, skipped_by};
 use crate::status::StatusHandle;
+use crate::status::restart::PendingRestart;
 use crate::store::dynamic_config::{save_copy, save_patroni_copy};
 use primacy_postgres::{DesiredConfig, Error, Instant, Postgres};
 use serde_json::{Value, json};
@@ -86,6 +87,7 @@ impl PostgresReloader {
 
     /// Runs until the agent exits.
     pub async fn run(mut self, mut jobs: UnboundedReceiver<Job>) {
+        let pending = self.status.pending.claim();
         let (mut request, mut revision) = (0, 0);
         let mut last_round = Instant::now();
         loop {
@@ -109,11 +111,11 @@ impl PostgresReloader {
             };
             last_round = Instant::now();
             self.follow_hba().await;
+            let server = self.status.details.get().postmaster_start_time.clone();
             // An error means that PostgreSQL is down or busy. The last known value then stays.
             let pending_restart = self.postgres.pending_restart(deadline()).await;
             if let Ok(parameters) = &pending_restart {
-                let mut status = self.status.lock();
-                (status.pending_restart, status.pending_revision) = (Some(parameters.clone()), revision);
+                pending.set(Some(PendingRestart { parameters: parameters.clone(), revision, server }));
             }
             // While the server is down, a clone or a rewind may be working on the data directory.
             if pending_restart.is_ok() {
@@ -128,7 +130,7 @@ impl PostgresReloader {
 
     /// Switches between the settings of a replica and those of a standby leader.
     async fn follow_role(&mut self) {
-        let leads = self.status.lock().node.as_ref().is_some_and(|node| node.is_standby_leader(now()));
+        let leads = self.status.node_is(|node| node.is_standby_leader(now()));
         if let Some(file) = self.last_valid_file.clone()
             && std::mem::replace(&mut self.is_standby_leader, leads) != leads
             && let Err(error) = self.apply(&file, false).await
@@ -170,7 +172,7 @@ impl PostgresReloader {
     fn is_idle(&self) -> bool {
         self.undelivered.is_none()
             && !self.postgres.is_deferred()
-            && self.status.lock().pending_restart.is_some()
+            && self.status.overview().pending_restart().is_some()
     }
 
     /// Returns `None` if there is nothing to report.
@@ -298,9 +300,9 @@ impl PostgresReloader {
             .collect();
         self.skipped = skipped_by(&self.postgres).await;
         warnings.extend(self.skipped.iter().map(|parameter| format!("ignoring {parameter}")));
-        let is_leader = self.status.lock().node.as_ref().is_some_and(|node| node.lease().is_some());
+        let is_leader = self.status.node_is(|node| node.lease().is_some());
         if is_leader {
-            let pending = self.status.lock().waits_for_restart().and_then(Value::as_object).cloned();
+            let pending = self.status.overview().waits_for_restart().and_then(Value::as_object).cloned();
             let warning = |(name, _)| {
                 format!("the configured {name} is not in force on the leader; run primacy restart --pending")
             };

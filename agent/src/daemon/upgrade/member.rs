@@ -1,16 +1,15 @@
 //! The steps of an upgrade that concern the node, its lease and the guard.
 
 use super::handover::Predecessor;
-use super::lease::LeaseExtension;
 use crate::config::live::LiveSettings;
 use crate::daemon::io::AgentIo;
 use crate::host::clock::{now, sleep};
 use crate::instance::GuardClient;
 use crate::patroni;
-use crate::status::{StatusHandle, StatusSnapshot};
+use crate::status::{Overview, StatusHandle};
 use crate::store::{StoreClient, dynamic_config};
 use primacy_core::status::ServiceRole;
-use primacy_core::{Node, Role, Span};
+use primacy_core::{Message, Node, Role, Span};
 use std::time::Duration;
 
 const STORE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -28,14 +27,12 @@ pub struct Member<'a> {
     pub io: &'a AgentIo,
     /// The connection to the guard.
     pub guard: &'a GuardClient,
-    /// Lengthens the lease while no agent renews it.
-    pub lease: LeaseExtension,
 }
 
 impl Member<'_> {
     /// The activity that an upgrade would interrupt, if any.
     pub(super) fn activity(&self) -> Option<String> {
-        activity(&self.status.lock())
+        activity(&self.status.overview())
     }
 
     /// Works towards a state in which this member can do without its agent for `needed`. Returns the remaining obstacle.
@@ -44,7 +41,7 @@ impl Member<'_> {
         let unreachable = dynamic_config::read(&self.store, STORE_TIMEOUT).await.is_err();
         let obstacle = unreachable.then(|| "etcd is unreachable".to_owned()).or_else(|| self.activity());
         let extends = obstacle.is_none() && self.has_expiring_lease();
-        self.lease.set(extends.then_some(needed));
+        self.status.tell(Message::Absence(extends.then_some(needed)));
         if extends && !self.is_lease_extended(needed).await {
             return Some("etcd has not confirmed a longer lease yet".to_owned());
         }
@@ -55,12 +52,12 @@ impl Member<'_> {
         // A standby leader has no kill deadline.
         let is_fenced =
             |node: &Node| node.lease().is_some() && !node.is_paused() && !node.is_standby_leader(now());
-        self.status.lock().node.as_ref().is_some_and(is_fenced)
+        self.status.node_is(is_fenced)
     }
 
     async fn is_lease_extended(&self, needed: Span) -> bool {
         let in_effect = |node: &Node| node.config().suspect_after == Span::ZERO && !node.is_in_failsafe();
-        let in_effect = self.status.lock().node.as_ref().is_some_and(in_effect);
+        let in_effect = self.status.node_is(in_effect);
         in_effect && self.guard.kill_deadline().await.is_some_and(|deadline| deadline >= now() + needed)
     }
 
@@ -68,7 +65,7 @@ impl Member<'_> {
     pub(super) fn hand_over(&self, needed: Span) -> Predecessor {
         self.io.flush_journal();
         let lease_needed = self.has_expiring_lease().then_some(needed);
-        let (snapshot, now) = (self.status.lock(), now());
+        let (snapshot, now) = (self.status.overview(), now());
         let role = snapshot.status(now).and_then(|status| status.service_role);
         Predecessor {
             key: patroni::member(&snapshot, &self.settings.get(), now),
@@ -84,14 +81,14 @@ impl Member<'_> {
         let is_starting =
             |node: &Node| matches!(node.role(), Role::Starting | Role::Claiming(_) | Role::Promoting);
         let end = now() + limit;
-        while now() < end && self.status.lock().node.as_ref().is_none_or(is_starting) {
+        while now() < end && self.status.node().as_deref().is_none_or(is_starting) {
             sleep(POLL_INTERVAL).await;
         }
         self.io.stop_resuming();
     }
 }
 
-fn activity(snapshot: &StatusSnapshot) -> Option<String> {
+fn activity(snapshot: &Overview) -> Option<String> {
     let Some(node) = &snapshot.node else { return Some("the agent is starting".to_owned()) };
     let view = node.view();
     let switchover =
@@ -107,6 +104,6 @@ fn activity(snapshot: &StatusSnapshot) -> Option<String> {
     {
         Some("a switchover is in progress".to_owned())
     } else {
-        snapshot.activity.map(|state| format!("PostgreSQL is in the state \"{state}\""))
+        snapshot.work.activity.map(|state| format!("PostgreSQL is in the state \"{state}\""))
     }
 }

@@ -6,20 +6,18 @@
 //! | Module | Responsibility |
 //! |---|---|
 //! | `upgrader` | the steps of an upgrade |
-//! | `member`, `lease` | the steps that concern PostgreSQL, the guard and the leader lease; a witness has none |
+//! | `member` | the steps that concern PostgreSQL, the guard and the leader lease; a witness has none |
 //! | `preflight` | the checks that the new executable makes before anything changes |
 //! | `handover` | the state and the descriptors that pass from the old program to the new one |
 //! | `socket`, `children` | the connection to `primacy upgrade`; the agent's child processes |
 
 mod children;
 mod handover;
-mod lease;
 mod member;
 pub mod preflight;
 pub mod socket;
 mod upgrader;
 
 pub(super) use handover::Held;
-pub(super) use lease::LeaseExtension;
 pub(super) use member::Member;
 pub(super) use upgrader::Upgrader;

@@ -1,7 +1,7 @@
 //! The checks that the new executable makes, as a separate process, before the agent is replaced with it.
 
 use super::handover;
-use crate::config::{Settings, Source};
+use crate::config::{Settings, Source, refuse};
 use crate::daemon::checks;
 use crate::store::{StoreClient, dynamic_config, managed};
 use anyhow::{Context as _, anyhow, bail, ensure};
@@ -51,9 +51,7 @@ pub(super) fn fixed_settings(settings: &Settings) -> FixedSettings {
 pub async fn answer(source: &Source) -> anyhow::Result<String> {
     let (settings, _) = source.read(None).map_err(anyhow::Error::msg)?;
     let findings = checks::findings(&settings, true).await.into_iter();
-    let fatal: Vec<_> =
-        findings.filter(|finding| finding.stops_agent).map(|finding| finding.message).collect();
-    ensure!(fatal.is_empty(), "{}", fatal.join("\n"));
+    refuse(findings.filter(|finding| finding.stops_agent).map(|finding| finding.message))?;
     managed::check_host(&settings)?;
     if !settings.witness {
         let stored = dynamic_config::read(&StoreClient::for_command(&settings)?, STORE_TIMEOUT).await;

@@ -13,7 +13,7 @@ use crate::config::Settings;
 use crate::host::clock::{now, sleep};
 use crate::telemetry;
 use anyhow::{Context as _, anyhow, bail, ensure};
-use primacy_core::{Span, Time};
+use primacy_core::{Message, Span, Time};
 use primacy_guard::client::check_executable;
 use primacy_guard::exec::{self, Executable, FileId, HeldSignals};
 use std::convert::Infallible;
@@ -75,7 +75,7 @@ impl<'a> Upgrader<'a> {
 
     async fn serve(&self, attempt: Attempt, agent_upgraded: bool) {
         let result = self.upgrade(&attempt, agent_upgraded).await;
-        self.member.iter().for_each(|member| member.lease.set(None));
+        self.member.iter().for_each(|member| member.status.tell(Message::Absence(None)));
         let report = match result {
             Ok(text) => {
                 tracing::info!("{text}");
@@ -156,7 +156,7 @@ impl<'a> Upgrader<'a> {
             let mut obstacle = self.activity();
             match &self.member {
                 Some(member) if obstacle.is_none() => obstacle = member.prepare(needed).await,
-                Some(member) => member.lease.set(None),
+                Some(member) => member.status.tell(Message::Absence(None)),
                 None => {}
             }
             let Some(obstacle) = obstacle else { return Ok(()) };

@@ -4,6 +4,9 @@
 //! [`records`] in one transaction. They describe a Primacy cluster in maintenance mode: the lease never expires, and the
 //! quorum lists no standby, so no member can be elected until the primary's agent has listed it by the usual rules.
 
+#[cfg(test)]
+mod model;
+
 use super::derived_lineage;
 use crate::policy::lineage;
 use crate::protocol::instance::{Data, PersistentState};

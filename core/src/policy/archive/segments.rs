@@ -29,6 +29,11 @@ impl Segments {
         self.ranges().any(|range| range.contains(&segment))
     }
 
+    /// Whether the set has no segment.
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     /// The highest segment.
     pub fn last(&self) -> Option<u64> {
         self.0.last()?.1.checked_sub(1)

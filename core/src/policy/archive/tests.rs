@@ -107,3 +107,20 @@ fn retention_leaves_half_of_the_space_free() {
     assert_eq!(retain_from(Some(60), 100, 40), 60);
     assert_eq!(retain_from(Some(60), 100, 10), 75);
 }
+
+#[test]
+fn a_lost_ledger_ends_no_refusal() {
+    let (_, history) = cluster();
+    for (refused, unconfirmed) in [(None, &[Epoch(60)][..]), (Some(Epoch(4)), &[Epoch(4), Epoch(60)])] {
+        let mut ledger = Ledger::default();
+        ledger.lead(&history, refused);
+        assert_eq!(ledger.unconfirmed(&history, SIZE), unconfirmed);
+    }
+}
+
+#[test]
+fn a_timeline_that_an_older_agent_has_archived_is_not_doubted() {
+    let ((_, history), mut ledger) = (cluster(), Ledger { accepted: Some(Epoch(1)), ..Ledger::default() });
+    ledger.segments.insert(0..7);
+    assert_eq!(ledger.unconfirmed(&history, SIZE), [Epoch(60)]);
+}

@@ -4,6 +4,9 @@
 //! two exceptions, in which etcd accepts no writes anyway and the lock cannot be taken: the NOSPACE alarm, and timeouts that are
 //! too short for a leader to last.
 
+#[cfg(test)]
+mod model;
+
 use super::timing::Timeouts;
 use super::view::{Member, MemberId, View};
 use crate::types::{Span, Time};

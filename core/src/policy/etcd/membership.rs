@@ -14,6 +14,9 @@
 //! a learner until a third wants to join, which needs the only place that etcd has for a learner. Its vote is provisional: if
 //! the third does not get one, the second leaves and joins again, because etcd cannot turn a voter into a learner.
 
+#[cfg(test)]
+mod model;
+
 use super::view::{Member, MemberId, View};
 use crate::types::{Span, Time};
 use alloc::string::String;

@@ -4,6 +4,9 @@
 //! old cluster may have a primary with commits that the recovered one lacks. The cluster with the working quorum therefore stays,
 //! and the recovered one stops.
 
+#[cfg(test)]
+mod model;
+
 use crate::types::Span;
 
 /// How long a cluster counts as working after it was last seen with a quorum. An election must not look like the loss of the quorum.

@@ -9,7 +9,8 @@ use rustix::time::Timespec;
 
 use super::results::Sample;
 use super::stage::Stage;
-use crate::bench::cluster::{Cluster, others};
+use crate::bench::load;
+use crate::cluster::Cluster;
 use crate::network::{Host, NODES};
 use crate::system::processes::{self, Target};
 
@@ -36,7 +37,8 @@ type Usage = BTreeMap<i32, (Host, Consumer, f64)>;
 /// Takes one sample, in percent of one core per host. `is_first` waits for the cluster to settle.
 pub fn measure(stage: &Stage, is_first: bool) -> Result<Sample> {
     let cluster = stage.cluster;
-    let primary = if is_first { stage.prepare(|_| Ok(None::<()>))?.0 } else { cluster.healthy_primary()? };
+    let primary =
+        if is_first { stage.prepare(|_| Ok(None::<()>))?.0 } else { load::quorum_primary(cluster)? };
     // The agents and backends finish handling the health checks.
     std::thread::sleep(Duration::from_millis(200));
     let (started, before) = (Instant::now(), usage(cluster)?);
@@ -50,7 +52,7 @@ pub fn measure(stage: &Stage, is_first: bool) -> Result<Sample> {
         };
         (total(&after) - total(&before)).max(0.0) * 100.0 / seconds / hosts.len() as f64
     };
-    let agents = [percent(&[primary], Consumer::Agent), percent(&others(primary), Consumer::Agent)];
+    let agents = [percent(&[primary], Consumer::Agent), percent(&primary.others(), Consumer::Agent)];
     let rest =
         [Consumer::Monitoring, Consumer::Postgres, Consumer::Etcd].map(|consumer| percent(&NODES, consumer));
     Ok(Sample {
@@ -64,7 +66,7 @@ pub fn measure(stage: &Stage, is_first: bool) -> Result<Sample> {
 fn usage(cluster: &Cluster) -> Result<Usage> {
     let mut usage = Usage::new();
     for host in NODES {
-        let init = fs::read_to_string(cluster.directory(host).join("init.pid"))?;
+        let init = cluster.node(host).read("init.pid");
         let init: i32 = init.parse().context("init.pid")?;
         for process in processes::of_host(init).into_iter().filter(|process| process.pid != init) {
             let title = fs::read_to_string(format!("/proc/{}/cmdline", process.pid)).unwrap_or_default();

@@ -29,8 +29,9 @@ use serde_json::json;
 use self::results::{Results, Sample, Series};
 use self::row::Row;
 use self::stage::Stage;
-use super::cluster::Cluster;
+use super::load;
 use super::system::{Setup, System};
+use crate::cluster::Cluster;
 use crate::lab::Options;
 use crate::system::{paths, postgres};
 
@@ -133,8 +134,8 @@ impl Comparison<'_> {
         let overrides = if system == System::Patroni { &arguments.patroni_set } else { &options.dynamic };
         let setup =
             Setup { system, overrides, shared_buffers: &arguments.shared_buffers, max_connections: 100 };
-        let cluster = Cluster::start(options, &setup)?;
-        let passed = self.measure_rows(&cluster, &setup).unwrap_or_else(|error| {
+        let (cluster, version) = setup.start(options)?;
+        let passed = self.measure_rows(&cluster, &setup, &version).unwrap_or_else(|error| {
             eprintln!("{}: {error:#}", system.title());
             false
         });
@@ -144,12 +145,13 @@ impl Comparison<'_> {
         Ok(passed)
     }
 
-    fn measure_rows(&mut self, cluster: &Cluster, setup: &Setup) -> Result<bool> {
-        let (arguments, system) = (self.arguments, cluster.system);
-        cluster.initialize()?;
-        probe::Probe::create_table(cluster, cluster.wait_until_healthy()?)?;
+    fn measure_rows(&mut self, cluster: &Cluster, setup: &Setup, version: &str) -> Result<bool> {
+        let (arguments, system) = (self.arguments, setup.system);
+        load::create_role(cluster)?;
+        probe::Probe::create_table(cluster, load::wait_caught_up(cluster)?)?;
         let stage = Stage {
             cluster,
+            system,
             scale: arguments.scale,
             warm_up: Duration::from_secs(arguments.warm_up),
             faults_etcd_leader: arguments.fault_etcd_leader,
@@ -158,16 +160,17 @@ impl Comparison<'_> {
         for row in arguments.rows(system) {
             if row.is_loaded() && !std::mem::replace(&mut is_loaded, true) {
                 eprintln!("{}: loading pgbench at scale {}", system.title(), arguments.scale);
-                cluster.load_pgbench(arguments.scale)?;
+                load::create_tables(cluster, arguments.scale)?;
             }
             let mut settings = setup.settings();
             if row == Row::CrashRestart {
                 // This is Patroni's default. It stays set, because no other row follows on Patroni.
-                cluster
-                    .patch_config(cluster.wait_until_healthy()?, &json!({ "primary_start_timeout": 300 }))?;
+                let primary = cluster.node(load::wait_caught_up(cluster)?);
+                let response = primary.rest("PATCH", "/config", json!({ "primary_start_timeout": 300 }))?;
+                ensure!(response.code == 200, "PATCH /config: {}", response.text);
                 settings["primary_start_timeout"] = 300.into();
             }
-            let conditions = self.conditions(cluster, &settings)?;
+            let conditions = self.conditions(version, &settings)?;
             passed &=
                 self.repeat(&stage, Series { row, system, conditions, samples: vec![], failures: vec![] })?;
         }
@@ -194,18 +197,17 @@ impl Comparison<'_> {
             }
             self.results.insert(series.clone());
             self.write()?;
-            stage.cluster.lab.set_rules(Vec::new())?;
+            stage.cluster.lab().set_rules(Vec::new())?;
             if has_failed {
-                stage.cluster.wait_until_healthy().context("the cluster did not recover")?;
+                load::wait_caught_up(stage.cluster).context("the cluster did not recover")?;
             }
         }
         Ok(series.passed())
     }
 
-    fn conditions(&self, cluster: &Cluster, settings: &serde_json::Value) -> Result<String> {
+    fn conditions(&self, version: &str, settings: &serde_json::Value) -> Result<String> {
         let Arguments { scale, shared_buffers, warm_up, fault_etcd_leader, .. } = self.arguments;
-        let (version, major, cores) =
-            (&cluster.version, postgres::major()?, std::thread::available_parallelism()?);
+        let (major, cores) = (postgres::major()?, std::thread::available_parallelism()?);
         let place = if *fault_etcd_leader { "on" } else { "not on" };
         Ok(format!(
             "{version} with `{settings}`; PostgreSQL {major} with {shared_buffers} of shared buffers; scale {scale}; \

@@ -11,10 +11,10 @@ use super::results::{Sample, named};
 use super::row::{OUTAGE_PHASES, Row};
 use super::stage::Stage;
 use super::timeline::{Timeline, split};
-use crate::bench::cluster::{Cluster, others};
+use crate::bench::load::pgbench;
 use crate::bench::system::System;
 use crate::bench::watch::{Change, Watch};
-use crate::client::{REST_PORT, http, in_namespace};
+use crate::cluster::Cluster;
 use crate::lab::shell::Job;
 use crate::network::{Host, Rule};
 use crate::system::processes::{Signal, Target};
@@ -32,8 +32,8 @@ const PGBENCH: &str = "-c 8 -j 2 -T 3600";
 pub fn measure(stage: &Stage, row: Row) -> Result<Sample> {
     let cluster = stage.cluster;
     let (old, mut load) =
-        stage.prepare(|primary| row.is_loaded().then(|| cluster.pgbench(primary, PGBENCH)).transpose())?;
-    let leader_key = Watch::start(&cluster.etcd, others(old)[0], "/service/lab/leader")?;
+        stage.prepare(|primary| row.is_loaded().then(|| pgbench(cluster, primary, PGBENCH)).transpose())?;
+    let leader_key = Watch::start(cluster.etcd(), old.others()[0], "/service/lab/leader")?;
     let probe = Probe::start(cluster)?;
     stage.wait_randomly();
     ensure!(
@@ -53,7 +53,7 @@ pub fn measure(stage: &Stage, row: Row) -> Result<Sample> {
         sleep(Duration::from_millis(10));
     };
     // pgbench cannot reconnect, so a new one continues its work.
-    let resumed_load = row.is_loaded().then(|| cluster.pgbench(new, PGBENCH)).transpose()?;
+    let resumed_load = row.is_loaded().then(|| pgbench(cluster, new, PGBENCH)).transpose()?;
     drop(load);
     sleep(AFTERMATH);
     let (stopped, commits, changes) = (Timestamp::now(), probe.finish()?, leader_key.finish()?);
@@ -63,7 +63,7 @@ pub fn measure(stage: &Stage, row: Row) -> Result<Sample> {
     }
     let (before, after) = commits.split_at(commits.iter().position(is_resumed).context("no write resumed")?);
     let (start, end) = (before.last().context("no write succeeded before the fault")?.at, after[0].at);
-    let marks = marks(cluster, (old, after[0].host), &changes, fault, end)?;
+    let marks = marks(stage, (old, after[0].host), &changes, fault, end)?;
     let mut details = named(&OUTAGE_PHASES, split(start, &marks, end));
     let times: Vec<Timestamp> = after.iter().map(|commit| commit.at).chain([stopped]).collect();
     let longest_pause = times.windows(2).map(|pair| pair[1].since(pair[0])).fold(0.0, f64::max);
@@ -81,39 +81,38 @@ pub fn measure(stage: &Stage, row: Row) -> Result<Sample> {
 fn inject(cluster: &Cluster, row: Row, primary: Host) -> Result<(Timestamp, Option<JoinHandle<Result<()>>>)> {
     match row {
         Row::NetsplitIdle | Row::NetsplitPgbench => {
-            Ok((cluster.lab.set_rules(Rule::isolate(primary))?, None))
+            Ok((cluster.lab().set_rules(Rule::isolate(primary))?, None))
         }
         Row::SwitchoverIdle | Row::SwitchoverPgbench => {
             let (now, body) =
-                (Timestamp::now(), json!({ "leader": primary, "candidate": others(primary)[0] }));
-            let request = in_namespace(cluster.etcd.namespace.clone(), move || async move {
-                let response = http::Http::default()
-                    .call(primary, REST_PORT, "/switchover", Some(&body), TIMEOUT)
-                    .await?;
+                (Timestamp::now(), json!({ "leader": primary, "candidate": primary.others()[0] }));
+            let node = cluster.node(primary).clone();
+            let request = std::thread::spawn(move || {
+                let response = node.call("/switchover", Some(&body), TIMEOUT)?;
                 ensure!(response.code == 200, "the switchover failed: {}", response.text);
                 Ok(())
-            })?;
+            });
             Ok((now, Some(request)))
         }
-        _ => Ok((cluster.lab.signal(primary, &[Target::Postmaster], Signal::Kill)?, None)),
+        _ => Ok((cluster.lab().signal(primary, &[Target::Postmaster], Signal::Kill)?, None)),
     }
 }
 
 /// The ends of detection, election and promotion.
 fn marks(
-    cluster: &Cluster,
+    stage: &Stage,
     (old, new): (Host, Host),
     leader_key: &[Change],
     fault: Timestamp,
     end: Timestamp,
 ) -> Result<[Timestamp; 3]> {
     // The postmaster can log that it is ready just after a backend has acknowledged the first write.
-    let log = Timeline::read(cluster, new, fault, end.plus(AFTERMATH));
+    let log = Timeline::read(stage.cluster, new, fault, end.plus(AFTERMATH));
     let promoted = log.messages("database system is ready to accept connections").next_back();
     let changed = |value: Option<String>| {
         leader_key.iter().find(|it| it.value == value && it.at > fault).map(|it| it.at)
     };
-    let (detected, elected) = match cluster.system {
+    let (detected, elected) = match stage.system {
         _ if old == new => {
             let restarted = log.messages("starting PostgreSQL").next();
             (restarted, restarted)

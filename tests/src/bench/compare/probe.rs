@@ -14,8 +14,9 @@ use tokio::sync::oneshot;
 use tokio::time::sleep;
 use tokio_postgres::{Client, Error, SimpleQueryMessage};
 
-use crate::bench::cluster::{Cluster, ROLE, connect};
+use crate::bench::load::{ROLE, connect};
 use crate::client::in_namespace;
+use crate::cluster::Cluster;
 use crate::network::{Host, NODES};
 use crate::system::time::Timestamp;
 
@@ -54,7 +55,8 @@ impl Probe {
     /// Creates the probe's table.
     pub fn create_table(cluster: &Cluster, primary: Host) -> Result<()> {
         cluster
-            .query(primary, &format!("SET ROLE {ROLE}; CREATE TABLE probe (id bigint PRIMARY KEY)"))
+            .node(primary)
+            .query(&format!("SET ROLE {ROLE}; CREATE TABLE probe (id bigint PRIMARY KEY)"))
             .map(drop)
     }
 
@@ -63,7 +65,7 @@ impl Probe {
         let shared =
             Arc::new(Shared { next_id: AtomicI64::new(Timestamp::now().0), commits: Mutex::default() });
         let ((stop, stopped), same) = (oneshot::channel(), shared.clone());
-        let thread = in_namespace(cluster.etcd.namespace.clone(), move || async move {
+        let thread = in_namespace(cluster.etcd().namespace.clone(), move || async move {
             for host in NODES {
                 tokio::spawn(follow(host, same.clone()));
             }
@@ -89,7 +91,7 @@ impl Probe {
 pub fn count_lost(cluster: &Cluster, primary: Host, commits: &[Commit]) -> Result<u64> {
     let ids: Vec<String> = commits.iter().map(|commit| commit.id.to_string()).collect();
     let missing = format!("SELECT unnest('{{{}}}'::bigint[]) EXCEPT SELECT id FROM probe", ids.join(","));
-    Ok(cluster.query(primary, &missing)?.len() as u64)
+    Ok(cluster.node(primary).query(&missing)?.len() as u64)
 }
 
 async fn follow(host: Host, shared: Arc<Shared>) {

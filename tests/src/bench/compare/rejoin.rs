@@ -3,19 +3,17 @@
 //! Both begin when the old primary has been fenced and the network is repaired. Both end when it streams from the new
 //! primary and has replayed all WAL.
 
-use std::thread::sleep;
-use std::time::{Duration, Instant};
-
 use anyhow::{Context, Result, ensure};
 
 use super::results::{Sample, named};
 use super::row::REJOIN_PHASES;
 use super::stage::Stage;
 use super::timeline::{Timeline, clock, split};
-use crate::bench::cluster::{Cluster, RECOVERY_TIMEOUT, others};
+use crate::bench::load::{self, RECOVERY_TIMEOUT};
+use crate::cluster::Cluster;
 use crate::host::Service;
+use crate::lab::shell::{poll, poll_until};
 use crate::network::{Host, Rule};
-use crate::supervisor::protocol::Request;
 use crate::system::processes::{Signal, Target};
 use crate::system::time::Timestamp;
 
@@ -29,7 +27,7 @@ const BULK_LOAD: &str = "INSERT INTO bulk SELECT generate_series(1, 2000000000),
 pub fn by_agent(stage: &Stage) -> Result<Sample> {
     let cluster = stage.cluster;
     let old = isolate_during_load(stage)?;
-    let start = cluster.lab.set_rules(Vec::new())?;
+    let start = cluster.lab().set_rules(Vec::new())?;
     let new = new_primary(cluster, old)?;
     let end = wait_for_replay(cluster, new, &old.to_string())?;
     let log = Timeline::read(cluster, old, start, end);
@@ -45,20 +43,20 @@ pub fn by_agent(stage: &Stage) -> Result<Sample> {
 pub fn directly(stage: &Stage) -> Result<Sample> {
     let cluster = stage.cluster;
     let old = isolate_during_load(stage)?;
-    cluster.lab.request(Request::Service(old, Service::Agent, false))?;
-    cluster.lab.signal(old, &[Target::Agent], Signal::Kill)?;
+    cluster.lab().set_enabled(old, Service::Agent, false)?;
+    cluster.lab().signal(old, &[Target::Agent], Signal::Kill)?;
     // The guard may have exited with PostgreSQL.
-    let _ = cluster.lab.signal(old, &[Target::Guard], Signal::Kill);
+    let _ = cluster.lab().signal(old, &[Target::Guard], Signal::Kill);
     let sample = run_steps(cluster, old);
-    let stopped = cluster.shell(old).try_run(&["pg_ctl", "stop", "-m", "fast", "-t", "300"]);
-    cluster.lab.request(Request::Service(old, Service::Agent, true))?;
+    let stopped = cluster.node(old).try_run(&["pg_ctl", "stop", "-m", "fast", "-t", "300"]);
+    cluster.lab().set_enabled(old, Service::Agent, true)?;
     stopped.and(sample)
 }
 
 fn run_steps(cluster: &Cluster, old: Host) -> Result<Sample> {
-    let shell = cluster.shell(old);
+    let shell = cluster.node(old);
     let run = |script: &str| shell.spawn(&["sh", "-ec", script])?.wait(RECOVERY_TIMEOUT)?.checked();
-    let start = cluster.lab.set_rules(Vec::new())?;
+    let start = cluster.lab().set_rules(Vec::new())?;
     // `wal_keep_size` preserves the WAL that `pg_rewind` reads.
     let recovery = shell.spawn(&[
         "sh",
@@ -66,7 +64,7 @@ fn run_steps(cluster: &Cluster, old: Host) -> Result<Sample> {
         "rm -f data/postmaster.pid; postgres --single -c wal_keep_size=1TB template1",
     ])?;
     let new = new_primary(cluster, old)?;
-    cluster.query(new, "CHECKPOINT")?;
+    cluster.node(new).query("CHECKPOINT")?;
     recovery.wait(RECOVERY_TIMEOUT)?.checked().context("crash recovery")?;
     let recovered = Timestamp::now();
     let source = new.address();
@@ -96,24 +94,24 @@ fn sample(old: Host, new: Host, start: Timestamp, marks: [Timestamp; 2], end: Ti
 fn isolate_during_load(stage: &Stage) -> Result<Host> {
     let cluster = stage.cluster;
     let table = "DROP TABLE IF EXISTS bulk; CREATE TABLE bulk (id int, filler text)";
-    cluster.query(cluster.wait_until_healthy()?, table)?;
+    cluster.node(load::wait_caught_up(cluster)?).query(table)?;
     let (old, _) = stage.prepare(|_| Ok(None::<()>))?;
     let bytes = WAL_PER_SCALE * u64::from(stage.scale);
-    let goal = cluster.value(old, &format!("SELECT pg_current_wal_lsn() + {bytes}"))?;
-    let mut load = cluster.shell(old).spawn_sql("postgres", &[BULK_LOAD])?;
-    poll("the bulk load", || {
+    let goal = cluster.node(old).value(&format!("SELECT pg_current_wal_lsn() + {bytes}"))?;
+    let mut load = cluster.node(old).spawn_sql("postgres", &[BULK_LOAD])?;
+    poll_until("the bulk load", RECOVERY_TIMEOUT, || {
         ensure!(load.is_running(), "the bulk load ended: {}", load.text());
-        Ok((cluster.value(old, &format!("SELECT pg_current_wal_lsn() >= '{goal}'"))? == "t").then_some(()))
+        Ok(cluster.node(old).value(&format!("SELECT pg_current_wal_lsn() >= '{goal}'"))? == "t")
     })?;
-    cluster.lab.set_rules(Rule::isolate(old))?;
-    poll("fencing", || Ok((!load.is_running()).then_some(())))?;
+    cluster.lab().set_rules(Rule::isolate(old))?;
+    poll_until("fencing", RECOVERY_TIMEOUT, || Ok(!load.is_running()))?;
     Ok(old)
 }
 
 fn new_primary(cluster: &Cluster, old: Host) -> Result<Host> {
     let is_primary =
-        |host: &Host| cluster.value(*host, "SELECT pg_is_in_recovery()").is_ok_and(|value| value == "f");
-    poll("a new primary", || Ok(others(old).into_iter().find(is_primary)))
+        |host: &Host| cluster.node(*host).value("SELECT pg_is_in_recovery()").is_ok_and(|value| value == "f");
+    poll("a new primary", RECOVERY_TIMEOUT, || Ok(old.others().into_iter().find(is_primary)))
 }
 
 /// Returns the time at which `standby` streams from `primary` and has replayed its WAL.
@@ -124,18 +122,6 @@ fn wait_for_replay(cluster: &Cluster, primary: Host, standby: &str) -> Result<Ti
          AND state = 'streaming' AND backend_start > now() AND pg_current_wal_lsn() - replay_lsn < 65536) \
          LOOP PERFORM pg_sleep(0.02), pg_stat_clear_snapshot(); END LOOP; END $$"
     );
-    cluster.query(primary, &wait).with_context(|| format!("wait until {standby} has caught up"))?;
+    cluster.node(primary).query(&wait).with_context(|| format!("wait until {standby} has caught up"))?;
     Ok(Timestamp::now())
-}
-
-/// Unlike the lab's usual waits, this polls often enough for a measurement, and stops at the first error.
-fn poll<T>(description: &str, mut probe: impl FnMut() -> Result<Option<T>>) -> Result<T> {
-    let started = Instant::now();
-    loop {
-        if let Some(value) = probe()? {
-            return Ok(value);
-        }
-        ensure!(started.elapsed().as_secs() < RECOVERY_TIMEOUT, "timed out waiting for {description}");
-        sleep(Duration::from_millis(50));
-    }
 }

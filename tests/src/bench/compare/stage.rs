@@ -6,7 +6,9 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 
-use crate::bench::cluster::Cluster;
+use crate::bench::load::{quorum_primary, wait_caught_up};
+use crate::bench::system::System;
+use crate::cluster::Cluster;
 use crate::network::Host;
 
 const ATTEMPTS: u32 = 3;
@@ -14,6 +16,7 @@ const ATTEMPTS: u32 = 3;
 /// A cluster, and the options that define its state before a fault.
 pub struct Stage<'a> {
     pub cluster: &'a Cluster,
+    pub system: System,
     /// pgbench's scale, which also sizes the bulk load.
     pub scale: u32,
     /// The time for which the load runs before the fault.
@@ -28,7 +31,7 @@ impl Stage<'_> {
     pub fn prepare<T>(&self, start_load: impl Fn(Host) -> Result<Option<T>>) -> Result<(Host, Option<T>)> {
         let mut attempt = 1;
         loop {
-            match self.settle(self.cluster.wait_until_healthy()?, &start_load) {
+            match self.settle(wait_caught_up(self.cluster)?, &start_load) {
                 Err(error) if attempt < ATTEMPTS => {
                     eprintln!("  disturbed before the fault; starting again: {error:#}")
                 }
@@ -44,13 +47,17 @@ impl Stage<'_> {
         start_load: impl Fn(Host) -> Result<Option<T>>,
     ) -> Result<(Host, Option<T>)> {
         let (cluster, healthy) = (self.cluster, Instant::now());
-        cluster.place_etcd_leader(primary, self.faults_etcd_leader)?;
-        cluster.checkpoint(primary)?;
+        cluster.etcd().wait_until_complete()?;
+        cluster.etcd().place_leader(primary, self.faults_etcd_leader)?;
+        // The standbys write restartpoints, so that a run does not depend on earlier ones.
+        for host in [primary].into_iter().chain(primary.others()) {
+            cluster.node(host).query("CHECKPOINT")?;
+        }
         let load = start_load(primary)?;
         let warm_up = if load.is_some() { self.warm_up } else { Duration::ZERO };
-        sleep(warm_up.max(cluster.system.settling_time().saturating_sub(healthy.elapsed())));
-        ensure!(cluster.healthy_primary()? == primary, "{primary} is no longer the primary");
-        ensure!((cluster.etcd.leader()? == primary) == self.faults_etcd_leader, "etcd's leader has moved");
+        sleep(warm_up.max(self.system.settling_time().saturating_sub(healthy.elapsed())));
+        ensure!(quorum_primary(cluster)? == primary, "{primary} is no longer the primary");
+        ensure!((cluster.etcd().leader()? == primary) == self.faults_etcd_leader, "etcd's leader has moved");
         Ok((primary, load))
     }
 

@@ -1,9 +1,8 @@
 //! Reads the times of events from the logs of a host, and splits an interval at such times.
 
-use std::fs;
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use crate::bench::cluster::Cluster;
+use crate::cluster::Cluster;
 use crate::network::Host;
 use crate::system::time::Timestamp;
 
@@ -18,9 +17,8 @@ impl Timeline {
         let now = Timestamp::now();
         let wall = wall_clock(now);
         let mut lines = Vec::new();
-        for file in ["agent.log", "postgres/data.run/postgres.log"] {
-            let bytes = fs::read(cluster.directory(host).join(file)).unwrap_or_default();
-            for line in String::from_utf8_lossy(&bytes).lines() {
+        for log in [cluster.node(host).log(), cluster.node(host).postgres_log()] {
+            for line in log.lines() {
                 let at = time_of_day(line).map(|time| Timestamp(now.0 - (wall - time).rem_euclid(DAY)));
                 lines.extend(at.filter(|at| (from..=to).contains(at)).map(|at| (at, line.to_owned())));
             }

@@ -2,7 +2,8 @@
 
 use std::collections::BTreeMap;
 use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
+use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use anyhow::{Context, Result};
@@ -11,8 +12,12 @@ use rustix::param::{clock_ticks_per_second, page_size};
 use tokio::task::LocalSet;
 
 use crate::client::http;
-use crate::patroni::cluster::{Cluster, retry};
+use crate::cluster::TIMEOUT;
+use crate::lab::Lab;
+use crate::lab::shell::retry;
+use crate::network::CLIENT;
 use crate::system::command::ChildGuard;
+use crate::system::paths;
 
 const CLIENT_PORTS: [u16; 3] = [23_791, 23_792, 23_793];
 
@@ -33,7 +38,9 @@ pub const REQUEST_COUNTERS: [(&str, &str, &str); 8] = [
 
 /// The client addresses, starting at member `first`. Agents that list them in turn spread their connections evenly.
 pub fn endpoints(first: usize) -> Vec<String> {
-    (first..first + CLIENT_PORTS.len()).map(|at| format!("127.0.0.1:{}", CLIENT_PORTS[at % 3])).collect()
+    (first..first + CLIENT_PORTS.len())
+        .map(|at| format!("{}:{}", CLIENT.address(), CLIENT_PORTS[at % 3]))
+        .collect()
 }
 
 /// A client for the benchmark's own requests.
@@ -85,26 +92,37 @@ pub struct Rates {
 
 impl Etcd {
     /// Starts the members with empty databases, and waits for a quorum.
-    pub fn start(cluster: &Cluster, program: &Path) -> Result<Etcd> {
+    pub fn start(lab: &Lab) -> Result<Etcd> {
+        let root = paths::lab_dir(&lab.name);
         let peer = |port: u16| format!("http://127.0.0.1:{}", port + 10);
         let all = CLIENT_PORTS.map(|port| format!("{port}={}", peer(port))).join(",");
         let start = |port: &u16| {
-            let (client, peer) = (format!("http://127.0.0.1:{port}"), peer(*port));
+            let (client, peer) = (format!("http://{}:{port}", CLIENT.address()), peer(*port));
             let arguments = format!(
                 "--name {port} --data-dir fleet-etcd/{port} --listen-client-urls {client} --advertise-client-urls {client} \
                  --listen-peer-urls {peer} --initial-advertise-peer-urls {peer} --initial-cluster {all} \
                  --pre-vote=true --logger zap --log-level error"
             );
-            cluster.start(cluster.program(program, &arguments), "fleet-etcd")
+            let log = fs::File::options()
+                .create(true)
+                .append(true)
+                .open(root.join(format!("{CLIENT}/etcd.log")))?;
+            let mut etcd = Command::new(root.join("bin/etcd"));
+            etcd.args(arguments.split(' '))
+                .current_dir(&root)
+                .stdin(Stdio::null())
+                .stdout(Stdio::null())
+                .stderr(log);
+            Ok(ChildGuard(etcd.spawn().context("start etcd")?))
         };
         let members = CLIENT_PORTS.iter().map(start).collect::<Result<_>>()?;
-        let etcd = Etcd { members, directory: cluster.directory.join("fleet-etcd") };
+        let etcd = Etcd { members, directory: root.join("fleet-etcd") };
         for endpoint in endpoints(0) {
             let read = async || {
                 let client = Client::new(Config::new([endpoint.clone()]))?;
                 Ok(client.range(Keys::one("health"), Instant::now() + SETUP_TIMEOUT).await?)
             };
-            retry(|| in_runtime(read())).with_context(|| format!("start etcd at {endpoint}"))?;
+            retry(&format!("etcd at {endpoint}"), TIMEOUT, || in_runtime(read()))?;
         }
         Ok(etcd)
     }

@@ -16,10 +16,10 @@ use anyhow::{Context, Result};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use tokio::time::{sleep, timeout};
 
-use crate::lab::{Lab, Options};
-use crate::patroni::cluster;
-use crate::patroni::sample::Sample;
-use crate::system::{packages, paths};
+use crate::lab::Options;
+use crate::network::{CLIENT, enter};
+use crate::patroni::sample::{Members, Sample};
+use crate::system::packages;
 use emulator::Fleet;
 use etcd::{Etcd, Rates, in_runtime};
 use profile::Profile;
@@ -47,35 +47,36 @@ pub fn run(arguments: &Arguments, options: &Options) -> Result<bool> {
     setrlimit(Resource::Nofile, Rlimit { current: maximum, maximum })
         .context("raise the limit of open files")?;
     packages::check()?;
-    let lab = Lab::start_powered_off(options)?;
-    let program = paths::lab_dir(&lab.name).join("bin/etcd");
-    let mut is_faithful = false;
-    let tables = cluster::with(&lab, "fleet", Sample::Plain, |cluster| {
-        let start_etcd = || Etcd::start(cluster, &program);
-        let recordings = profile::record(cluster, &start_etcd()?, &arguments.profiles)?;
-        let (mut comparisons, mut rows, mut failures) = (Vec::new(), Vec::new(), String::new());
-        for (profile, (traffic, real)) in arguments.profiles.iter().zip(&recordings) {
-            eprintln!("{profile}: emulating one cluster");
-            let etcd = start_etcd()?;
-            comparisons.push((*profile, real.clone(), in_runtime(emulate_one(&etcd, traffic))?));
-            drop(etcd);
-            for &clusters in &arguments.clusters {
-                eprintln!("{profile}: emulating {clusters} clusters");
-                let length = Duration::from_secs(arguments.seconds);
-                match in_runtime(measure(&start_etcd()?, (*profile, traffic), clusters, length)) {
-                    Ok(row) => rows.push(row),
-                    // A fleet that is too large for the machine must not cost the other results.
-                    Err(error) => {
-                        failures += &format!("\n{clusters} {profile} was not measured: {error:#}\n")
-                    }
-                }
+    Sample::Plain.run("fleet", options, |members| {
+        let network = members.cluster.lab().namespace(CLIENT)?;
+        let run = || enter(&network).and_then(|()| measure_all(members, arguments));
+        std::thread::scope(|threads| threads.spawn(run).join())
+            .unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+    })
+}
+
+/// Runs in the client host's network namespace, as do etcd and the emulated members.
+fn measure_all(members: &Members, arguments: &Arguments) -> Result<bool> {
+    let start_etcd = || Etcd::start(members.cluster.lab());
+    let recordings = profile::record(members, &start_etcd()?, &arguments.profiles)?;
+    let (mut comparisons, mut rows, mut failures) = (Vec::new(), Vec::new(), String::new());
+    for (profile, (traffic, real)) in arguments.profiles.iter().zip(&recordings) {
+        eprintln!("{profile}: emulating one cluster");
+        let etcd = start_etcd()?;
+        comparisons.push((*profile, real.clone(), in_runtime(emulate_one(&etcd, traffic))?));
+        drop(etcd);
+        for &clusters in &arguments.clusters {
+            eprintln!("{profile}: emulating {clusters} clusters");
+            let length = Duration::from_secs(arguments.seconds);
+            match in_runtime(measure(&start_etcd()?, (*profile, traffic), clusters, length)) {
+                Ok(row) => rows.push(row),
+                // A fleet that is too large for the machine must not cost the other results.
+                Err(error) => failures += &format!("\n{clusters} {profile} was not measured: {error:#}\n"),
             }
         }
-        let comparison;
-        (comparison, is_faithful) = report::comparison(&comparisons);
-        Ok(format!("{}{failures}\n{comparison}", report::fleets(&rows)))
-    })?;
-    print!("{tables}");
+    }
+    let (comparison, is_faithful) = report::comparison(&comparisons);
+    print!("{}{failures}\n{comparison}", report::fleets(&rows));
     Ok(is_faithful)
 }
 

@@ -10,8 +10,9 @@ use serde_json::{Value, json};
 
 use super::etcd::{Etcd, Rates, endpoints, in_runtime};
 use super::traffic::{Timing, Traffic, observe};
-use crate::patroni::cluster::{Cluster, request, retry};
-use crate::patroni::sample::{MEMBERS, PASSWORD, port};
+use crate::cluster::{Node, TIMEOUT};
+use crate::lab::shell::wait_until;
+use crate::patroni::sample::{Members, data_dir, port};
 
 /// The time in which a change of the settings stops causing traffic of its own.
 const SETTLING_TIME: Duration = Duration::from_secs(3);
@@ -44,47 +45,44 @@ impl fmt::Display for Profile {
 }
 
 /// Runs one real cluster with continuous writes, and records its traffic in each profile.
-pub fn record(cluster: &Cluster, etcd: &Etcd, profiles: &[Profile]) -> Result<Vec<(Traffic, Rates)>> {
-    cluster.edit(|file| {
-        let first = MEMBERS.iter().position(|member| file["name"] == *member).unwrap_or_default();
-        file["etcd3"] = json!({"hosts": endpoints(first)});
-        if let Some(dynamic) = file["bootstrap"]["dcs"].as_object_mut() {
-            dynamic.retain(|key, _| key == "postgresql");
-        }
-    })?;
-    let _agents = cluster.start_agents()?;
-    let leader = cluster.wait_for_all()?;
+pub fn record(members: &Members, etcd: &Etcd, profiles: &[Profile]) -> Result<Vec<(Traffic, Rates)>> {
+    members
+        .cluster
+        .dcs(json!({"ttl": null, "loop_wait": null, "retry_timeout": null, "maximum_lag_on_failover": null}));
+    for (first, node) in members.nodes.iter().enumerate() {
+        node.configure(json!({"etcd3": {"host": null, "hosts": endpoints(first)}}));
+    }
+    let leader = members.start_agents()?;
     // Members publish their WAL positions only while these advance.
-    let script = cluster.directory.join("writes.sql");
-    fs::write(&script, "CREATE TABLE writes ();\nINSERT INTO writes DEFAULT VALUES \\watch 0.2\n")?;
-    let mut psql = cluster.program("psql", &format!("-X -h 127.0.0.1 -p {} -U postgres -f", port(&leader)));
-    psql.arg(script).env("PGPASSWORD", PASSWORD);
-    let _writer = cluster.start(psql, "writes")?;
+    fs::write(
+        leader.home().join("writes.sql"),
+        "CREATE TABLE writes ();\nINSERT INTO writes DEFAULT VALUES \\watch 0.2\n",
+    )?;
+    let mut writer =
+        leader.spawn(&["sh", "-c", &format!("psql -Xw -p {} -h $PWD/data -f writes.sql", port(leader))])?;
 
     let record_one = |profile: &Profile| {
         eprintln!("{profile}: recording a real cluster");
-        let timing = apply(cluster, &leader, *profile)?;
+        let timing = apply(leader, *profile)?;
         std::thread::sleep(SETTLING_TIME);
         let recording = in_runtime(observe(etcd, "/service/batman/", timing))?;
-        ensure!(cluster.wait_for_all()? == leader, "the real cluster failed over; use a quieter machine");
+        ensure!(writer.is_running(), "the writer has ended: {}", writer.text());
+        ensure!(members.wait_for_all()? == leader, "the real cluster failed over; use a quieter machine");
         Ok(recording)
     };
     profiles.iter().map(record_one).collect()
 }
 
 /// Changes the cluster's settings, and returns the timing that the leader has derived from them.
-fn apply(cluster: &Cluster, leader: &str, profile: Profile) -> Result<Timing> {
+fn apply(leader: &Node, profile: Profile) -> Result<Timing> {
     let mode = if profile.is_quorum { json!("quorum") } else { json!(false) };
-    let response =
-        request(leader, &format!("PATCH /config {}", json!({"synchronous_mode": mode, "ttl": profile.ttl})))?;
+    let response = leader.rest("PATCH", "/config", json!({"synchronous_mode": mode, "ttl": profile.ttl}))?;
     ensure!(response.code == 200, "the agent refused the profile {profile}: {}", response.text);
-    retry(|| {
-        let waits = !cluster.sql(leader, "SHOW synchronous_standby_names")?.is_empty();
-        ensure!(waits == profile.is_quorum, "the replication mode has not changed");
-        Ok(())
+    wait_until("the new replication mode", TIMEOUT, || {
+        Ok(leader.value("SHOW synchronous_standby_names")?.is_empty() != profile.is_quorum)
     })?;
     // The journal has the core's configuration, with all durations in microseconds.
-    let journal = fs::read_to_string(cluster.directory.join(format!("data/{leader}.run/journal.jsonl")))?;
+    let journal = fs::read_to_string(data_dir(leader).with_extension("run").join("journal.jsonl"))?;
     let config = journal.lines().rev().find_map(|line| {
         let line: Value = serde_json::from_str(line).ok()?;
         line.get("config").or_else(|| line.pointer("/start/config")).cloned()

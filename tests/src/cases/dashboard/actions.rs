@@ -63,7 +63,7 @@ pub(super) fn switchover_and_pause(cluster: &Cluster) -> Result<()> {
     cluster.start::<3>()?;
     cluster.wait_electable(&[&second])?;
     let (_proxy, prefix) = (start_proxy(cluster, &third)?, format!("{}/db", proxy_origin()));
-    let browser = Browser::start(&cluster.lab())?;
+    let browser = Browser::start(cluster.lab())?;
     browser.open(&format!("{prefix}/ui/"))?;
     browser.wait_text("#verdict", &["Healthy"])?;
 
@@ -145,7 +145,7 @@ pub(super) fn cross_site(cluster: &Cluster) -> Result<()> {
     let [primary, standby] = cluster.start()?;
     cluster.wait_electable(&[&standby])?;
     let _proxy = start_proxy(cluster, &primary)?;
-    let browser = Browser::start(&cluster.lab())?;
+    let browser = Browser::start(cluster.lab())?;
     assert_refused(&browser, &proxy_origin(), &primary)?;
 
     let frame = "const frame = Object.assign(document.createElement('iframe'), {src: arguments[0]});

@@ -15,7 +15,7 @@ pub(super) fn origin(node: &Node) -> String {
 
 /// Starts a browser on the dashboard of `node`.
 pub(super) fn open(cluster: &Cluster, node: &Node) -> Result<Browser> {
-    let browser = Browser::start(&cluster.lab())?;
+    let browser = Browser::start(cluster.lab())?;
     browser.open(&format!("{}/ui", origin(node)))?;
     Ok(browser)
 }

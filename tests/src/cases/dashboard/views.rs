@@ -9,7 +9,6 @@ use crate::cases::managed_etcd::manage;
 use crate::client::browser::Browser;
 use crate::host::Service;
 use crate::network::CLIENT;
-use crate::supervisor::protocol::Request;
 
 /// Leaves the picture for the README as `dashboard.png`.
 pub(super) fn failover(cluster: &Cluster) -> Result<()> {
@@ -112,7 +111,7 @@ pub(super) fn outages(cluster: &Cluster) -> Result<()> {
     cluster.wait_healthy()?;
     cluster.wait_electable(&[&first])?;
 
-    cluster.lab().request(Request::Service(CLIENT, Service::Etcd, false))?;
+    cluster.lab().set_enabled(CLIENT, Service::Etcd, false)?;
     cluster.lab().signal(CLIENT, &[Target::Etcd], Signal::Kill)?;
     browser
         .wait_text("#verdict", &["Critical", "h2 is the primary", "has not reached etcd", "failsafe mode"])?;
@@ -147,7 +146,7 @@ pub(super) fn witness(cluster: &Cluster) -> Result<()> {
         json!({"postgresql": null, "bootstrap": null, "watchdog": null, "primacy": {"witness": true}}),
     );
     cluster.start::<2>()?;
-    cluster.lab().request(Request::Service(witness.host, Service::Agent, true))?;
+    cluster.lab().set_enabled(witness.host, Service::Agent, true)?;
     etcd.wait_until_complete()?;
     let browser = open(cluster, &witness)?;
     browser.wait_text(&chain(&[&witness]), &["Witness", "Runs etcd only"])?;

@@ -1,42 +1,40 @@
 //! Runs Patroni on the nodes, with the configuration files of their agents.
 
-use std::process::Command;
-
 use anyhow::{Result, ensure};
 use serde_json::json;
 
 use super::load::query;
 use crate::cases::harness::{Cluster, Job, Node, TIMEOUT, wait_until};
 use crate::patroni::ctl::PYTHON;
-use crate::patroni::install::python_tools;
-use crate::system::command::capture;
-use crate::system::paths;
+use crate::patroni::install::Installation;
 
 const DAEMON: &str =
     "import os; open('patroni.pid', 'w').write(str(os.getpid())); from patroni.__main__ import main; main()";
-const CTL: &str = "from patroni.ctl import ctl; ctl()";
 
 /// Patroni, installed in a lab.
 pub struct Patroni {
-    environment: String,
+    installation: Installation,
     running: Vec<(Node, Job)>,
 }
 
 impl Patroni {
     /// Installs Patroni where the user postgres can read it, and shortens its intervals.
     pub fn install(cluster: &Cluster) -> Result<Patroni> {
-        let directory = paths::lab_dir(&cluster.lab().name).join("python");
-        let mut copy = Command::new("cp");
-        copy.arg("-r").arg(python_tools()?).arg(&directory);
-        capture(copy)?;
         cluster.dcs(json!({ "ttl": 30, "loop_wait": 1, "retry_timeout": 10 }));
-        Ok(Patroni { environment: format!("PYTHONPATH={}", directory.display()), running: Vec::new() })
+        Ok(Patroni { installation: Installation::copy_into(cluster.lab())?, running: Vec::new() })
     }
 
     /// Starts Patroni on the nodes, and waits until the others stream from the first.
     pub fn start(&mut self, nodes: &[&Node]) -> Result<()> {
         for (index, node) in nodes.iter().enumerate() {
-            let job = node.spawn(&["env", &self.environment, PYTHON, "-c", DAEMON, &node.config_file()])?;
+            let job = node.spawn(&[
+                "env",
+                &self.installation.environment(),
+                PYTHON,
+                "-c",
+                DAEMON,
+                &node.config_file(),
+            ])?;
             self.running.push(((*node).clone(), job));
             if index == 0 {
                 self.explain(node.wait_ok("/primary"))?;
@@ -61,9 +59,7 @@ impl Patroni {
 
     /// Runs `patronictl`.
     pub fn ctl(&self, node: &Node, args: &str) -> Result<()> {
-        let program = ["env", &self.environment, PYTHON, "-c", CTL, "-c", &node.config_file()];
-        let output = node.run(&program.into_iter().chain(args.split(' ')).collect::<Vec<_>>());
-        let output = self.explain(output)?;
+        let output = self.explain(self.installation.ctl(node, args))?;
         ensure!(output.contains("Success"), "patronictl {args}: {output}");
         Ok(())
     }

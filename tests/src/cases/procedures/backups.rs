@@ -166,7 +166,7 @@ pub fn bootstrap_beside_old_cluster(cluster: &Cluster) -> Result<()> {
     let [_, new, standby] = cluster.nodes();
     site.archive.flush(&old, TIMEOUT)?;
     deployment::init(&new, &[])?.checked()?;
-    new.configure(json!({"bootstrap": {"dcs": {"postgresql": deployment::archiving(&site.archive)}}}));
+    new.configure(json!({"bootstrap": {"dcs": {"postgresql": site.archive.settings()}}}));
     restore_on(&site, &new, None);
     new.start()?;
     new.wait_ok("/primary")?;

@@ -37,7 +37,7 @@ impl Deployment {
         let tool = if postgres::major()? <= 15 { Tool::PgBackRest } else { Tool::Cp };
         let archive = Archive::create(&cluster.lab().name, tool)?;
         init(&nodes[0], &external.map_or(Vec::new(), |address| vec!["--etcd", address]))?.checked()?;
-        nodes[0].configure(json!({"bootstrap": {"dcs": {"postgresql": archiving(&archive)}}}));
+        nodes[0].configure(json!({"bootstrap": {"dcs": {"postgresql": archive.settings()}}}));
         nodes[0].start()?;
         nodes[0].wait_ok("/primary")?;
         archive.initialize(&nodes[0])?;
@@ -117,14 +117,6 @@ impl Deployment {
 fn difference(found: &Rows, expected: &Rows) -> String {
     let (missing, extra) = ((expected - found).len(), (found - expected).len());
     format!("{missing} of {} rows are missing, and {extra} are extra", expected.len())
-}
-
-/// The `postgresql` section of the dynamic configuration that backups.md gives.
-pub fn archiving(archive: &Archive) -> Value {
-    json!({
-        "parameters": {"archive_mode": "on", "archive_command": archive.archive_command()},
-        "recovery_conf": {"restore_command": archive.restore_command()},
-    })
 }
 
 /// Runs `primacy init`. The agent is not started, so the file can still be changed with [`Node::configure`].

@@ -195,7 +195,7 @@ pub fn other_files(cluster: &Cluster) -> Result<()> {
 
     println!("  the former primary runs out of space, and stops before etcd does");
     fill(a)?;
-    expect(c, &[("warning cluster.members h1", "PostgreSQL does not start: the volume of")])?;
+    expect(c, &[("warning cluster.members h1", "is full, so this standby stays stopped")])?;
     ledger.write(c)?;
     etcdctl(a, &["put", "/lab/key", "value"])?.checked()?;
     a.sh("rm volume/other.*")?;

@@ -48,7 +48,7 @@ impl Sites {
             )?;
         }
         deployment::init(&west, &["--scope", "west"])?.checked()?;
-        let mut postgresql = if archives { deployment::archiving(&deployment.archive) } else { json!({}) };
+        let mut postgresql = if archives { deployment.archive.settings() } else { json!({}) };
         postgresql["pg_hba"] = hba;
         let upstream = json!({"host": east.each_ref().map(|node| node.host.address())});
         west.configure(

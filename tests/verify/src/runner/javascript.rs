@@ -10,7 +10,7 @@ use crate::system::drivers;
 use crate::system::packages::{self, Requirement};
 use crate::system::paths;
 
-const ASSETS: &str = "agent/src/api/ui/assets";
+const ASSETS: &str = "agent/service/src/api/ui/assets";
 
 /// These versions run on the Node.js 18 of Debian 12.
 const PACKAGES: [&str; 3] = ["eslint@9.39.5", "@eslint/js@9.39.5", "typescript@5.9.3"];

@@ -12,6 +12,7 @@ mod released;
 mod results;
 mod schedule;
 mod scripts;
+mod semver;
 mod steps;
 
 pub use schedule::{resume, run};

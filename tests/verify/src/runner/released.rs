@@ -22,27 +22,33 @@ pub(super) fn check_second() -> Result<Command> {
     check(SECOND)
 }
 
+/// Exports a release into `directory`, so that it can share the target directory, and returns its manifest.
+pub(super) fn export(release: Release, directory: &Path) -> Result<Table> {
+    release.export(directory)?;
+    // The current lock file selects the dependency versions that are already compiled.
+    fs::copy(paths::repository().join("Cargo.lock"), directory.join("Cargo.lock"))?;
+    let mut manifest: Table = fs::read_to_string(directory.join("Cargo.toml"))?.parse()?;
+    // A distinct version keeps the old crates' artifacts apart from the current ones.
+    table(table(&mut manifest, "workspace")?, "package")?
+        .insert("version".into(), format!("0.0.0-released-{}", release.commit).into());
+    let current: Table = fs::read_to_string(paths::repository().join("Cargo.toml"))?.parse()?;
+    manifest.insert("profile".into(), current["profile"].clone());
+    fs::write(directory.join("Cargo.toml"), manifest.to_string())?;
+    Ok(manifest)
+}
+
 /// Prepares the exported workspace and returns the `cargo check` command for it.
 fn check(release: Release) -> Result<Command> {
     let (repository, old) =
         (paths::repository(), paths::target().join(format!("callers-{}", release.commit)));
-    release.export(&old)?;
-    // The current lock file selects the dependency versions that are already compiled.
-    fs::copy(repository.join("Cargo.lock"), old.join("Cargo.lock"))?;
-
-    let mut manifest: Table = fs::read_to_string(old.join("Cargo.toml"))?.parse()?;
+    let mut manifest = export(release, &old)?;
     let workspace = table(&mut manifest, "workspace")?;
-    // A distinct version keeps the old crates' artifacts apart from the current ones in the shared target directory.
-    table(workspace, "package")?
-        .insert("version".into(), format!("0.0.0-released-{}", release.commit).into());
     for (name, dependency) in table(workspace, "dependencies")?.iter_mut() {
         if let Some(Value::String(path)) = dependency.get_mut("path") {
             replace_library(&old.join(&*path), name)?;
             *path = repository.join(&*path).display().to_string();
         }
     }
-    let current: Table = fs::read_to_string(repository.join("Cargo.toml"))?.parse()?;
-    manifest.insert("profile".into(), current["profile"].clone());
     fs::write(old.join("Cargo.toml"), manifest.to_string())?;
 
     let mut command = cargo();

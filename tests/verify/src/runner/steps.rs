@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use anyhow::{Result, bail};
 
-use super::{clients, installed, javascript, released, scripts};
+use super::{clients, installed, javascript, released, scripts, semver};
 use Lane::{Background, Foreground, Setup};
 use Mode::{Always, Full, Quick};
 
@@ -119,6 +119,7 @@ const STEPS: &[Step] = &[
     step("docs",        Always, Background,  20, r#"cargo doc --workspace --no-deps --config build.rustdocflags=["-D","warnings"]"#),
     step("old-callers", Full,   Background,  20, "").action(Action::Prepare(released::check_first)).aliases(&["api"]),
     step("callers-127d6a4e", Full, Background, 20, "").action(Action::Prepare(released::check_second)).aliases(&["api", "old-callers"]),
+    step("semver",      Full,   Background,  90, "").action(Action::Prepare(semver::check)),
     step("installed",   Full,   Background,  30, "").action(Action::Prepare(installed::check)),
     step("exhaust",     Quick,  Background,  20, "@primacy-sim exhaust --every 15 switchover failover clean-stop"),
     step("exhaust",     Full,   Background,  30, "@primacy-sim exhaust switchover failover clean-stop"),
@@ -129,6 +130,7 @@ const STEPS: &[Step] = &[
     step("model-bugs",  Full,   Background,  60, "@primacy-model bugs").aliases(&["bugs", "mistakes"]),
 
     step("tests",       Always, Foreground,  30, "cargo test --workspace --no-fail-fast --lib --bins --test rules --test etcd --test guard --test proxy_sockets"),
+    step("properties",  Full,   Foreground,  15, "env PROPTEST_CASES=10000 cargo test --workspace --lib model::").aliases(&["tests"]),
     step("doc-tests",   Always, Foreground,  10, "cargo test --workspace --doc").aliases(&["tests"]),
     step("server",      Quick,  Foreground,  30, "cargo test --workspace --test server -- lifecycle:: sync_mode:: rewind:: loss::").aliases(&["tests"]),
     step("server",      Full,   Foreground,  30, "cargo test --workspace --test server").aliases(&["tests", "server-all"]),

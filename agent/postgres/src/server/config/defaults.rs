@@ -4,8 +4,8 @@
 use crate::datadir::slot_file::has_logical_slot;
 use crate::datadir::volume::is_mount_point;
 use crate::names::BASE_CONF;
-use crate::server::config::parser::parameters_in;
 use crate::settings::{DesiredConfig, Settings};
+use crate::util::parser::parameters_in;
 use crate::util::quoting::quoted;
 use crate::util::syncfs::syncfs_is_reliable;
 use crate::version::Feature;

@@ -9,12 +9,13 @@ use crate::datadir::timelines::TimelineHistory;
 use crate::error::Error;
 use crate::lsn::segment_name;
 use crate::names::SOURCES_CONF;
-use crate::server::process::restore_command::interruptible;
+use crate::process::restore_command::{below_limit, interruptible, keeping_local_wal};
 use crate::settings::{Setup, Upstream};
 use crate::util::files;
 use crate::util::quoting::quoted;
 use crate::version::Feature;
 use std::fmt::Write as _;
+use std::path::Path;
 use tokio::time::Instant;
 
 /// The number of most recent timelines that the `restore_command` filter lists. A longer command could exceed
@@ -96,21 +97,21 @@ impl Setup {
         known && matches!(sources, Sources::Closed)
     }
 
-    /// The user's `restore_command`, wrapped in a filter for the files of `history`. Its placeholders and
-    /// exit status are preserved.
+    /// The user's `restore_command`, wrapped in a filter for the files of `history` and for the `limit` in that file. Its placeholders
+    /// and exit status are preserved.
     pub(crate) async fn restore(
         &self,
         history: &TimelineHistory,
+        limit: Option<&Path>,
         deadline: Instant,
     ) -> Result<String, Error> {
-        match &self.restore_command {
-            Some(command) => Ok(with_history_filter(
-                &interruptible(command),
-                history,
-                self.control(deadline).await?.segment,
-            )),
-            None => Ok(String::new()),
+        let Some(command) = &self.restore_command else { return Ok(String::new()) };
+        let segment = self.control(deadline).await?.segment;
+        let mut command = keeping_local_wal(command);
+        if let Some(limit) = limit {
+            command = below_limit(&command, limit, segment);
         }
+        Ok(with_history_filter(&interruptible(&command), history, segment))
     }
 }
 

@@ -1,12 +1,13 @@
 //! Writes `postgresql.conf` and `pg_ident.conf`, and removes conflicting lines from `postgresql.auto.conf`.
 
+use crate::config::hba_source::ident_source;
 use crate::error::Error;
 use crate::handle::Postgres;
 use crate::names::{BASE_CONF, BASE_IDENT, FULL_DISK_CONF, PATHS_CONF, SLOTS_CONF, SOURCES_CONF, SYNC_CONF};
-use crate::server::config::parser::assignment;
 use crate::server::config::sources::Sources;
 use crate::server::config::sync_standbys::SYNC_PARAMETERS;
 use crate::settings::{DesiredConfig, Settings};
+use crate::util::parser::assignment;
 use crate::util::quoting::quoted;
 use crate::util::{files, permissions};
 use crate::version::Feature;
@@ -51,9 +52,9 @@ impl Postgres {
         }
         permissions::repair(dir);
         self.include_new_external_conf();
-        self.copy_hba_source().await?;
-        self.write_desired_config(&self.startup_config()).await?;
-        self.clean_auto_conf().await?;
+        self.hba.copy_source().await?;
+        self.write_desired_config(&self.hba.startup_config()).await?;
+        self.setup().clean_auto_conf().await?;
         self.setup().write_initial_sync_conf().await?;
         self.setup().write_sources(&Sources::Closed).await
     }
@@ -67,8 +68,8 @@ impl Postgres {
             directory(path).is_some_and(|directory| settings.data_dir.canonicalize().ok() != Some(directory))
         });
         if settings.custom_conf.is_none() && found.is_some() {
-            self.edit_settings(|settings| settings.custom_conf = found.cloned());
-            self.state().default_sockets = None;
+            self.setup.edit(|settings| settings.custom_conf = found.cloned());
+            self.sockets.forget_default();
         }
     }
 
@@ -76,29 +77,35 @@ impl Postgres {
     /// concurrently; the later writer has also read the more recent configuration.
     pub(crate) async fn write_desired_config(&self, config: &DesiredConfig) -> Result<(), Error> {
         self.write_parameters(config).await?;
-        self.write_ident(&config.pg_ident).await?;
-        self.write_hba(&config.pg_hba).await
+        self.setup().write_ident(&config.pg_ident).await?;
+        self.hba.write(&config.pg_hba).await
     }
 
     /// Writes `postgresql.conf`.
     pub(crate) async fn write_parameters(&self, config: &DesiredConfig) -> Result<(), Error> {
-        let (config, sockets) = (&self.without_unknown(config).await, self.sockets(config).await);
-        let ident =
-            if config.pg_ident.is_empty() { self.ident_source() } else { Some(self.setup().ident_path()) };
+        let (config, sockets) =
+            (&self.binaries.without_unknown(config).await, self.sockets.directories(config).await);
+        let ident = if config.pg_ident.is_empty() {
+            ident_source(&self.setup(), &self.requested.for_role())
+        } else {
+            Some(self.setup().ident_path())
+        };
         let (path, text) = (self.setup().run_dir.join(PATHS_CONF), self.setup().paths_conf(&sockets, ident));
         if !files::has_content(&path, &text) {
             files::write(path, text.into_bytes()).await?;
         }
-        let main = self.setup().main_conf(config, &sockets, "", self.is_primary_role());
+        let main = self.setup().main_conf(config, &sockets, "", self.requested.is_primary());
         files::write(self.setup().data_dir.join("postgresql.conf"), main.into_bytes()).await
     }
+}
 
+impl Settings {
     /// Writes the configured lines of `pg_ident.conf`. Without any, the user's own file is kept or restored.
     async fn write_ident(&self, lines: &[String]) -> Result<(), Error> {
         if !lines.is_empty() {
             return self.write_generated_ident(IDENT_HEADER.to_owned() + &lines.join("\n") + "\n").await;
         }
-        let (path, base_ident) = (self.setup().ident_path(), self.setup().data_dir.join(BASE_IDENT));
+        let (path, base_ident) = (self.ident_path(), self.data_dir.join(BASE_IDENT));
         let generated = self.generated_ident().is_some();
         if files::exists(&base_ident)? && (generated || !files::exists(&path)?) {
             files::rename(base_ident, path).await
@@ -111,19 +118,19 @@ impl Postgres {
 
     /// The contents of `pg_ident.conf`, if the agent generated it.
     pub(crate) fn generated_ident(&self) -> Option<String> {
-        let text = files::read(&self.setup().ident_path()).ok().flatten();
+        let text = files::read(&self.ident_path()).ok().flatten();
         text.filter(|text| text.starts_with(IDENT_HEADER))
     }
 
     async fn write_generated_ident(&self, text: String) -> Result<(), Error> {
-        let path = self.setup().ident_path();
+        let path = self.ident_path();
         if files::exists(&path)? && self.generated_ident().is_none() {
-            files::rename(path.clone(), self.setup().data_dir.join(BASE_IDENT)).await?;
+            files::rename(path.clone(), self.data_dir.join(BASE_IDENT)).await?;
         }
         files::write(path, text.into_bytes()).await
     }
 
-    /// Restores `pg_ident.conf` to a state that [`Postgres::generated_ident`] returned earlier.
+    /// Restores `pg_ident.conf` to a state that [`Settings::generated_ident`] returned earlier.
     pub(crate) async fn restore_ident(&self, generated: Option<String>) -> Result<(), Error> {
         match generated {
             Some(text) => self.write_generated_ident(text).await,
@@ -133,13 +140,13 @@ impl Postgres {
 
     /// Removes the parameters that the agent manages from `postgresql.auto.conf`. All other lines stay.
     pub(crate) async fn clean_auto_conf(&self) -> Result<(), Error> {
-        let path = self.setup().data_dir.join("postgresql.auto.conf");
+        let path = self.data_dir.join("postgresql.auto.conf");
         let text = files::read_bytes(&path)?;
         let mut kept = Vec::new();
         for line in text.split_inclusive(|byte| *byte == b'\n') {
             let readable = String::from_utf8_lossy(line);
             let name = name_in(&readable);
-            if is_managed(&readable) || self.setup().synchronous && SYNC_PARAMETERS.contains(&name.as_str()) {
+            if is_managed(&readable) || self.synchronous && SYNC_PARAMETERS.contains(&name.as_str()) {
                 tracing::warn!(
                     parameter = %name,
                     "removing a parameter from postgresql.auto.conf, because the agent manages it"
@@ -153,13 +160,10 @@ impl Postgres {
 
     /// The command line of the postmaster.
     pub(crate) fn argv(&self) -> Vec<OsString> {
-        let settings = self.setup();
-        let program = crate::util::programs::path(&settings.bin_dir, "postgres").into_os_string();
-        vec![program, "-D".into(), settings.data_dir.clone().into_os_string()]
+        let program = crate::util::programs::path(&self.bin_dir, "postgres").into_os_string();
+        vec![program, "-D".into(), self.data_dir.clone().into_os_string()]
     }
-}
 
-impl Settings {
     fn paths_conf(&self, sockets: &[PathBuf], ident: Option<PathBuf>) -> String {
         let hba = quoted(&self.hba_path().to_string_lossy());
         let mut text =

@@ -1,0 +1,67 @@
+//! The configuration: Patroni's YAML file, the dynamic configuration and environment variables, validated and merged
+//! into [`Settings`]. The parser is in [`primacy_config`].
+
+mod address;
+mod allowlist;
+mod client;
+mod commands;
+mod environment;
+mod etcd;
+pub mod hba;
+mod lenient;
+#[cfg(test)]
+mod lenient_tests;
+mod literals;
+pub mod live;
+mod log;
+pub mod log_layout;
+mod managed_etcd;
+pub mod masking;
+mod methods;
+mod passwords;
+pub mod pause;
+mod pgbouncer;
+mod pki;
+mod postgres;
+mod programs;
+mod proxy;
+#[cfg(test)]
+mod reference_tests;
+mod rest;
+mod settings;
+mod slots;
+mod source;
+mod standby_cluster;
+mod storage;
+#[cfg(test)]
+mod tests;
+pub mod unsupported;
+mod watchdog;
+
+use primacy_config::{core_config, errors, files, known, parsed, raw, section, time, timing, unknown, yaml};
+
+pub use address::{Address, Endpoint};
+pub use allowlist::Allowlist;
+pub use client::{ClientOptions, StoreUrl};
+pub use etcd::{Srv, StoreSettings};
+pub use files::is_yaml;
+pub use log::{Log, LogFiles};
+pub use managed_etcd::ManagedEtcd;
+pub use methods::{BootstrapMethod, Method, TARGETS as RECOVERY_TARGETS};
+pub use parsed::is_member_name;
+pub use passwords::Passwords;
+pub use pgbouncer::PgBouncer;
+pub use pki::{Pki, is_host};
+pub use postgres::{ForRole, Login, Postgres};
+pub use primacy_config::tags;
+pub use proxy::{ProxyPorts, ProxySettings, parse_bytes};
+pub use rest::Rest;
+pub use section::{Section, changed, patch};
+pub use settings::{Settings, refuse};
+pub use source::{DEFAULT_PATH, Source};
+pub use standby_cluster::StandbyCluster;
+pub use time::{parse_duration, parse_future_time, parse_time};
+pub use timing::TTL_SECONDS;
+pub use unknown::{KeyWarning, similar};
+pub use watchdog::WatchdogPolicy;
+pub use yaml::document;

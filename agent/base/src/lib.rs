@@ -1,0 +1,19 @@
+//! The agent's settings, host facilities, status, log and HTTP client.
+//!
+//! This crate is a layer of the `primacy` program, and its interface can change in any release. Each module imports only
+//! modules from the rows below it.
+//!
+//! | Modules | Responsibility |
+//! |---|---|
+//! | [`http`], [`telemetry`], [`status`] | the HTTP client; log and journal; state shared with the event loop |
+//! | [`config`], [`host`] | settings; clocks, directories and systemd |
+
+#![allow(missing_docs, rustdoc::private_intra_doc_links, reason = "only the agent uses this crate")]
+
+pub mod config;
+#[doc(hidden)]
+pub mod fixtures;
+pub mod host;
+pub mod http;
+pub mod status;
+pub mod telemetry;

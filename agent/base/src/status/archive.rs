@@ -1,0 +1,52 @@
+//! A member's WAL archive status, for operators and for the other members.
+
+use crate::host::clock::unix_seconds;
+use primacy_core::archive::{Ledger, Segments};
+use serde::{Deserialize, Serialize};
+
+/// The field `archive` of the member key.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct ArchiveStatus {
+    /// The number of local files that are not known to be archived.
+    pub pending_files: u64,
+    /// The total size of the pending segments.
+    pub pending_bytes: u64,
+    /// When the oldest pending file was written, in seconds since 1970.
+    pub pending_since: Option<u64>,
+    /// The number of failed archiving attempts of PostgreSQL and of this agent.
+    pub failures: u64,
+    /// The current problem and its remedy.
+    pub error: Option<String>,
+    /// The files that this member knows to be archived.
+    pub ledger: Ledger,
+    /// The pending segments that this member has.
+    pub held: Segments,
+    /// This member can archive its `held` segments, so other members need not.
+    pub uploads: bool,
+    /// The segments that PostgreSQL has archived on this member with `archive_mode = always`.
+    #[serde(skip_serializing_if = "Segments::is_empty")]
+    pub archived: Segments,
+    /// No command is known that reads the archive.
+    #[serde(skip)]
+    pub unreadable: bool,
+}
+
+impl ArchiveStatus {
+    /// The fields that the REST API shows to operators.
+    pub fn summary(&self) -> serde_json::Value {
+        serde_json::json!({
+            "pending_files": self.pending_files,
+            "pending_bytes": self.pending_bytes,
+            "lag_seconds": self.lag_seconds(),
+            "failures": self.failures,
+            "error": self.error,
+            "unreadable": self.unreadable,
+        })
+    }
+
+    /// The age of the oldest pending file, in seconds.
+    pub fn lag_seconds(&self) -> u64 {
+        self.pending_since.map_or(0, |since| unix_seconds().saturating_sub(since))
+    }
+}

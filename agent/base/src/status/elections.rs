@@ -1,0 +1,202 @@
+//! Records why the leader changed, for `primacy history` and the dashboard.
+//!
+//! The new leader writes the note `elections/N`. The former leader of epoch N adds `elections/N/end` if it knows why its
+//! lease ended, and `elections/N/rejoin` if it follows its successor without discarding WAL.
+
+use super::{Notes, StatusHandle};
+use crate::host::clock::calendar_now;
+use primacy_core::event::Eligibility;
+use primacy_core::instance::Instance;
+use primacy_core::{DataDirId, Epoch, Event, Node, rebuild};
+use serde::{Deserialize, Serialize};
+use serde_json::{Value, json};
+use std::cell::RefCell;
+
+/// The note of a successful election. Earlier releases wrote only `cause`.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Election {
+    /// `switchover`, `failover`, `manual failover`, `leader returned` or `recovery`.
+    pub cause: Option<String>,
+    /// The winner.
+    pub leader: Option<String>,
+    /// When it acquired the lease.
+    pub at: Option<String>,
+    /// The grounds on which it was elected.
+    pub grounds: Option<Eligibility>,
+    /// How it saw the previous lease end: `expired`, `unresponsive` or `released`.
+    pub trigger: Option<String>,
+    /// The last active leader.
+    pub from: Option<String>,
+    /// The data directory with which that member led.
+    pub from_data_dir: Option<DataDirId>,
+    /// The winner became a standby leader, and began no timeline.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub standby_cluster: bool,
+}
+
+/// Turns the core's events into notes.
+#[derive(Default)]
+pub struct Elections(RefCell<Seen>);
+
+#[derive(Default)]
+struct Seen {
+    trigger: Option<&'static str>,
+    claim: Option<(Epoch, Election)>,
+    /// The epoch that this member is giving up, and its reason.
+    ending: Option<(Epoch, &'static str)>,
+    /// This member has discarded WAL since it last led.
+    has_diverged: bool,
+}
+
+impl Elections {
+    /// Publishes the note that `event` completes, if any.
+    pub fn observe(&self, event: &Event, status: &StatusHandle) {
+        let (mut seen, node) = (self.0.borrow_mut(), status.node());
+        seen.remember(event, node.as_deref());
+        if let Some((key, note)) = seen.complete(event, node.as_deref()) {
+            status.note(key, note);
+        }
+        if let Event::Leads { epoch, .. } | Event::Resumed { epoch } = event
+            && status.notes.get().contains_key(&end_key(*epoch))
+        {
+            status.note(end_key(*epoch), json!({}));
+        }
+    }
+}
+
+impl Seen {
+    fn remember(&mut self, event: &Event, node: Option<&Node>) {
+        let ends = |reason| Some((node?.view().epoch(), reason));
+        match event {
+            Event::Lapsed { .. } => self.trigger = Some("expired"),
+            Event::HolderIsSilent { .. } => self.trigger = Some("unresponsive"),
+            Event::SawRelease { .. } => self.trigger = Some("released"),
+            Event::HolderIsBack { .. } | Event::LostElection { .. } => self.trigger = None,
+            Event::Stands { epoch, right, .. } => self.claim = Some((*epoch, self.election(*right, node))),
+            Event::HandsOver { .. } => self.ending = self.ending.or(ends("requested")),
+            Event::LacksRoom { .. } => self.ending = ends("disk_full"),
+            Event::PrimaryHangs { .. } => self.ending = ends("postgres_hung"),
+            Event::PrimaryGivenUp => self.ending = self.ending.or(ends("postgres_failed")),
+            Event::LeaseEnds { .. } => self.ending = ends("lease_not_renewed"),
+            Event::Rewinds { .. } | Event::NotContained { .. } => self.has_diverged = true,
+            Event::SwitchoverRefused { .. } | Event::Resumed { .. } => self.ending = None,
+            Event::Leads { .. } => *self = Seen::default(),
+            _ => {}
+        }
+    }
+
+    fn election(&self, grounds: Eligibility, node: Option<&Node>) -> Election {
+        let last = node.and_then(|node| node.view().rule.as_ref());
+        let stays_standby = |node: &Node| {
+            node.options().standby_cluster && !matches!(node.instance(), Instance::Primary { .. })
+        };
+        let is_rebuilt = |node: &Node| {
+            node.view().epoch() > Epoch(0) && node.view().epoch() == rebuild::last_epoch(node.view())
+        };
+        Election {
+            cause: Some(if node.is_some_and(is_rebuilt) { "recovery" } else { describe(grounds) }.to_owned()),
+            leader: node.map(|node| node.config().me.to_string()),
+            at: None,
+            grounds: Some(grounds),
+            trigger: self.trigger.map(str::to_owned),
+            from: last.map(|record| record.leader.to_string()),
+            from_data_dir: last.map(|record| record.leader_copy),
+            standby_cluster: node.is_some_and(stays_standby),
+        }
+    }
+
+    fn complete(&mut self, event: &Event, node: Option<&Node>) -> Option<(String, Value)> {
+        match event {
+            Event::Took { epoch, .. } => {
+                let (_, election) = self.claim.take().filter(|(claimed, _)| claimed == epoch)?;
+                (self.trigger, self.ending) = (None, None);
+                Some((key(*epoch), json!(Election { at: Some(calendar_now()), ..election })))
+            }
+            Event::Released { .. } | Event::LeaseEnds { .. } => {
+                self.ending.take().map(|(epoch, reason)| (end_key(epoch), json!({"reason": reason})))
+            }
+            Event::Follows { epoch, .. } if !self.has_diverged => {
+                let (node, led) =
+                    node.and_then(|node| Some((node, node.instance().data()?.position.epoch)))?;
+                let has_led = led < *epoch && node.view().epochs.get(&led)?.holder == node.config().me;
+                has_led.then(|| (rejoin_key(led), json!({"data_dir": node.persistent_state().copy})))
+            }
+            _ => None,
+        }
+    }
+}
+
+/// The reason why `epoch` began, if its leader has recorded one.
+pub fn cause(notes: &Notes, epoch: Epoch) -> Option<&str> {
+    notes.get(&key(epoch))?["cause"].as_str()
+}
+
+/// The election that began `epoch`, if its leader has recorded it.
+pub fn find(notes: &Notes, epoch: Epoch) -> Option<Election> {
+    Election::deserialize(notes.get(&key(epoch))?).ok()
+}
+
+/// The epochs whose election made a standby leader.
+pub fn in_standby_cluster(notes: &Notes) -> impl Iterator<Item = Epoch> {
+    let notes = notes.iter().filter(|(_, note)| note["standby_cluster"] == true);
+    notes.filter_map(|(key, _)| key.strip_prefix("elections/")?.parse().ok().map(Epoch))
+}
+
+/// Why the leader of `epoch` gave up its lease: `requested`, `disk_full`, `postgres_hung`, `postgres_failed` or
+/// `lease_not_renewed`.
+pub fn end_reason(notes: &Notes, epoch: Epoch) -> Option<&str> {
+    notes.get(&end_key(epoch))?["reason"].as_str()
+}
+
+/// Whether the leader of `epoch` has followed the winner of `election` with the data directory that it led with, and without
+/// discarding WAL.
+pub fn rejoined_intact(notes: &Notes, epoch: Epoch, election: &Election) -> bool {
+    let rejoined_with = notes.get(&rejoin_key(epoch)).and_then(|note| note["data_dir"].as_u64());
+    election.from_data_dir.is_some_and(|led_with| rejoined_with == Some(led_with.0))
+}
+
+fn key(epoch: Epoch) -> String {
+    format!("elections/{epoch}")
+}
+
+fn end_key(epoch: Epoch) -> String {
+    format!("elections/{epoch}/end")
+}
+
+fn rejoin_key(epoch: Epoch) -> String {
+    format!("elections/{epoch}/rejoin")
+}
+
+fn describe(grounds: Eligibility) -> &'static str {
+    match grounds {
+        Eligibility::HandedOver => "switchover",
+        Eligibility::Listed | Eligibility::Pledged | Eligibility::Complete => "failover",
+        Eligibility::Consented => "manual failover",
+        Eligibility::Leader => "leader returned",
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use primacy_core::{Position, Span};
+
+    #[test]
+    fn only_a_successful_claim_is_recorded() {
+        let (elections, (status, _commands)) = (Elections::default(), StatusHandle::new());
+        let claim =
+            |epoch, right| Event::Stands { epoch: Epoch(epoch), right, position: Position::default() };
+        let silent = Event::HolderIsSilent { holder: "a".into() };
+        let won = Event::Took { epoch: Epoch(3), fence_in: Span::ZERO };
+        for event in [claim(2, Eligibility::HandedOver), silent, claim(3, Eligibility::Listed), won] {
+            elections.observe(&event, &status);
+        }
+        let notes = status.notes.get();
+        assert_eq!([2, 3].map(|epoch| cause(&notes, Epoch(epoch))), [None, Some("failover")]);
+        assert_eq!(
+            find(&notes, Epoch(3)).and_then(|election| election.trigger).as_deref(),
+            Some("unresponsive")
+        );
+    }
+}

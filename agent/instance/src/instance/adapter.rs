@@ -1,0 +1,177 @@
+//! Configures the PostgreSQL adapter from the agent's settings.
+
+use super::credential_files;
+use super::timing::probe_deadline;
+use crate::config::{self, Settings};
+use crate::host::program_names;
+use anyhow::Context;
+use primacy_postgres::{
+    DesiredConfig, Error, Feature, Options, Postgres, User, Version, programs, requires_sync_standbys,
+};
+use std::path::{Path, PathBuf};
+use std::sync::{Arc, OnceLock};
+
+/// Creates the adapter for the instance that `settings` describe.
+pub(super) fn create(settings: &Settings, run_dir: PathBuf) -> anyhow::Result<Postgres> {
+    let mut options = Options::default();
+    options.standby_slots = true;
+    options.database.clone_from(&settings.postgres.database);
+    options.bootstrap_hba.clone_from(&settings.postgres.bootstrap_hba);
+    let is_external = |path: &PathBuf| path.parent() != Some(settings.postgres.data_dir.as_path());
+    options.external_conf = settings.postgres.former_conf.clone().filter(is_external);
+    let postgres = Postgres::with_options(convert(settings, bin_dir(settings)?, run_dir), options);
+    configure_programs(&postgres, settings);
+    Ok(postgres)
+}
+
+fn configure_programs(postgres: &Postgres, settings: &Settings) {
+    let programs = &settings.postgres.programs;
+    postgres.set_rewind_options(programs.rewind.iter().map(|option| format!("--{option}")).collect());
+    postgres.set_start_timeout(programs.start_timeout);
+}
+
+/// Checks the programs in `postgresql.bin_name`. The standard program replaces an unusable one.
+///
+/// # Errors
+/// One line for each unusable program.
+pub fn check_program_names(settings: &Settings) -> anyhow::Result<()> {
+    let Ok(dir) = settings.postgres.find_bin_dir() else { return Ok(()) };
+    config::refuse(program_names::usable(&dir, &settings.postgres.programs.names).1)
+}
+
+/// The directory of PostgreSQL's programs. This also declares their names to the adapter.
+pub(super) fn bin_dir(settings: &Settings) -> anyhow::Result<PathBuf> {
+    let dir = settings.postgres.find_bin_dir()?;
+    programs::set_names(&dir, program_names::usable(&dir, &settings.postgres.programs.names).0);
+    Ok(dir)
+}
+
+/// Passes reloaded passwords, connection options, clone options, permanent slots and `restore_command` to the adapter.
+/// The synchronous mode is left unchanged: the manager switches it between operations.
+///
+/// # Errors
+/// If a file cannot be rewritten. The new settings are in effect regardless; call this again to retry.
+pub async fn reload_postgres(postgres: &Postgres, settings: &Settings) -> Result<(), Error> {
+    credential_files::refresh_keys(settings, &postgres.current_settings().run_dir).await;
+    configure_programs(postgres, settings);
+    postgres.update_settings(&reloaded(postgres, settings)).await
+}
+
+/// The settings for an existing adapter after a reload. Its paths never change.
+pub(super) fn reloaded(postgres: &Postgres, settings: &Settings) -> primacy_postgres::Settings {
+    let current = postgres.current_settings();
+    let mut settings = settings.clone();
+    settings.postgres.data_dir.clone_from(&current.data_dir);
+    convert(&settings, current.bin_dir.clone(), current.run_dir.clone())
+}
+
+/// Whether the adapter must be in synchronous mode. After the mode is switched off, commits keep waiting for standbys
+/// until the core releases them, because other members may still rely on that.
+pub(super) fn is_synchronous(settings: &Settings, data_dir: &Path) -> bool {
+    settings.core.acks > 0 || requires_sync_standbys(data_dir)
+}
+
+/// Checks that PostgreSQL would start with `settings`.
+///
+/// # Errors
+/// PostgreSQL's error message, or a timeout.
+pub async fn check_config(settings: &Settings, run_dir: &Path) -> anyhow::Result<()> {
+    let postgres = create(settings, run_dir.to_owned())?;
+    Ok(postgres.validate_config(probe_deadline()).await?)
+}
+
+/// Checks that PostgreSQL accepts the configured parameters. This needs no data directory and writes nothing.
+///
+/// # Errors
+/// PostgreSQL's error message, or a timeout.
+pub async fn try_parameters(settings: &Settings) -> anyhow::Result<()> {
+    let postgres = create(settings, PathBuf::new())?;
+    postgres
+        .validate_parameters(&postgres.desired_config(), probe_deadline())
+        .await
+        .context("postgresql.parameters")
+}
+
+/// The parameters and the `pg_hba.conf` and `pg_ident.conf` lines for both roles. Role-specific values take precedence.
+pub fn desired_config(common: &config::Postgres) -> DesiredConfig {
+    let for_role = |role: &config::ForRole| {
+        let mut parameters = common.parameters.clone();
+        parameters.extend(role.parameters.clone());
+        let or = |own: &[String], default: &[String]| if own.is_empty() { default } else { own }.to_vec();
+        let (pg_hba, pg_ident) = (or(&role.hba, &common.hba), or(&role.ident, &common.ident));
+        DesiredConfig { parameters, pg_hba, pg_ident, primary: None }
+    };
+    let (primary, standby) = (for_role(&common.primary), for_role(&common.replica));
+    DesiredConfig { primary: (primary != standby).then(|| Arc::new(primary)), ..standby }
+}
+
+/// Runs `postgres --version` once per process, because later calls come from the event loop.
+fn has_ssl_negotiation(bin_dir: &Path) -> bool {
+    static RESULT: OnceLock<bool> = OnceLock::new();
+    *RESULT.get_or_init(|| {
+        let output =
+            std::process::Command::new(programs::path(bin_dir, "postgres")).arg("--version").output();
+        let text =
+            output.map(|output| String::from_utf8_lossy(&output.stdout).into_owned()).unwrap_or_default();
+        let version = text.split_whitespace().find_map(|word| Version::parse(word).ok());
+        version.is_some_and(|version| version.has(Feature::SslNegotiation))
+    })
+}
+
+fn convert(settings: &Settings, bin_dir: PathBuf, run_dir: PathBuf) -> primacy_postgres::Settings {
+    let postgres = &settings.postgres;
+    let user = |login: &config::Login| {
+        let mut connection = login.libpq_options(&run_dir);
+        // An older libpq would reject the whole connection string.
+        if login.direct_tls && has_ssl_negotiation(&bin_dir) {
+            connection.push(("sslnegotiation", "direct".to_owned()));
+        }
+        User { name: login.username.clone(), password: login.password.clone(), connection }
+    };
+    let [superuser, replication, rewind] = postgres.logins().map(user);
+    primacy_postgres::Settings {
+        name: settings.name.to_string(),
+        scope: settings.scope.clone(),
+        bin_dir,
+        data_dir: postgres.data_dir.clone(),
+        run_dir,
+        listen_addresses: postgres.listen_addresses.clone(),
+        port: postgres.port,
+        superuser,
+        peer: primacy_postgres::runs_as(&postgres.superuser.username),
+        replication,
+        rewind,
+        synchronous: is_synchronous(settings, &postgres.data_dir),
+        chosen: settings.core.chosen,
+        ends_synchronous: settings.core.acks == 0,
+        wishes: desired_config(postgres),
+        initdb: settings.bootstrap.initdb.iter().map(|option| format!("--{option}")).collect(),
+        basebackup: settings.bootstrap.basebackup.iter().map(|option| format!("--{option}")).collect(),
+        stall: primacy_postgres::STALL_TIMEOUT,
+        permanent_slots: settings.slots.permanent.clone(),
+        restore_command: postgres.restore_command.clone(),
+        custom_conf: postgres.own_conf(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn role_specific_settings_override_common_ones() {
+        let yaml = "{scope: s, name: n, restapi: {listen: localhost}, etcd3: {host: localhost}, \
+            bootstrap: {dcs: {postgresql: {parameters_primary: {work_mem: 7MB, log_file_mode: '0600'}}}}, \
+            postgresql: {listen: localhost, data_dir: /srv/pg, pg_hba: [common], pg_hba_replica: [x], \
+            parameters: {work_mem: 1MB, log_file_mode: '0640'}, parameters_primary: {work_mem: 9MB}}}";
+        let standby = desired_config(&Settings::parse(yaml).expect("valid").postgres);
+        let primary = standby.primary.as_deref().expect("separate settings for a primary");
+        let values = |config: &DesiredConfig| {
+            ["work_mem", "log_file_mode"].map(|name| config.parameters[name].clone())
+        };
+        assert_eq!(values(primary), ["9MB", "0600"]);
+        assert_eq!(values(&standby), ["1MB", "0640"]);
+        assert_eq!(primary.pg_hba, ["common"]);
+        assert_eq!(standby.pg_hba, ["x"]);
+    }
+}

@@ -1,0 +1,102 @@
+//! The handle that all archive tasks share.
+
+use super::state::State;
+use super::survey::{self, Survey};
+use crate::host::clock::tick;
+use crate::instance::context::Context;
+use crate::status::archive::ArchiveStatus;
+use crate::status::{Shared, StatusHandle};
+use crate::store::directory::Directory;
+use primacy_core::{Epoch, Name};
+use primacy_postgres::{Error, Instant, Postgres};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::time::Duration;
+use tokio::sync::Notify;
+
+/// The interval at which each task checks for work.
+pub(super) const TICK: Duration = Duration::from_millis(500);
+
+/// The deadline for a query, or for reading the configuration.
+pub(super) fn query_deadline() -> Instant {
+    Instant::now() + Duration::from_secs(5)
+}
+
+/// The deadline for fetching one file from the archive.
+pub(super) fn lookup_deadline() -> Instant {
+    Instant::now() + Duration::from_secs(30)
+}
+
+/// A handle on the archive tasks and their shared state.
+#[derive(Clone)]
+pub struct Archiver {
+    pub(super) me: Name,
+    pub(super) postgres: Postgres,
+    pub(super) status: StatusHandle,
+    pub(super) directory: Directory,
+    pub(super) published: Shared<Option<ArchiveStatus>>,
+    pub(super) archived_timeline: Shared<Epoch>,
+    state: Arc<Mutex<State>>,
+    /// Notified after each survey. There are none while archiving is off.
+    pub(super) surveyed: Arc<Notify>,
+    /// Notified when PostgreSQL's archiver is held back.
+    pub(super) held: Arc<Notify>,
+}
+
+impl Archiver {
+    /// Loads the state from the run directory.
+    pub(super) fn new(ctx: &Context) -> Archiver {
+        let (postgres, status, directory) = (ctx.postgres.clone(), ctx.status.clone(), ctx.directory.clone());
+        let state = Arc::new(Mutex::new(State::load(&postgres)));
+        Archiver {
+            me: ctx.settings().name.clone(),
+            published: status.archive.claim(),
+            archived_timeline: status.archived_timeline.claim(),
+            postgres,
+            status,
+            directory,
+            state,
+            surveyed: Arc::default(),
+            held: Arc::default(),
+        }
+    }
+
+    /// Enables PostgreSQL's archiver on a new leader. It is held back until the timeline's number is known to
+    /// be unused in the archive, and `recovery_target_timeline = latest` finds the timeline there.
+    pub async fn open(&self, by: Instant) -> Result<(), Error> {
+        let timeline = self.status.node().map(|node| node.view().epoch()).unwrap_or_default();
+        let may_open = self.state().may_open(timeline);
+        self.state().hold = (!may_open).then(|| (timeline, Instant::now()));
+        self.held.notify_one();
+        if may_open { self.postgres.enable_archiving(by).await } else { Ok(()) }
+    }
+
+    /// Locks the shared state. Never hold the lock across an await.
+    pub(super) fn state(&self) -> MutexGuard<'_, State> {
+        self.state.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// The latest survey of the local WAL files, unless the data directory or the role has changed since.
+    pub(super) fn current(&self) -> Option<Arc<Survey>> {
+        let survey = self.state().survey.clone()?;
+        survey.describes(&*self.status.idle_node()?).then_some(survey)
+    }
+
+    /// Waits one tick, and then until there is a current survey.
+    pub(super) async fn next_survey(&self) -> Arc<Survey> {
+        loop {
+            if self.state().survey.is_none() {
+                self.surveyed.notified().await;
+            } else {
+                tick(TICK).await;
+            }
+            if let Some(survey) = self.current() {
+                return survey;
+            }
+        }
+    }
+
+    /// Whether this member is the activated leader of `timeline`.
+    pub(super) fn leads(&self, timeline: Epoch) -> bool {
+        self.status.node_is(|node| survey::leads(node, timeline))
+    }
+}

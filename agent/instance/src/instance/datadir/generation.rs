@@ -1,0 +1,116 @@
+//! Refuses to start a data directory that has gone back in time, as after the restore of a snapshot.
+//!
+//! Elections rely on a data directory having all the WAL that it has ever acknowledged under its ID, and an older copy has the
+//! same ID. While the WAL advances, the agent therefore counts up a number, first in the data directory and then in etcd. A
+//! lower number in the directory reveals a copy. Like the volume record, it can only make a start fail.
+
+use crate::host::clock::now;
+use crate::instance::context::Context;
+use primacy_core::instance::{Failure, Instance};
+use primacy_core::{DataDirId, Position, Span, Time};
+use primacy_postgres::names::GENERATION as FILE;
+use primacy_postgres::{files, format};
+use serde::{Deserialize, Serialize};
+use std::cell::Cell;
+
+/// The minimum time between two generations of a running server.
+const INTERVAL: Span = Span::secs(5);
+
+/// The content of [`FILE`], and of `primacy/generations/<member>`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+struct Generation {
+    data_dir: DataDirId,
+    number: u64,
+}
+
+/// Whether the directory `id`, whose [`FILE`] has this content, is older than it has been.
+///
+/// An empty file is the operator's consent. The file may be of another ID, because clones and rewinds copy it.
+fn is_outdated(id: DataDirId, content: Option<&[u8]>, recorded: Option<Generation>) -> bool {
+    let Some(recorded) = recorded.filter(|recorded| recorded.data_dir == id) else { return false };
+    let is_current = |inside: Generation| inside.data_dir == id && inside.number >= recorded.number;
+    !content.is_some_and(|content| content.is_empty() || format::decode(content).is_ok_and(is_current))
+}
+
+/// Counts the generations.
+#[derive(Default)]
+pub struct Generations {
+    /// The time and the end of the WAL at the last generation.
+    last: Cell<Option<(Time, Position)>>,
+}
+
+impl Generations {
+    /// Begins a new generation in the background if the WAL of the running server has advanced.
+    pub fn observe(&self, ctx: &Context, id: DataDirId, instance: &Instance) {
+        let Some(data) = instance.data().filter(|_| instance.is_running()) else { return };
+        if self.last.get().is_some_and(|(at, end)| end == data.position || now().since(at) < INTERVAL) {
+            return;
+        }
+        self.last.set(Some((now(), data.position)));
+        let (ctx, path) = (ctx.clone(), ctx.data_dir.join(FILE));
+        let inside = std::fs::read(&path).ok().and_then(|content| format::decode(&content).ok());
+        let known = [inside, recorded(&ctx, id)].into_iter().flatten().filter(|it| it.data_dir == id);
+        let number = known.map(|it| it.number).max().unwrap_or(0).saturating_add(1);
+        let value = serde_json::json!(format::versioned(&Generation { data_dir: id, number }));
+        tokio::spawn(async move {
+            match files::persist(path, value.to_string().into_bytes()).await {
+                Ok(()) => ctx.status.note(key(&ctx), value),
+                Err(error) => {
+                    tracing::debug!(%error, "could not record the generation of the data directory")
+                }
+            }
+        });
+    }
+}
+
+/// Fails if the stopped data directory, which has the ID `id`, is an older copy of itself.
+pub fn check(ctx: &Context, id: DataDirId) -> Result<(), Failure> {
+    if !is_outdated(id, std::fs::read(ctx.data_dir.join(FILE)).ok().as_deref(), recorded(ctx, id)) {
+        return Ok(());
+    }
+    let dir = ctx.data_dir.display();
+    let message = format!(
+        "{dir} is an older copy of this member's data directory, such as a restored snapshot. It may lack commits that this \
+         member has acknowledged, so it is not started. If another member leads, stop the agent, delete {dir}/primacy.json and \
+         start the agent. If no newer data is left, accept the loss by replacing {dir}/{FILE} with an empty file"
+    );
+    Err(Failure::Other(message.into()))
+}
+
+/// The newest generation of the directory `id` in etcd, under any name that its member has had.
+fn recorded(ctx: &Context, id: DataDirId) -> Option<Generation> {
+    let contents = ctx.directory.get();
+    let notes = contents.notes.iter().filter(|(key, _)| key.starts_with("generations/"));
+    let generations = notes.filter_map(|(_, value)| Generation::deserialize(value).ok());
+    generations.filter(|it| it.data_dir == id).max_by_key(|it| it.number)
+}
+
+fn key(ctx: &Context) -> String {
+    format!("generations/{}", ctx.settings().name)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_an_earlier_state_of_the_recorded_directory_is_outdated() {
+        let generation = |id, number| Some(Generation { data_dir: DataDirId(id), number });
+        let outdated = |inside: Option<Generation>, recorded| {
+            let content = inside.map(|inside| format::encode(&inside).expect("JSON"));
+            is_outdated(DataDirId(1), content.as_deref(), recorded)
+        };
+        assert!(outdated(generation(1, 4), generation(1, 5)));
+        assert!(outdated(generation(2, 9), generation(1, 1)), "a copy from just after the clone");
+        assert!(outdated(None, generation(1, 1)), "a copy from before the upgrade of the agent");
+        assert!(!outdated(generation(1, 5), generation(1, 5)));
+        assert!(!outdated(generation(1, 6), generation(1, 5)), "etcd was written second, or was restored");
+        assert!(!outdated(generation(1, 4), generation(2, 5)), "the member had another directory");
+        assert!(!outdated(generation(1, 4), None) && !outdated(None, None));
+        assert!(is_outdated(DataDirId(1), Some(b"{"), generation(1, 5)));
+        assert!(
+            !is_outdated(DataDirId(1), Some(b""), generation(1, 5)),
+            "the operator has accepted the loss"
+        );
+    }
+}

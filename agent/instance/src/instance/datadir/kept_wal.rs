@@ -1,0 +1,94 @@
+//! Reads the WAL that the core keeps after a recovery from another member or a demotion, and reports the commits in it.
+//!
+//! The core sees only positions. If the WAL has no commit, as after a mere shutdown checkpoint, the core is told so and rejoins.
+
+use crate::host::clock::{deadline, now, tick};
+use crate::instance::context::Context;
+use crate::instance::convert::wal_position;
+use crate::instance::replication::history_check::{LocalHistory, must_verify, parting_point};
+use primacy_core::Position;
+use primacy_core::instance::Data;
+use primacy_core::policy::standby_cluster::Verdict;
+use std::time::Duration;
+
+const INTERVAL: Duration = Duration::from_secs(1);
+
+/// Keeps the status current. Never ends.
+pub async fn run(ctx: Context) {
+    let (found, mut examined) = (ctx.status.kept_wal.claim(), None);
+    loop {
+        tick(INTERVAL).await;
+        let kept = ctx.with_node(|node| node.status(now()).kept_wal).flatten();
+        if examined == kept {
+            continue;
+        }
+        found.update(|found| found.commits = None);
+        let Some(wal) = kept else {
+            examined = None;
+            continue;
+        };
+        let own = ctx.with_node(|node| node.instance().data().cloned()).flatten();
+        let demoted = own.filter(|own| wal.from.is_none() && must_verify(&ctx, own));
+        let from = match &demoted {
+            None => wal.from,
+            Some(own) => match compare_with_leader(&ctx, own).await {
+                Some(Verdict::Continues) => Some(wal.end),
+                Some(Verdict::Diverged(_) | Verdict::Unverified) => None,
+                Some(Verdict::Behind) | None => continue,
+                Some(verdict) => parting_point(verdict, own),
+            },
+        };
+        examined = kept;
+        match commits(&ctx, from, wal.end).await {
+            Some(contents) => {
+                found.update(|found| found.commits = Some(report(&ctx, &contents, demoted.is_some())))
+            }
+            None => found.update(|found| found.commit_free = from.map(|from| (from, wal.end))),
+        }
+    }
+}
+
+/// Compares the WAL `own` with the leader's, and keeps the result for the loss report; `None` if that fails.
+async fn compare_with_leader(ctx: &Context, own: &Data) -> Option<Verdict> {
+    let leader = ctx.with_node(|node| Some(node.view().reign.as_ref()?.holder.clone()))??;
+    let compared = LocalHistory::new(ctx, own).check_member(&ctx.upstream(&leader).ok()?).await;
+    let verdict =
+        compared.inspect_err(|error| tracing::debug!(%error, "could not compare the kept WAL")).ok()?;
+    ctx.work.update(|work| work.source_verdict = Some(verdict));
+    Some(verdict)
+}
+
+/// Logs and returns the message for the operator.
+fn report(ctx: &Context, contents: &str, is_demoted: bool) -> String {
+    let finding = match is_demoted {
+        true => format!(
+            "this member has WAL from before the demotion that the leader lacks: {contents}. Its data is kept, so that you can \
+             copy out the rows that you need"
+        ),
+        false => format!(
+            "this member has WAL that the primary lacks, because the cluster was recovered from another member: {contents}. \
+             PostgreSQL stays stopped and its data is kept. To keep these commits, see \"Member has commits that a recovery left \
+             out\" in docs/operations/runbook.md"
+        ),
+    };
+    let reason =
+        format!("{finding}; to give them up, run `primacy reinit --accept-loss {}`", ctx.settings().name);
+    tracing::warn!("needs an operator: {reason}");
+    reason
+}
+
+/// Describes the transactions between two positions; `None` only if all of that WAL was read and there are none.
+async fn commits(ctx: &Context, from: Option<Position>, end: Position) -> Option<String> {
+    let Some(from) = from else {
+        return Some(format!("it ends at {end}, and the point of divergence is unknown"));
+    };
+    if from == end {
+        return None;
+    }
+    let by = deadline(ctx.settings().core.clone_patience);
+    match ctx.postgres.measure_loss(wal_position(from), wal_position(end), by).await {
+        Ok(loss) if loss.transactions + loss.prepared == 0 && loss.missing.is_empty() => None,
+        Ok(loss) => Some(loss.to_string()),
+        Err(error) => Some(format!("the WAL from {from} to {end}, which could not be read ({error})")),
+    }
+}

@@ -1,0 +1,15 @@
+//! Observes the local instance: probes for the core, hang detection, and background checks.
+
+mod address;
+mod checksums;
+mod exits;
+mod health;
+mod observation;
+mod probe;
+mod progress;
+mod remote_apply;
+mod reserve;
+mod space;
+mod storage;
+
+pub use probe::Monitor;

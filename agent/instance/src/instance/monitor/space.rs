@@ -1,0 +1,154 @@
+//! Applies the [`disk_space`] policy to the measured free space: restricts PostgreSQL, and reports the levels to the node.
+
+use super::reserve::{self, Shared};
+use crate::host::clock::{deadline, now};
+use crate::instance::context::Context;
+use crate::instance::timing::probe_deadline;
+use crate::status::disk::{DiskLimit, LEVEL_FIELD, published_level};
+use crate::telemetry::rate_limit::LogRateLimiter;
+use crate::telemetry::standing;
+use primacy_core::instance::Op;
+use primacy_core::policy::disk_space::{self, Level, Restriction};
+use primacy_core::{Conditions, Message, Name, Node, Span, Time};
+use primacy_postgres::Error;
+use std::collections::BTreeMap;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, PoisonError};
+
+/// Only a checkpoint removes WAL that has been archived or consumed, and an idle server skips its own.
+const CHECKPOINT_INTERVAL: Span = Span::secs(60);
+
+/// Watches the free space, and tells the node of changed conditions.
+#[derive(Clone)]
+pub struct SpaceCheck {
+    ctx: Context,
+    shared: Arc<Shared>,
+}
+
+impl SpaceCheck {
+    /// Starts the thread that measures, and the task that restricts PostgreSQL.
+    pub fn start(ctx: Context) -> SpaceCheck {
+        let shared = Arc::new(Shared::default());
+        let (thread, arguments) =
+            (std::thread::Builder::new().name("space".to_owned()), (ctx.clone(), shared.clone()));
+        if let Err(error) = thread.spawn(move || reserve::run(&arguments.0, &arguments.1)) {
+            tracing::error!(standing = "disk", %error, "cannot watch the free disk space; restart the agent");
+        }
+        let check = SpaceCheck { ctx, shared };
+        tokio::spawn(restrict(check.clone()));
+        check
+    }
+
+    /// Records that `op` begins.
+    pub fn operation_began(&self, op: &Op) {
+        if *op != Op::Look {
+            self.shared.is_recloning.store(matches!(op, Op::SetAside | Op::Clone(_)), Ordering::Relaxed);
+        }
+    }
+
+    /// Reports the present levels, unless nothing differs from the last report.
+    pub fn report(&self) {
+        let mut reported = self.shared.reported.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut conditions = Conditions::default();
+        conditions.space = self.ctx.status.disk.get().level;
+        conditions.has_reserve = self.ctx.settings().postgres.disk_reserve > 0;
+        conditions.others = other_levels(&self.ctx);
+        if conditions != *reported {
+            reported.clone_from(&conditions);
+            self.ctx.status.tell(Message::Conditions(conditions));
+        }
+    }
+}
+
+fn is_leader(ctx: &Context) -> bool {
+    ctx.with_node(|node| node.lease().is_some()) == Some(true)
+}
+
+/// The levels that the other members have published.
+fn other_levels(ctx: &Context) -> BTreeMap<Name, Level> {
+    let (settings, directory) = (ctx.settings(), ctx.directory.get());
+    let others = directory.members.iter().filter(|(name, _)| *name != settings.name.as_str());
+    others.map(|(name, key)| (name.as_str().into(), published_level(key.more.get(LEVEL_FIELD)))).collect()
+}
+
+async fn restrict(check: SpaceCheck) {
+    let SpaceCheck { ctx, shared } = check.clone();
+    let applied = (!ctx.postgres.has_write_limit()).then_some(Restriction::None);
+    let mut limit = Limit { applied, terminated: Restriction::None, checkpointed: now() };
+    let topic = ctx.status.disk_limit.claim();
+    let (warnings, mut logged) = (LogRateLimiter::default(), None);
+    loop {
+        shared.measured.notified().await;
+        check.report();
+        let disk = ctx.status.disk.get();
+        topic.set(decide(&ctx, disk.level));
+        let (wanted, problem) = (topic.get().restriction, topic.get().problem(&disk));
+        match &problem {
+            _ if problem == logged => {}
+            Some(problem) => tracing::error!(standing = "disk", "{problem}"),
+            None => {
+                standing::resolve("disk");
+                tracing::info!("there is free disk space again");
+            }
+        }
+        logged = problem;
+        if let Err(error) = limit.apply(&ctx, wanted).await
+            && warnings.is_due(now(), "").is_some()
+        {
+            tracing::warn!(%error, "could not adapt PostgreSQL to the free disk space; retrying");
+        }
+    }
+}
+
+/// The restriction for this member, whose space is at `level`.
+fn decide(ctx: &Context, level: Level) -> DiskLimit {
+    let (others, is_leader) = (other_levels(ctx), is_leader(ctx));
+    let has_reserve = ctx.settings().postgres.disk_reserve > 0;
+    let wanted = disk_space::restriction(level, is_leader, &Vec::from_iter(others.values().copied()));
+    let restriction = if has_reserve { wanted } else { Restriction::None };
+    let low_members = others
+        .into_iter()
+        .filter(|(_, level)| *level >= Level::Low)
+        .map(|(name, _)| name.to_string())
+        .collect();
+    DiskLimit { restriction, low_members }
+}
+
+/// How far a restriction has been carried out.
+struct Limit {
+    /// The restriction in PostgreSQL's files; `None` if that is unknown.
+    applied: Option<Restriction>,
+    /// The restriction for which sessions were terminated. That happens once, so that an operator can delete data.
+    terminated: Restriction,
+    checkpointed: Time,
+}
+
+impl Limit {
+    async fn apply(&mut self, ctx: &Context, wanted: Restriction) -> Result<(), Error> {
+        let is_up = |node: &Node| node.instance().is_running() && !node.is_restarting();
+        let (postgres, is_running) = (&ctx.postgres, ctx.with_node(is_up) == Some(true));
+        if self.applied != Some(wanted) {
+            (self.applied, self.checkpointed) = (None, now());
+            postgres.limit_writes(wanted >= Restriction::ReadOnly, wanted >= Restriction::NoClients).await?;
+            self.applied = Some(wanted);
+        }
+        if is_running && matches!(wanted, Restriction::ReadOnly | Restriction::NoClients) {
+            if wanted > self.terminated {
+                postgres.terminate_writers(probe_deadline()).await?;
+                self.terminated = wanted;
+            }
+            if is_leader(ctx) {
+                postgres.interrupt_subscriptions(probe_deadline()).await?;
+            }
+            if now().since(self.checkpointed) >= CHECKPOINT_INTERVAL
+                && ctx.status.disk.get().level < Level::Exhausted
+            {
+                self.checkpointed = now();
+                let postgres = postgres.clone();
+                tokio::spawn(async move { postgres.checkpoint(deadline(CHECKPOINT_INTERVAL)).await });
+            }
+        }
+        self.terminated = self.terminated.min(wanted);
+        Ok(())
+    }
+}

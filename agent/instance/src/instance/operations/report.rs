@@ -1,0 +1,116 @@
+//! Shows the operation in progress to operators, in the log and in the member's `state`.
+
+use crate::host::clock::now;
+use crate::instance::context::Context;
+use crate::status::{Shared, Work};
+use crate::telemetry::rate_limit::LogRateLimiter;
+use primacy_core::instance::{Failure, Op, Operation};
+
+/// Reports the operations that start, stop or replace the instance. The core reports failures.
+pub struct OperationReporter {
+    ctx: Context,
+    /// Limits the messages of an operation that keeps failing and is retried.
+    retries: LogRateLimiter,
+}
+
+impl OperationReporter {
+    /// Creates a reporter that publishes to the member's status.
+    pub fn new(ctx: Context) -> OperationReporter {
+        OperationReporter { ctx, retries: LogRateLimiter::default() }
+    }
+
+    /// Publishes that `op` is in progress, until the returned value is dropped.
+    pub fn publish_activity(&self, op: &Op) -> Activity {
+        self.ctx.work.update(|work| work.activity = patroni_state(op));
+        Activity(self.ctx.work.clone())
+    }
+
+    /// Runs `work`, and logs when `operation` begins and when it succeeds. The error of a start is published.
+    pub async fn log(
+        &self,
+        operation: &Operation,
+        work: impl Future<Output = Result<(), Failure>>,
+    ) -> Result<(), Failure> {
+        let Some((begins, succeeded)) = messages(operation, self.ctx.settings().methods.bootstrap.is_some())
+        else {
+            return work.await;
+        };
+        let began = now();
+        if self.retries.is_due(began, &begins).is_some() {
+            tracing::info!("{begins}");
+        }
+        let result = work.await;
+        if matches!(operation.op, Op::StartStandby | Op::StartInPlace) {
+            let error = match &result {
+                Err(Failure::Other(error)) => Some(error.to_string()),
+                Ok(()) | Err(_) => None,
+            };
+            self.ctx.work.update(|work| work.start_error = error);
+        }
+        result?;
+        self.retries.reset();
+        tracing::info!(duration_ms = now().since(began).0 / 1_000, "{succeeded}");
+        Ok(())
+    }
+}
+
+/// Clears the published activity when it is dropped, also if the operation is cancelled.
+pub struct Activity(Shared<Work>);
+
+impl Drop for Activity {
+    fn drop(&mut self) {
+        self.0.update(|work| work.activity = None);
+    }
+}
+
+/// The log messages for the beginning and the success of an operation. The core logs rewinds and replication changes.
+fn messages(operation: &Operation, restores: bool) -> Option<(String, &'static str)> {
+    let timeline = operation.epoch;
+    Some(match &operation.op {
+        Op::Initdb if restores => ("restoring a backup to create a new cluster".into(), "restore finished"),
+        Op::Clone(source) if source.as_str() == primacy_core::policy::standby_cluster::REMOTE => {
+            ("cloning the data directory from the upstream of the standby cluster".into(), "clone finished")
+        }
+        Op::Clone(leader) if leader.as_str().is_empty() => {
+            ("restoring a backup as a standby, without a leader".into(), "restore finished")
+        }
+        Op::Initdb => ("running initdb to create a new cluster".into(), "initdb finished"),
+        Op::Clone(leader) => (format!("cloning the data directory to follow {leader}"), "clone finished"),
+        Op::StartStandby => ("starting PostgreSQL as a standby".into(), "PostgreSQL started as a standby"),
+        Op::StartInPlace => ("starting PostgreSQL as primary".into(), "PostgreSQL started as primary"),
+        Op::Promote => {
+            (format!("promoting PostgreSQL to timeline {timeline}"), "PostgreSQL promoted to primary")
+        }
+        Op::Stop => ("stopping PostgreSQL".into(), "PostgreSQL stopped"),
+        Op::Kill => {
+            ("killing all PostgreSQL processes".into(), "no PostgreSQL process can accept writes any more")
+        }
+        Op::Look
+        | Op::Rewind(_)
+        | Op::SetAside
+        | Op::Follow(_)
+        | Op::CloseSources
+        | Op::Settle
+        | Op::Require(_)
+        | Op::Checkpoint => return None,
+    })
+}
+
+/// The `state` that Patroni shows during such an operation, if it has one.
+fn patroni_state(op: &Op) -> Option<&'static str> {
+    match op {
+        Op::Initdb => Some("initializing new cluster"),
+        Op::Clone(_) => Some("creating replica"),
+        Op::Rewind(_) => Some("running pg_rewind"),
+        Op::StartStandby | Op::StartInPlace => Some("starting"),
+        Op::Stop | Op::Kill => Some("stopping"),
+        Op::Look
+        | Op::SetAside
+        | Op::Follow(_)
+        | Op::CloseSources
+        | Op::Promote
+        | Op::Settle
+        | Op::Require(_)
+        | Op::Checkpoint => None,
+    }
+}

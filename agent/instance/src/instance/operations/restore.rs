@@ -1,0 +1,191 @@
+//! Restores the first data directory of a cluster with `bootstrap.method`.
+
+use super::script::{self, Failures, MethodError};
+use crate::config::{BootstrapMethod, RECOVERY_TARGETS};
+use crate::host::clock::{instant, sleep};
+use crate::host::random;
+use crate::instance::archive;
+use crate::instance::context::Context;
+use crate::instance::convert;
+use crate::instance::fencing::environment;
+use crate::instance::other_site::later_timeline;
+use crate::store::restore_intent::Intent;
+use primacy_core::instance::{Data, Failure, Operation};
+use primacy_core::{Epoch, Role, Span};
+use primacy_postgres::{DataDirState, Error, Instant, format};
+use std::collections::BTreeMap;
+use std::ops::RangeInclusive;
+
+type Parameters = BTreeMap<String, String>;
+
+const TARGET_TIMELINE: &str = "recovery_target_timeline";
+
+/// The interval between checks whether a failed method may run again.
+const RETRY_POLL: Span = Span::millis(250);
+
+/// A restored cluster skips at least this many timeline numbers, and fewer than twice as many. The backup's source, or another
+/// restore, may use the next ones without archiving them here.
+const SKIPPED: u32 = 32;
+
+/// The most WAL that a clean shutdown leaves unarchived: a page header and the checkpoint.
+const SHUTDOWN_BYTES: u64 = 200;
+
+/// Fails if the cluster is to be restored from a backup.
+pub fn check_not_restoring(ctx: &Context) -> Result<(), Failure> {
+    let (settings, stored) = (ctx.settings(), Intent::find(&ctx.directory.get().notes));
+    let finding = match stored {
+        Some(intent) if intent.member.is_empty() => "this cluster was removed with --for-restore".to_owned(),
+        Some(Intent { member, method, .. }) if member != settings.name.as_str() => {
+            format!("{member} has begun to restore this cluster with the method {method}")
+        }
+        Some(_) | None => return Ok(()),
+    };
+    let message = format!(
+        "{finding}, so this member does not create an empty one. Start the member that has bootstrap.method, or set it here. \
+         For an empty cluster, stop all agents and run `primacy remove`"
+    );
+    Err(Failure::Other(message.into()))
+}
+
+/// What is known about the cluster that was removed for this restore.
+pub fn removed_cluster(ctx: &Context) -> Intent {
+    Intent::find(&ctx.directory.get().notes).unwrap_or_default()
+}
+
+/// Runs the configured method and recovers its backup. After a failure, it first waits until the method may run again; the
+/// member keeps its bootstrap claim meanwhile.
+pub async fn bootstrap(ctx: &Context, failures: &Failures, operation: &Operation) -> Result<(), Failure> {
+    let method = loop {
+        let Some(method) = ctx.settings().methods.bootstrap.clone() else {
+            return Err(Failure::Other("bootstrap.method was removed".into()));
+        };
+        if failures.pending(ctx, &method.0.name).is_none() {
+            break method;
+        }
+        if ctx.with_node(|node| matches!(node.role(), Role::Bootstrap)) == Some(false) {
+            return Err(Failure::Other("this member no longer holds the bootstrap claim".into()));
+        }
+        ctx.work.update(|work| work.activity = Some("custom bootstrap failed"));
+        sleep(RETRY_POLL).await;
+    };
+    let name = &method.0.name;
+    let intent =
+        Intent { member: ctx.settings().name.to_string(), method: name.clone(), ..removed_cluster(ctx) };
+    let intent = serde_json::to_value(format::versioned(&intent)).unwrap_or_default();
+    ctx.status.note(Intent::KEY.to_owned(), intent);
+    ctx.work.update(|work| work.activity = Some("running custom bootstrap script"));
+    let result = run(ctx, &method, operation).await;
+    failures.record(ctx, name, result.as_ref().err());
+    result.map_err(|error| Failure::Other(format!("bootstrap.method {name}: {error}").into()))
+}
+
+async fn run(ctx: &Context, method: &BootstrapMethod, operation: &Operation) -> Result<(), MethodError> {
+    let (settings, dir) = (ctx.settings(), ctx.data_dir.to_string_lossy());
+    let argv =
+        method.argv(&[("scope", &settings.scope), ("datadir", &dir)]).map_err(MethodError::permanent)?;
+    let configured = method.recovery_conf().map_err(MethodError::permanent)?;
+    let finish = async |data: Data| {
+        ctx.work.update(|work| work.activity = Some("starting after custom bootstrap"));
+        let written = ctx.postgres.configure_restored().await.map_err(|error| error.to_string())?;
+        let mut parameters = if method.keeps_recovery_conf() { written } else { Parameters::new() };
+        if configured.keys().any(|name| RECOVERY_TARGETS.contains(&name.as_str())) {
+            parameters.retain(|name, _| !RECOVERY_TARGETS.contains(&name.as_str()));
+        }
+        parameters.extend(configured);
+        if let Some(command) = settings.postgres.restore_command.clone().filter(|_| !parameters.is_empty()) {
+            parameters.entry("restore_command".to_owned()).or_insert(command);
+        }
+        recover(ctx, parameters, &data, instant(operation.until)).await.map_err(|error| error.to_string())?;
+        Ok(operation.saved.clone())
+    };
+    script::restore(ctx, &method.0, &argv, operation, finish).await
+}
+
+/// Makes `restore_command` create empty history files for `timelines`, so that PostgreSQL begins the timeline after them. It does so
+/// at the first request for a segment, because `recovery_target_timeline = latest` must have been resolved without them.
+fn skipping(command: &str, timelines: RangeInclusive<u32>) -> String {
+    let (first, last) = timelines.into_inner();
+    format!(
+        "case %f in *.history) ;; *) n={first}; until [ -e pg_wal/{last:08X}.history ] || [ $n -gt {last} ]; \
+         do true >>pg_wal/$(printf %%08X $n).history; n=$((n+1)); done ;; esac; {command}"
+    )
+}
+
+/// The highest timeline number from `timeline` upwards, in the cluster's archive or in the one that the recovery reads.
+async fn highest_used(ctx: &Context, parameters: &Parameters, timeline: Epoch) -> Epoch {
+    let used = archive::highest_used(&ctx.postgres, timeline).await;
+    match parameters.get("restore_command") {
+        Some(command) => later_timeline(&ctx.postgres, command, used).await.unwrap_or(used),
+        None => used,
+    }
+}
+
+/// Makes the recovery follow the removed cluster. Fails if that cluster has had several histories since the backup, and
+/// `parameters` name none of them.
+async fn choose_timeline(
+    ctx: &Context,
+    removed: &Intent,
+    backup: &Data,
+    parameters: &mut Parameters,
+) -> Result<(), Error> {
+    let start = backup.position.epoch;
+    let Some((_, elected)) =
+        removed.elected.filter(|(system, elected)| *system == backup.system && *elected >= start)
+    else {
+        return Ok(());
+    };
+    let chosen = parameters.get(TARGET_TIMELINE);
+    if let Some(choice) = removed.timeline_choice(start).filter(|_| chosen.is_none()) {
+        return Err(Error::Unfit(format!("the backup is older than an earlier restore, so {choice}")));
+    }
+    if chosen.is_none_or(|timeline| timeline == "latest")
+        && highest_used(ctx, parameters, elected).await > elected
+    {
+        tracing::warn!(
+            "recovering along timeline {elected} of the removed cluster, although another server, such as a restore drill, has \
+             archived a later one; to follow that, set {TARGET_TIMELINE} to its number"
+        );
+        parameters.insert(TARGET_TIMELINE.to_owned(), elected.to_string());
+    }
+    Ok(())
+}
+
+/// Recovers the backup onto a timeline well above those in the cluster's archive.
+async fn recover(ctx: &Context, mut parameters: Parameters, backup: &Data, by: Instant) -> Result<(), Error> {
+    let (postgres, stall) = (&ctx.postgres, ctx.settings().methods.stall_timeout);
+    let target = parameters.iter().find(|(name, _)| RECOVERY_TARGETS.contains(&name.as_str()));
+    let has_target = target.is_some();
+    let target = target.map_or("the end of the WAL".to_owned(), |(name, value)| format!("{name} = {value}"));
+    tracing::info!(postgres_log = %postgres.log_path().display(), "recovering the backup to {target}");
+    let removed = removed_cluster(ctx);
+    choose_timeline(ctx, &removed, backup, &mut parameters).await?;
+    let used = highest_used(ctx, &parameters, backup.position.epoch.max(removed.timeline)).await;
+    let random = random::nonzero_u64().unwrap_or_default() % u64::from(SKIPPED);
+    let used = used.0 + SKIPPED + u32::try_from(random).unwrap_or_default();
+    if let Some(command) = parameters.get_mut("restore_command") {
+        *command = skipping(command, backup.position.epoch.0 + 1..=used);
+    }
+    postgres.recover_to_target(parameters, used, &environment(), stall, by).await?;
+    let DataDirState::Present(found) = postgres.inspect(by).await? else {
+        return Err(Error::Unfit("the data directory was damaged during its recovery".to_owned()));
+    };
+    let timeline = found.position.timeline;
+    if archive::highest_used(postgres, Epoch(timeline - 1)).await >= Epoch(timeline) {
+        return Err(Error::Unfit(format!(
+            "recovery has begun timeline {timeline}, but the cluster's archive already has a timeline of that number; \
+             let the method's restore_command read that archive, or archive to an empty one"
+        )));
+    }
+    let forks = convert::data(found.system_id, found.position, &found.forks).forks;
+    let end = forks.get(&Epoch(timeline)).copied().unwrap_or_default();
+    tracing::info!("recovered the backup up to {end}; the cluster begins on timeline {timeline}");
+    if let Some(reached) =
+        removed.end.filter(|reached| !has_target && reached.lsn.0 > end.lsn.0 + SHUTDOWN_BYTES)
+    {
+        tracing::warn!(
+            "the restored WAL ends at {end}, but the removed cluster had reached {reached}; any commits in between are missing. \
+             To get them, archive the segments in pg_wal of the old primary's data directory, and repeat the restore"
+        );
+    }
+    Ok(())
+}

@@ -1,0 +1,53 @@
+//! Whether recovery or a checkpoint makes progress, according to the kernel's counters.
+
+use crate::process::Postmaster;
+use crate::process::children::{Kind, field, state};
+use crate::util::progress::{ProgressTracker, process_counters};
+
+/// A sample of the startup process and the checkpointer.
+#[derive(Clone, Debug, Default)]
+pub struct Activity {
+    counters: String,
+    waits_for_disk: bool,
+}
+
+impl Activity {
+    /// Whether work was done since the earlier sample.
+    pub fn advanced_since(&self, earlier: &Activity) -> bool {
+        self.counters != earlier.counters
+    }
+
+    /// Whether a process waits for storage. A long `fsync` changes no counter.
+    pub fn waits_for_disk(&self) -> bool {
+        self.waits_for_disk
+    }
+}
+
+impl Postmaster {
+    /// Samples the startup process and the checkpointer.
+    pub(crate) fn activity(&self) -> Activity {
+        let mut activity = Activity::default();
+        for child in self.children().unwrap_or_default() {
+            let pid = child.process.pid;
+            activity.counters.extend(match child.kind {
+                // Polling for WAL is not progress.
+                Kind::Startup if !child.title.contains("waiting for") => process_counters(pid),
+                // The checkpointer also uses CPU time while it waits for other processes, so only its writes
+                // count.
+                Kind::Checkpointer => field(pid, "io", "wchar"),
+                _ => continue,
+            });
+            activity.waits_for_disk |= state(pid) == Some('D');
+        }
+        activity
+    }
+
+    /// Records the current activity as progress of `tracker`. The caller detects storage that hangs.
+    pub(crate) fn record_activity(&self, tracker: &mut ProgressTracker) {
+        let activity = self.activity();
+        if activity.waits_for_disk {
+            tracker.record_sample(Some(String::new()));
+        }
+        tracker.record_sample(Some(activity.counters));
+    }
+}

@@ -1,0 +1,152 @@
+//! The postmaster's children, identified by their process titles.
+//!
+//! A title is `postgres: CLUSTER_NAME: KIND ACTIVITY`. For a client, role, database and host take the place of the kind. Users choose
+//! those names, so no substring identifies a process.
+
+use crate::error::Error;
+use crate::process::Postmaster;
+use crate::util::files;
+use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
+use std::fs;
+use std::path::Path;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Kind {
+    Startup,
+    Checkpointer,
+    WalReceiver,
+    WalSender,
+    WalSummarizer,
+    SlotSync,
+    Client,
+    Other,
+}
+
+/// A process, together with its parent as a protection against reused process IDs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) struct Process {
+    pub pid: u32,
+    parent: u32,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct Child {
+    pub process: Process,
+    pub kind: Kind,
+    /// The title without the cluster name.
+    pub title: String,
+}
+
+impl Child {
+    /// Whether this client backend has logged in as the role.
+    pub fn has_role(&self, role: &str) -> bool {
+        self.title.strip_prefix(role).is_some_and(|rest| rest.starts_with(' '))
+    }
+
+    /// What the title of a client backend or WAL sender shows after the host. Empty if `update_process_title` is off.
+    pub fn activity(&self) -> &str {
+        self.title.rsplit([')', ']']).next().unwrap_or_default().trim()
+    }
+}
+
+impl Process {
+    /// Sends a signal, unless the process has exited.
+    pub fn signal(self, signal: Signal) {
+        let pid = Pid::from_raw(self.pid.cast_signed());
+        if let Some(handle) = pid.and_then(|pid| pidfd_open(pid, PidfdFlags::empty()).ok())
+            && field(self.pid, "status", "PPid") == Some(self.parent.to_string())
+        {
+            pidfd_send_signal(&handle, signal).unwrap_or_default();
+        }
+    }
+}
+
+impl Postmaster {
+    pub(crate) fn children(&self) -> Result<Vec<Child>, Error> {
+        let none = || Error::Unfit("PostgreSQL is not running".to_owned());
+        let processes = children_of(self.pid().ok_or_else(none)?.unsigned_abs())?.ok_or_else(none)?;
+        let titled = processes.into_iter().filter_map(|process| {
+            let title = fs::read(format!("/proc/{}/cmdline", process.pid)).ok()?;
+            Some((process, String::from_utf8_lossy(&title).trim_end_matches(['\0', ' ']).to_owned()))
+        });
+        Ok(classify(titled.collect()))
+    }
+
+    /// The postmaster's children of one kind; empty if the postmaster has exited.
+    pub(crate) fn children_of_kind(&self, kind: Kind) -> impl Iterator<Item = Child> + use<> {
+        self.children().unwrap_or_default().into_iter().filter(move |child| child.kind == kind)
+    }
+
+    /// The startup process and its title.
+    pub(crate) fn startup(&self) -> Option<(u32, String)> {
+        self.children_of_kind(Kind::Startup).next().map(|child| (child.process.pid, child.title))
+    }
+}
+
+/// The child processes of `parent`; `None` if it has exited.
+pub(crate) fn children_of(parent: u32) -> Result<Option<Vec<Process>>, Error> {
+    let pids = files::read(Path::new(&format!("/proc/{parent}/task/{parent}/children")))?;
+    let process = |pid: &str| Some(Process { pid: pid.parse().ok()?, parent });
+    Ok(pids.map(|pids| pids.split_whitespace().filter_map(process).collect()))
+}
+
+/// The value of a `name: value` line in a file below `/proc/PID`.
+pub(crate) fn field(pid: u32, file: &str, name: &str) -> Option<String> {
+    let text = fs::read_to_string(format!("/proc/{pid}/{file}")).ok()?;
+    text.lines().find_map(|line| Some(line.strip_prefix(name)?.strip_prefix(':')?.trim().to_owned()))
+}
+
+/// The scheduler state: `R` running, `S` sleeping, `D` waiting for I/O, `T` stopped.
+pub(crate) fn state(pid: u32) -> Option<char> {
+    field(pid, "status", "State")?.chars().next()
+}
+
+fn classify(mut titled: Vec<(Process, String)>) -> Vec<Child> {
+    titled.retain(|(_, title)| title.starts_with("postgres: "));
+    // Find where the cluster name ends, although it may itself contain ": ". In the title of an auxiliary
+    // process, the last ": " is the one after the cluster name.
+    let prefix = titled.iter().filter_map(|(_, title)| title.rfind(": ")).min().unwrap_or_default() + 2;
+    let children = titled.into_iter().map(|(process, title)| {
+        let title = title.get(prefix..).unwrap_or_default().to_owned();
+        let is_host = |word: &str| {
+            let port = word.strip_suffix(')').and_then(|word| word.rsplit_once('('));
+            word == "[local]" || port.is_some_and(|(_, port)| port.parse::<u16>().is_ok())
+        };
+        let kind = match (title.split(' ').next(), title.split(' ').any(is_host)) {
+            (Some("walsender"), true) => Kind::WalSender,
+            (_, true) => Kind::Client,
+            (Some("startup"), false) => Kind::Startup,
+            (Some("checkpointer"), false) => Kind::Checkpointer,
+            (Some("walreceiver"), false) => Kind::WalReceiver,
+            (Some("walsummarizer"), false) => Kind::WalSummarizer,
+            (Some("slotsync"), false) => Kind::SlotSync,
+            (_, false) => Kind::Other,
+        };
+        Child { process, kind, title }
+    });
+    children.collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Kind, Process, classify};
+
+    #[test]
+    fn names_chosen_by_users_do_not_identify_a_process() {
+        let cases = [
+            ("checkpointer", Kind::Checkpointer),
+            ("startup recovering 000000010000000000000003 waiting", Kind::Startup),
+            ("walreceiver", Kind::WalReceiver),
+            ("walsender startup ::1(4711) streaming 0/3000060", Kind::WalSender),
+            ("walreceiver startup [local] idle", Kind::Client),
+            ("startup a: walreceiver 10.0.0.1(4711) startup waiting", Kind::Client),
+            ("autovacuum worker a: startup", Kind::Other),
+        ];
+        for cluster in ["", "walreceiver: ", "startup: ", "a: startup [local] b: "] {
+            let process = Process { pid: 2, parent: 1 };
+            let titled = cases.map(|(title, _)| (process, format!("postgres: {cluster}{title}")));
+            let kinds: Vec<_> = classify(titled.into()).iter().map(|child| child.kind).collect();
+            assert_eq!(kinds, cases.map(|(_, kind)| kind), "{cluster}");
+        }
+    }
+}

@@ -1,0 +1,114 @@
+//! Inspects the running server, mostly without SQL.
+
+use crate::error::Error;
+use crate::handle::Postgres;
+use crate::names::SOURCES_CONF;
+use crate::process::activity::Activity;
+use crate::process::postmaster::POLL_INTERVAL;
+use crate::process::restore_command::{interrupt_shell, is_interruptible};
+use crate::util::files;
+use std::path::PathBuf;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
+
+/// The interval between two samples of the activity.
+const INTERVAL: Duration = Duration::from_millis(250);
+
+/// How long after a reload new `restore_command` processes are still interrupted. The startup process runs
+/// the command for each timeline before it rereads its settings.
+const DRAIN_TIME: Duration = Duration::from_secs(1);
+
+impl Postgres {
+    /// The process ID of the postmaster; `None` if none is running on this data directory.
+    pub fn postmaster_pid(&self) -> Option<i32> {
+        self.postmaster.pid()
+    }
+
+    /// Whether the postmaster has begun to accept connections.
+    pub fn is_ready(&self) -> bool {
+        self.postmaster.is_ready()
+    }
+
+    /// Samples the startup process and the checkpointer.
+    pub fn activity(&self) -> Activity {
+        self.postmaster.activity()
+    }
+
+    /// The file that receives PostgreSQL's standard output and standard error.
+    pub fn log_path(&self) -> PathBuf {
+        self.postmaster.log_path()
+    }
+
+    /// The `FATAL` or `PANIC` line that best explains the server's last failure. No other lines are returned: they may contain secrets.
+    pub fn last_failure(&self) -> Option<String> {
+        self.postmaster.last_failure()
+    }
+
+    /// Waits until the postmaster accepts a connection and replies in any way.
+    ///
+    /// # Errors
+    /// [`Error::TimedOut`] if it listens but does not reply, [`Error::Io`] if it does not listen.
+    pub async fn ping(&self, deadline: Instant) -> Result<(), Error> {
+        self.postmaster.ping(deadline).await
+    }
+
+    /// Whether the kernel shows the postmaster as stopped or in an uninterruptible wait.
+    pub fn postmaster_is_blocked(&self) -> bool {
+        self.postmaster.is_blocked()
+    }
+
+    /// The process ID of the running `restore_command`, if there is one.
+    pub fn running_restore(&self) -> Option<u32> {
+        self.postmaster.restore_shell().map(|shell| shell.pid)
+    }
+
+    /// The timeline whose history file `restore_command` is fetching, if any.
+    pub fn requested_history(&self) -> Option<u32> {
+        let command = std::fs::read_to_string(format!("/proc/{}/cmdline", self.running_restore()?)).ok()?;
+        u32::from_str_radix(command.split_once("case ")?.1.split_once(".history in ")?.0, 16).ok()
+    }
+
+    /// Interrupts `restore_command` and disables it until the next [`Postgres::follow`], so that the standby tries streaming.
+    ///
+    /// # Errors
+    /// If the configuration cannot be written or reloaded.
+    pub async fn suspend_restore(&self, deadline: Instant) -> Result<(), Error> {
+        files::wait_for_writes().await;
+        let path = self.setup().data_dir.join(SOURCES_CONF);
+        let text = files::read(&path)?.unwrap_or_default() + "restore_command = ''\n";
+        files::write(path, text.into_bytes()).await?;
+        self.postmaster.reload_and_wait(deadline).await?;
+        let end = deadline.min(Instant::now() + DRAIN_TIME);
+        while Instant::now() < end {
+            if let Some(shell) = self.postmaster.restore_shell().filter(|shell| is_interruptible(*shell)) {
+                interrupt_shell(shell);
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+
+    /// Whether a new connection gets any answer, including a refusal.
+    pub async fn is_responsive(&self, deadline: Instant) -> bool {
+        !matches!(self.postmaster.ping(deadline).await, Err(Error::TimedOut(_)))
+    }
+
+    /// A shortened deadline for a query that has a fallback without SQL. It has already passed if connection
+    /// attempts are known to be blocked.
+    pub fn brief_deadline(&self, deadline: Instant) -> Instant {
+        self.sql.brief_deadline(deadline)
+    }
+
+    /// Returns when neither process has made progress for [`Settings::stall`](crate::Settings::stall).
+    pub(crate) async fn stalled(&self, what: &'static str) -> Error {
+        sleep(INTERVAL).await;
+        let mut tracker = self.track(what);
+        loop {
+            self.postmaster.record_activity(&mut tracker);
+            if let Err(stalled) = tracker.check() {
+                return stalled;
+            }
+            sleep(INTERVAL).await;
+        }
+    }
+}

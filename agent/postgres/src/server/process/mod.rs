@@ -1,8 +1,0 @@
-//! Inspects and signals the server's processes without SQL.
-
-pub(crate) mod activity;
-pub(crate) mod children;
-pub(crate) mod log;
-pub(crate) mod ping;
-pub(crate) mod postmaster;
-pub(crate) mod restore_command;

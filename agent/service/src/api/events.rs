@@ -1,0 +1,28 @@
+//! `GET /events`: streams one line of JSON per event, starting with the buffered events.
+
+use super::request::{Params, parameter};
+use super::response::ApiResponse;
+use super::state::Api;
+use crate::status::events::{Listener, TooSlow};
+use axum::body::Body;
+use axum::extract::{Query, State};
+use axum::http::header;
+use axum::response::{IntoResponse, Response};
+
+/// `?since=ID` skips the events up to that ID. `?follow=false` ends the response after the buffered events.
+pub(super) async fn get(State(api): State<Api>, Query(query): Params) -> Result<Response, ApiResponse> {
+    let since = parameter(&query, "since").map(str::parse).transpose();
+    let since = since.map_err(|_| ApiResponse::bad_request("since must be the id of an event"))?;
+    let follow = !matches!(parameter(&query, "follow"), Some("false" | "no" | "0"));
+    let listener = api.status.events.listen(since, follow);
+    let listener =
+        listener.ok_or_else(|| ApiResponse::unavailable("too many clients are reading /events"))?;
+    // The body reads further events only when the connection can take more data.
+    let feed = futures_util::stream::try_unfold(listener, next);
+    Ok(([(header::CONTENT_TYPE, "application/x-ndjson")], Body::from_stream(feed)).into_response())
+}
+
+/// The next piece of the response. An error ends the connection, so that the client notices the gap.
+async fn next(mut listener: Listener) -> Result<Option<(String, Listener)>, TooSlow> {
+    Ok(listener.next().await?.map(|lines| (lines, listener)))
+}

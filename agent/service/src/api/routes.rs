@@ -1,0 +1,221 @@
+//! Maps paths and methods to handlers.
+//!
+//! As in Patroni, only the first path segment selects a resource. The dashboard has a few exact paths. Every other `GET`,
+//! and every `HEAD` and `OPTIONS`, is a health check.
+
+use super::request::{OptionalBody, Params};
+use super::response::{ApiResponse, ApiResult};
+use super::state::Api;
+use super::{
+    audit, auth, diagnostics, dynamic, events, failover, failsafe, health, join, reinitialize, reload,
+    restart, rotation, routing, status, switchover, ui,
+};
+use crate::http::Outcome;
+use axum::Router;
+use axum::extract::{FromRequest as _, Query, Request, State};
+use axum::handler::Handler as _;
+use axum::http::{Method, StatusCode, header};
+use axum::middleware::{from_fn_with_state, map_response, map_response_with_state};
+use axum::response::Response;
+use axum::routing::any;
+
+pub(super) fn router(api: Api) -> Router {
+    // Without the explicit `head`, axum would pass `HEAD` to the `GET` handler.
+    let resource = || any(unrouted).head(unrouted);
+    let typed = || map_response(add_outcome);
+    let resources = [
+        ("/patroni", resource().get(status::patroni)),
+        ("/cluster", resource().get(status::cluster)),
+        ("/history", resource().get(status::history)),
+        ("/metrics", resource().get(status::metrics)),
+        ("/routing", resource().get(routing::get)),
+        ("/liveness", resource().get(health::liveness)),
+        ("/readiness", resource().get(health::readiness)),
+        ("/diagnostics", resource().get(diagnostics::get)),
+        ("/events", resource().get(events::get)),
+        ("/config", resource().get(dynamic::get).patch(dynamic::change).put(dynamic::change)),
+        ("/failsafe", resource().get(failsafe::get).post(failsafe::post)),
+        ("/switchover", resource().post(switchover::post.layer(typed())).delete(switchover::delete)),
+        ("/failover", resource().post(failover::post.layer(typed()))),
+        ("/restart", resource().post(restart::post.layer(typed())).delete(restart::delete)),
+        ("/reinitialize", resource().post(reinitialize::post.layer(typed()))),
+        ("/reload", resource().post(reload::post.layer(typed()))),
+        ("/join", resource().get(join::get).post(join::post)),
+        ("/rotation", resource().post(rotation::post)),
+    ];
+    let mut router = Router::new();
+    for (path, methods) in resources {
+        for suffix in ["", "/", "/{*ignored}"] {
+            router = router.route(&format!("{path}{suffix}"), methods.clone());
+        }
+    }
+    ui::mount(router, &resource(), ui::Host::Member(Box::new(api.clone())))
+        .fallback(unrouted)
+        .layer(from_fn_with_state(api.clone(), auth::authorize))
+        .layer(from_fn_with_state(api.clone(), audit::record))
+        .layer(map_response_with_state(api.clone(), add_extra_headers))
+        .with_state(api)
+}
+
+/// Answers health checks, whose paths are matched by substring, and rejects everything else with 501 as Patroni does.
+async fn unrouted(State(api): State<Api>, Query(query): Params, request: Request) -> ApiResult {
+    let method = request.method();
+    if [Method::GET, Method::HEAD, Method::OPTIONS].contains(method) {
+        let (path, with_document) = (request.uri().path().to_owned(), method == Method::GET);
+        health::await_transition(&api, &path, &query).await;
+        return Ok(health::check(&api, &path, &query, with_document));
+    }
+    if auth::is_mutating(method) {
+        OptionalBody::from_request(request, &()).await?;
+    }
+    Err(ApiResponse::empty(StatusCode::NOT_IMPLEMENTED))
+}
+
+/// Derives a command's outcome from the status code, unless the handler has stated it.
+async fn add_outcome(mut response: Response) -> Response {
+    let outcome = Outcome::of_status(response.status());
+    response.headers_mut().entry(Outcome::HEADER).or_insert(outcome.to_header());
+    response
+}
+
+/// Adds `restapi.http_extra_headers` and `restapi.https_extra_headers`. They do not replace those of the dashboard, which
+/// is recognized by its content security policy.
+async fn add_extra_headers(State(api): State<Api>, mut response: Response) -> Response {
+    let headers = response.headers_mut();
+    let kept = headers.contains_key(header::CONTENT_SECURITY_POLICY).then(|| headers.clone());
+    headers.extend(api.settings.get().rest.headers.clone());
+    headers.extend(kept.unwrap_or_default());
+    response
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::api::state::test_api;
+    use crate::config::Settings;
+    use crate::store::dynamic_config::Stored;
+    use crate::store::testing::TestStore;
+    use axum::body::{Body, to_bytes};
+    use hyper::service::Service as _;
+    use hyper_util::service::TowerToHyperService;
+    use std::time::Duration;
+
+    const CLOSED: &str = "authentication: {username: u, password: p}";
+
+    /// Sends `"METHOD /path"` with the password of [`CLOSED`] if `authenticated` is set.
+    async fn call(api: &Api, line: &str, body: Option<&str>, authenticated: bool) -> (u16, String) {
+        let (method, path) = line.split_once(' ').expect("a method and a path");
+        let mut request = Request::builder().method(method).uri(path);
+        if let Some(body) = body {
+            request = request.header("content-length", body.len());
+        }
+        if authenticated {
+            request = request.header("authorization", "Basic dTpw");
+        }
+        let request = request.body(Body::from(body.unwrap_or_default().to_owned())).expect("a request");
+        let Ok(response) = TowerToHyperService::new(router(api.clone())).call(request).await;
+        assert!(!response.headers().contains_key("allow"), "{line}");
+        let code = response.status().as_u16();
+        let body = to_bytes(response.into_body(), usize::MAX).await.expect("a body");
+        (code, String::from_utf8_lossy(&body).into_owned())
+    }
+
+    #[tokio::test]
+    async fn commands_state_their_outcome() {
+        let service = TowerToHyperService::new(router(test_api(CLOSED)));
+        for (path, body, expected) in [
+            ("/switchover", "[", r#"{"kind":"refused"}"#),
+            ("/failover", "[", r#"{"kind":"refused"}"#),
+            ("/reinitialize", "[", r#"{"kind":"refused"}"#),
+            ("/restart", r#"{"role":"primary"}"#, r#"{"kind":"skipped"}"#),
+            ("/reload", "", r#"{"kind":"reloading","request":1}"#),
+        ] {
+            let request = Request::post(path).header("authorization", "Basic dTpw");
+            let request = request.header("content-length", body.len()).body(Body::from(body));
+            let Ok(response) = service.call(request.expect("a request")).await;
+            assert_eq!(response.headers()["Primacy-Outcome"], expected, "{path}");
+        }
+    }
+
+    #[tokio::test]
+    async fn paths_and_methods_follow_patroni() {
+        let api = test_api(CLOSED);
+        // The status codes without and with the password. The member is neither primary nor replica.
+        for (line, expected) in [
+            ("GET /patroni", [200, 200]),
+            ("GET /patroni/", [200, 200]),
+            ("GET /cluster/any/%FF", [200, 200]),
+            ("GET /patronix", [503, 503]),
+            ("GET /switchover", [503, 503]),
+            ("GET /ui", [200, 200]),
+            ("GET /ui/", [302, 302]),
+            ("GET /ui/app.js", [200, 200]),
+            ("GET /ui/primary", [503, 503]),
+            ("HEAD /ui", [503, 503]),
+            ("POST /ui", [401, 501]),
+            ("GET /diagnostics/", [401, 200]),
+            ("GET /config", [502, 502]),
+            ("HEAD /patroni", [503, 503]),
+            ("HEAD /events", [503, 503]),
+            ("OPTIONS /metrics", [503, 503]),
+            ("OPTIONS *", [503, 503]),
+            ("POST /reload/", [401, 202]),
+            ("POST /switchover", [401, 411]),
+            ("POST /failover", [401, 411]),
+            ("POST /failsafe", [401, 411]),
+            ("POST /rotation", [411, 411]),
+            ("PUT /config", [401, 411]),
+            ("DELETE /restart", [401, 404]),
+            ("POST /config", [401, 501]),
+            ("DELETE /config", [401, 501]),
+            ("PATCH /restart", [401, 501]),
+            ("POST /unknown", [401, 501]),
+            ("TRACE /patroni", [501, 501]),
+        ] {
+            let codes = [call(&api, line, None, false).await.0, call(&api, line, None, true).await.0];
+            assert_eq!(codes, expected, "{line}");
+        }
+        let too_large = "x".repeat(65 << 10);
+        for line in ["POST /reload", "DELETE /restart", "POST /unknown"] {
+            assert_eq!(call(&api, line, Some(&too_large), true).await.0, 413, "{line}");
+        }
+    }
+
+    #[tokio::test]
+    async fn changing_the_config_requires_authentication_to_be_configured() {
+        assert_eq!(call(&test_api(""), "PATCH /config", Some("[]"), true).await.0, 403);
+        assert_eq!(call(&test_api(CLOSED), "PATCH /config", Some("[]"), true).await.0, 400);
+    }
+
+    #[tokio::test]
+    async fn new_password_applies_to_the_next_request() {
+        let api = test_api("");
+        assert_eq!(call(&api, "POST /reload", None, false).await.0, 202);
+        api.settings.replace(Settings::clone(&test_api(CLOSED).settings.get()));
+        assert_eq!(call(&api, "POST /reload", None, false).await.0, 401);
+    }
+
+    #[tokio::test]
+    async fn config_is_shown_only_after_the_node_has_it() {
+        let api = test_api("");
+        api.directory.update(|it| it.dynamic = Some(Stored { section: Default::default(), revision: 7 }));
+        let mut response = std::pin::pin!(call(&api, "GET /config", None, false));
+        assert!(tokio::time::timeout(Duration::from_millis(50), &mut response).await.is_err());
+        api.status.config_revision.send_replace(7);
+        assert_eq!(response.await, (200, "{}".to_owned()));
+    }
+
+    #[tokio::test]
+    async fn scheduled_switchover_can_be_deleted() {
+        let store = TestStore::start().await;
+        let api = Api { store: store.client(), ..test_api("") };
+        let delete = async || call(&api, "DELETE /switchover", None, false).await;
+        let not_found = (404, "no switchover is scheduled".to_owned());
+        assert_eq!(delete().await, not_found);
+        crate::store::switchover::schedule(&api.store, "a", None, jiff::Timestamp::MAX)
+            .await
+            .expect("written");
+        assert_eq!(delete().await, (200, "scheduled switchover deleted".to_owned()));
+        assert_eq!(delete().await, not_found);
+    }
+}

@@ -1,0 +1,98 @@
+//! `GET /routing`: tells a proxy whether and for how long it may send clients to this member.
+
+use super::request::{ClientInfo, Params};
+use super::response::ApiResponse;
+use super::state::Api;
+use crate::config::tags;
+use crate::host::clock::{deadline, now};
+use crate::host::process::has_exited;
+use crate::status::routing::{MemberUrls, RoutingReport};
+use axum::extract::{Query, State};
+use axum::http::{Extensions, StatusCode};
+use primacy_core::Time;
+use primacy_core::policy::routing::{Answer, LONGEST_WAIT, Offer};
+use std::collections::BTreeMap;
+use std::hash::{DefaultHasher, Hash, Hasher};
+use tokio::time::timeout_at;
+
+/// With `seen=VERSION`, waits until the offer has another version, or for [`LONGEST_WAIT`].
+pub(super) async fn get(State(api): State<Api>, Query(query): Params, extensions: Extensions) -> ApiResponse {
+    if let Some((_, report)) = query.iter().find(|(name, _)| name == "proxy") {
+        api.status.proxies.record(report, extensions.get::<ClientInfo>().and_then(|client| client.address));
+    }
+    let (received, end) = (now(), deadline(LONGEST_WAIT));
+    let seen = query.iter().find(|(name, _)| name == "seen").map(|(_, version)| version);
+    let mut changes = api.status.node_changed.subscribe();
+    while seen == Some(&version(offer(&api, now()))) {
+        if !matches!(timeout_at(end, changes.changed()).await, Ok(Ok(()))) {
+            break;
+        }
+    }
+    let (settings, answered) = (api.settings.get(), now());
+    let offer = offer(&api, answered);
+    let report = RoutingReport {
+        scope: settings.scope.clone(),
+        name: settings.name.to_string(),
+        address: settings.postgres.connect.to_string(),
+        answer: Answer::new(offer, received, answered),
+        version: version(offer),
+        members: members(&api),
+    };
+    ApiResponse::json(StatusCode::OK, &serde_json::json!(report))
+}
+
+/// The node's offer, completed with the facts that only the agent has.
+fn offer(api: &Api, now: Time) -> Offer {
+    let snapshot = api.status.overview();
+    let mut offer = snapshot.node.as_deref().map_or(Offer::Unknown, |node| node.offer(now));
+    let details = &snapshot.details;
+    let (rejects, postmaster, replay_end) =
+        (details.rejects_connections, details.postmaster, details.replayed);
+    let is_full = snapshot.disk_limit.rejects_clients();
+    let is_closed = rejects || postmaster.is_some_and(has_exited);
+    match &mut offer {
+        Offer::Leader { admits_until, .. } if is_closed => *admits_until = None,
+        Offer::Standby { .. } if is_closed || is_full => return Offer::Down,
+        Offer::Standby { replayed, noloadbalance, .. } => {
+            *replayed = replay_end.unwrap_or_default();
+            *noloadbalance = api.settings.get().tags.get("noloadbalance").is_some_and(tags::is_true);
+        }
+        _ => {}
+    }
+    offer
+}
+
+fn version(offer: Offer) -> String {
+    let mut hasher = DefaultHasher::new();
+    offer.without_positions().hash(&mut hasher);
+    format!("{:016x}", hasher.finish())
+}
+
+fn members(api: &Api) -> BTreeMap<String, MemberUrls> {
+    let leader = api.status.node().and_then(|node| node.view().reign.clone());
+    let contents = api.directory.get();
+    // In maintenance mode the leader's key expires while its agent is stopped.
+    let leader = leader.and_then(|lease| contents.last_seen.get_key_value(lease.holder.as_str()));
+    contents.members.iter().chain(leader).map(|(name, member)| (name.clone(), member.urls())).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::api::state::test_api;
+    use crate::host::clock::duration;
+
+    #[tokio::test]
+    async fn only_a_request_for_the_current_version_waits() {
+        let api = test_api("");
+        let ask = async |seen: &str| {
+            let response =
+                get(State(api.clone()), Query(vec![("seen".into(), seen.into())]), Extensions::new()).await;
+            serde_json::from_str::<RoutingReport>(&response.body).expect("a report")
+        };
+        let first = ask("").await;
+        assert_eq!((first.answer.offer, first.address.as_str()), (Offer::Unknown, "127.0.0.1:5432"));
+        let Answer { received, answered, .. } = ask(&first.version).await.answer;
+        assert!(duration(answered.since(received)) >= duration(LONGEST_WAIT) / 2);
+    }
+}

@@ -1,0 +1,63 @@
+//! The state that request handlers share.
+
+use super::response::ApiResponse;
+use crate::config::Source;
+use crate::config::live::LiveSettings;
+use crate::control::restart::RestartScheduler;
+use crate::rotation::Rotator;
+use crate::status::StatusHandle;
+use crate::store::StoreClient;
+use crate::store::backend::Backend as _;
+use crate::store::directory::Directory;
+
+/// Handles to the parts of the agent that requests read or control.
+#[derive(Clone)]
+pub struct Api {
+    /// The node's state and its command channel.
+    pub status: StatusHandle,
+    /// The cached keys of the store.
+    pub directory: Directory,
+    /// This member's scheduled restart.
+    pub restarts: RestartScheduler,
+    /// The settings in effect, read again for each request.
+    pub settings: LiveSettings,
+    /// The configuration file, against which changes of the dynamic configuration are validated.
+    pub source: Source,
+    /// The event loop's store client. Handlers use [`connect_to_store`](Self::connect_to_store) instead.
+    pub store: StoreClient,
+    /// Replaces the CA and the passwords.
+    pub rotator: Rotator,
+}
+
+impl Api {
+    /// Opens a separate connection, because the agent's own one belongs to the runtime of the event loop.
+    pub(super) fn connect_to_store(&self) -> Result<StoreClient, ApiResponse> {
+        self.store.reconnect().map_err(|error| ApiResponse::unavailable(error.to_string()))
+    }
+}
+
+/// Returns the state of an idle member `a` of cluster `x`. `restapi` holds further keys of that section.
+#[cfg(test)]
+pub(super) fn test_api(restapi: &str) -> Api {
+    let file = format!(
+        "scope: x\nname: a\nrestapi: {{listen: '127.0.0.1:8008', {restapi}}}\netcd3: {{host: '127.0.0.1'}}\n\
+         postgresql:\n  listen: 127.0.0.1:5432\n  data_dir: /data\n  authentication:\n    \
+         superuser: {{username: p, password: p}}\n    replication: {{username: r, password: r}}\n"
+    );
+    // The store client spawns tasks when it is created, and some callers have no runtime.
+    static RUNTIME: std::sync::LazyLock<tokio::runtime::Runtime> = std::sync::LazyLock::new(|| {
+        tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime")
+    });
+    let _context = tokio::runtime::Handle::try_current().is_err().then(|| RUNTIME.enter());
+    let settings = LiveSettings::new(crate::config::Settings::parse(&file).expect("a valid file"));
+    let status = StatusHandle::new().0;
+    Api {
+        restarts: RestartScheduler::load(status.clone(), std::path::Path::new("/nowhere")),
+        status,
+        directory: Directory::default(),
+        rotator: Rotator::new(settings.clone(), Source::of(None), None),
+        settings,
+        source: Source::of(None),
+        store: StoreClient::unreachable(),
+    }
+}

@@ -1,0 +1,82 @@
+//! Read-only documents: `/patroni`, `/cluster`, `/history` and `/metrics`.
+
+use super::response::ApiResponse;
+use super::state::Api;
+use crate::host::clock::now;
+use crate::host::process::has_exited;
+use crate::patroni;
+use crate::status::Overview;
+use axum::extract::State;
+use axum::http::StatusCode;
+use primacy_core::Time;
+use primacy_core::status::PostgresState;
+use serde_json::Value;
+
+/// A copy of the shared state that already shows an exit of the postmaster. The probe after an exit reads the data directory,
+/// which can take seconds, and load balancers must not send clients to this member meanwhile.
+pub(super) fn snapshot(api: &Api) -> Overview {
+    let mut snapshot = api.status.overview();
+    if snapshot.details.postmaster.is_some_and(has_exited) {
+        snapshot.work.activity.get_or_insert(PostgresState::Stopped.as_str());
+        snapshot.details.rejects_connections = true;
+    }
+    snapshot
+}
+
+/// Builds the status document, which is also the body of every health check.
+pub(super) fn document(api: &Api, snapshot: &Overview, now: Time) -> Value {
+    let last_contact = api.directory.get().last_contact;
+    patroni::status(snapshot, &api.settings.get(), last_contact, now)
+}
+
+pub(super) async fn patroni(State(api): State<Api>) -> ApiResponse {
+    ApiResponse::json(StatusCode::OK, &document(&api, &snapshot(&api), now()))
+}
+
+pub(super) async fn cluster(State(api): State<Api>) -> ApiResponse {
+    let node = api.status.node();
+    let contents = api.directory.get();
+    let settings = api.settings.get();
+    let status = node.as_ref().map(|node| node.status(now()));
+    let leader =
+        status.as_ref().and_then(|status| patroni::leader(settings.name.as_str(), status, &contents));
+    let end = status.as_ref().and_then(|status| status.leader_wal_end);
+    let view = node.as_ref().map(|node| node.view().clone()).unwrap_or_default();
+    ApiResponse::json(StatusCode::OK, &patroni::cluster(&settings.scope, &contents, &view, leader, end))
+}
+
+pub(super) async fn history(State(api): State<Api>) -> ApiResponse {
+    let history = patroni::history(&api.status.view(), &api.directory.get());
+    ApiResponse::json(StatusCode::OK, &Value::Array(history))
+}
+
+pub(super) async fn metrics(State(api): State<Api>) -> ApiResponse {
+    let snapshot = snapshot(&api);
+    let last_contact = api.directory.get().last_contact;
+    let pgbouncers = api.status.pgbouncer.reports.borrow().clone();
+    let body = patroni::metrics(&snapshot, &api.settings.get(), last_contact, now())
+        + &patroni::pgbouncer_metrics(&pgbouncers, &api.settings.get());
+    ApiResponse::metrics(body)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::api::state::test_api;
+    use std::process::Command;
+
+    #[test]
+    fn an_exit_of_the_postmaster_shows_before_the_next_probe() {
+        let (api, mut postmaster) =
+            (test_api(""), Command::new("sleep").arg("60").spawn().expect("a process"));
+        api.status.details.claim().update(|details| details.postmaster = Some(postmaster.id().cast_signed()));
+        let seen = || {
+            let snapshot = snapshot(&api);
+            (document(&api, &snapshot, now())["state"] == "stopped", snapshot.details.rejects_connections)
+        };
+        assert_eq!(seen(), (false, false));
+        postmaster.kill().expect("killed");
+        postmaster.wait().expect("reaped");
+        assert_eq!(seen(), (true, true));
+    }
+}

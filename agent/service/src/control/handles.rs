@@ -1,0 +1,32 @@
+//! What the tasks that carry out operator actions work with.
+
+use crate::config::live::LiveSettings;
+use crate::status::StatusHandle;
+use crate::store::StoreClient;
+use crate::store::directory::Directory;
+
+/// Handles to the parts of a running agent.
+#[derive(Clone)]
+pub struct Handles {
+    /// Changes the keys of the store.
+    pub client: StoreClient,
+    /// The settings in effect.
+    pub settings: LiveSettings,
+    /// The node's state and its command channel.
+    pub status: StatusHandle,
+    /// The cached keys of the store.
+    pub directory: Directory,
+}
+
+impl Handles {
+    /// Clones each handle.
+    pub fn new(
+        client: &StoreClient,
+        live: &LiveSettings,
+        status: &StatusHandle,
+        directory: &Directory,
+    ) -> Self {
+        let (client, settings) = (client.clone(), live.clone());
+        Handles { client, settings, status: status.clone(), directory: directory.clone() }
+    }
+}

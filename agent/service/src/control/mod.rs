@@ -1,0 +1,17 @@
+//! Operator actions and their schedules. [`primacy_core::policy::schedule`] decides when a scheduled action is due.
+
+mod handles;
+pub mod pause;
+mod pooled_clients;
+pub mod preconditions;
+pub mod restart;
+pub mod rolling;
+mod schedule;
+pub mod slot_restart;
+pub mod stopped_demotion;
+pub mod switchover;
+pub mod unreplicated;
+mod validate;
+
+pub use handles::Handles;
+pub use validate::{ignored_in_dynamic, validate_dynamic};

@@ -1,0 +1,83 @@
+//! Refuses a switchover after which PgBouncer would keep sending clients to the old primary.
+
+use crate::config::{Endpoint, Rest, Settings};
+use crate::http;
+use crate::pgbouncer::{Members, Trial};
+use crate::status::StatusHandle;
+use crate::store::directory::Directory;
+use futures_util::future::try_join_all;
+use http_body_util::BodyExt as _;
+use primacy_core::Name;
+use std::time::Duration;
+use tokio::time::{sleep, timeout};
+
+/// The time within which all agents notice that a PgBouncer has started or stopped.
+const AGREEMENT_TIME: Duration = Duration::from_secs(3);
+
+/// Checks the `candidate`, or without one, every member that the leader may choose.
+///
+/// # Errors
+/// The reason and the remedy.
+pub async fn check(
+    settings: &Settings,
+    status: &StatusHandle,
+    directory: &Directory,
+    candidate: Option<&str>,
+) -> Result<(), String> {
+    let Some(pgbouncer) = settings.pgbouncer.clone().filter(|it| it.config_dir.is_some()) else {
+        return Ok(());
+    };
+    let mut members = directory.get().members.clone();
+    let Some((primary, _)) = directory.get().leader.clone() else { return Ok(()) };
+    // A standby cluster does not repoint PgBouncer.
+    if members.remove(&primary).is_some_and(|leader| leader.role == "standby_leader") {
+        return Ok(());
+    }
+    members.retain(|name, _| candidate.is_none_or(|it| it == name) && !is_never_promoted(status, name));
+    if members.is_empty() {
+        return Ok(());
+    }
+    let agents = members
+        .iter()
+        .filter_map(|(name, it)| Some(check_agent(&settings.rest, status, name, it.api_endpoint()?)));
+    try_join_all(agents).await?;
+    let candidates = members.into_keys().collect();
+    let trial = Trial { settings: pgbouncer, members: Members::known_to(directory), primary, candidates };
+    trial.run().await.map_err(|error| format!("{error:#}"))
+}
+
+fn is_never_promoted(status: &StatusHandle, name: &str) -> bool {
+    status
+        .node_is(|node| node.view().members.get(&Name::from(name)).is_some_and(|record| record.priority == 0))
+}
+
+/// The candidate's agent must control as many instances as this one, because it is the one that repoints them.
+async fn check_agent(
+    rest: &Rest,
+    status: &StatusHandle,
+    name: &str,
+    endpoint: Endpoint,
+) -> Result<(), String> {
+    let own =
+        || status.pgbouncer.reports.borrow().instances.values().filter(|it| it.problem.is_none()).count();
+    let agreement = async {
+        while own() > 0 && controlled_by(rest, &endpoint).await < Some(own()) {
+            sleep(AGREEMENT_TIME / 10).await;
+        }
+    };
+    timeout(AGREEMENT_TIME, agreement).await.map_err(|_| {
+        format!(
+            "the agent of {name} does not confirm that it controls every PgBouncer; check its log and its \
+             primacy.pgbouncer section, or name another candidate"
+        )
+    })
+}
+
+/// Reads the number from the metrics, which every release with PgBouncer support has.
+async fn controlled_by(rest: &Rest, endpoint: &Endpoint) -> Option<usize> {
+    let body = http::get(rest, endpoint, "/metrics").await.ok()?.into_body().collect().await.ok()?.to_bytes();
+    let page = String::from_utf8_lossy(&body);
+    let gauge =
+        |name| page.lines().find(|line| line.starts_with(name))?.rsplit(' ').next()?.parse::<usize>().ok();
+    gauge("primacy_pgbouncer_instances")?.checked_sub(gauge("primacy_pgbouncer_failing")?)
+}

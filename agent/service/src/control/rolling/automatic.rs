@@ -1,0 +1,82 @@
+//! With `primacy.automatic_restart`, the leader's agent runs a rolling restart when a parameter needs one.
+
+use super::rollout::{Attempts, Rollout};
+use super::selection::Selection;
+use crate::control::Handles;
+use crate::host::clock::now;
+use crate::host::clock::tick;
+use serde_json::{Value, json};
+use std::collections::BTreeMap;
+use std::time::Duration;
+use tokio::time::Instant;
+
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// The time limit for each restart, and for each wait for a member.
+const STEP_TIMEOUT: Duration = Duration::from_secs(300);
+/// The pause after a rolling restart has stopped, unless the pending parameters change meanwhile.
+const RETRY_DELAY: Duration = Duration::from_secs(60);
+
+/// Starts rolling restarts until the agent exits.
+pub async fn run(agent: Handles) {
+    let (mut attempts, mut last_failure) = (Attempts::new(), String::new());
+    let mut retry = (BTreeMap::new(), Instant::now());
+    loop {
+        tick(POLL_INTERVAL).await;
+        let pending = pending_parameters(&agent);
+        // A member keeps its entry until it runs without pending parameters, so that it is not restarted in a loop.
+        attempts.retain(|name, _| pending.contains_key(name) || !is_running(&agent, name));
+        if pending.is_empty() || !is_in_charge(&agent) || (pending == retry.0 && Instant::now() < retry.1) {
+            continue;
+        }
+        let (settings, selection) =
+            (agent.settings.get(), Selection { pending: true, ..Selection::default() });
+        let mut rollout = Rollout::new(&agent.client, &settings, selection, STEP_TIMEOUT);
+        (rollout.automatic, rollout.attempts) = (true, attempts);
+        let result = tokio::select! {
+            result = rollout.run(|step| report(&agent, step)) => result,
+            () = switched_off(&agent) => Ok(0),
+        };
+        attempts = rollout.attempts;
+        match result {
+            Ok(_) => last_failure.clear(),
+            Err(stopped) => {
+                retry = (pending_parameters(&agent), Instant::now() + RETRY_DELAY);
+                if stopped.reason != last_failure {
+                    let message = format!("automatic restart stopped: {}", stopped.reason);
+                    tracing::warn!("{message}");
+                    agent.status.events.emit("automatic_restart", &message, &json!({"stopped": true}));
+                    last_failure = stopped.reason;
+                }
+            }
+        }
+    }
+}
+
+/// The pending parameters of each member that has any.
+fn pending_parameters(agent: &Handles) -> BTreeMap<String, Value> {
+    let contents = agent.directory.get();
+    let members = contents.members.iter();
+    members
+        .filter_map(|(name, key)| Some((name.clone(), key.more.get("pending_restart_reason")?.clone())))
+        .collect()
+}
+
+fn is_running(agent: &Handles, name: &str) -> bool {
+    agent.directory.get().members.get(name).is_some_and(|key| key.state == "running")
+}
+
+fn is_in_charge(agent: &Handles) -> bool {
+    let status = agent.status.node().map(|node| node.status(now()));
+    agent.settings.get().automatic_restart
+        && status.is_some_and(|status| (status.is_primary || status.is_standby_leader) && !status.is_paused)
+}
+
+async fn switched_off(agent: &Handles) {
+    let _ = agent.settings.subscribe().wait_for(|settings| !settings.automatic_restart).await;
+}
+
+fn report(agent: &Handles, step: &str) {
+    let message = format!("automatic restart for pending parameters: {step}");
+    tracing::info!("{message}");
+    agent.status.events.emit("automatic_restart", &message, &json!({"stopped": false}));
+}

@@ -1,0 +1,75 @@
+//! Restarts a standby that must load the copy of a logical slot.
+
+use crate::host::clock::{IDLE_TICK, now, tick};
+use crate::status::StatusHandle;
+use crate::store::directory::{Directory, Member};
+use primacy_core::instance::Instance;
+use primacy_core::policy::slots::logical::SlotHealth;
+use primacy_core::policy::slots::restart::{CopyRestarts, OtherStandby, is_indispensable};
+use primacy_core::{Message, Name, Node, Span};
+use serde_json::{Value, json};
+use std::time::Duration;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
+
+/// The interval between warnings about a postponed restart.
+const WARNING_INTERVAL: Span = Span::secs(600);
+
+/// Runs until the agent exits.
+pub async fn run(me: Name, status: StatusHandle, directory: Directory) {
+    let (mut restarts, mut postponed) = (CopyRestarts::default(), None);
+    loop {
+        let has_slots = !status.logical_slots.get().is_empty();
+        tick(if has_slots { POLL_INTERVAL } else { IDLE_TICK }).await;
+        let wanted = {
+            let slots = status.logical_slots.get();
+            if !slots.is_empty() && slots.values().all(|health| *health == SlotHealth::Ready) {
+                restarts.copies_work();
+            }
+            slots.values().any(|health| *health == SlotHealth::AwaitsRestart) && status.node_is(may_restart)
+        };
+        let others = if wanted { other_standbys(&me, &directory) } else { Vec::new() };
+        let must_wait =
+            wanted && status.node_is(|node| is_indispensable(&me, node.config().acks, node.view(), &others));
+        if restarts.is_due(now(), wanted && !must_wait, &me, &others) {
+            status.tell(Message::SlotCopyAwaitsRestart);
+            tick(POLL_INTERVAL).await;
+            while status.node_is(Node::is_restarting) {
+                tick(POLL_INTERVAL).await;
+            }
+            restarts.restarted(now());
+        }
+        if must_wait && postponed.is_none_or(|at| now().since(at) >= WARNING_INTERVAL) {
+            postponed = Some(now());
+            tracing::warn!(
+                "not restarting PostgreSQL to load the copy of a logical slot, because commits depend on this standby; a \
+                 failover would lose the slot. Start another standby, or run `primacy restart {me}` when commits may pause"
+            );
+        }
+    }
+}
+
+/// Whether no election is in sight.
+fn may_restart(node: &Node) -> bool {
+    matches!(node.instance(), Instance::Standby { streaming: true, .. })
+        && node.is_leader_current(now())
+        && !node.is_paused()
+}
+
+fn other_standbys(me: &Name, directory: &Directory) -> Vec<OtherStandby> {
+    let describe = |(name, member): (&String, &Member)| {
+        let state = member.text("replication_state");
+        // A member that is being cloned or only restores from the archive neither confirms commits nor streams soon.
+        let counts = member.role == "replica"
+            && member.state != "creating replica"
+            && state != Some("in archive recovery");
+        let slots = member.more.get("logical_slots").and_then(Value::as_object);
+        (counts && name != me.as_str()).then(|| OtherStandby {
+            name: name.as_str().into(),
+            streaming: state == Some("streaming") && member.state == "running",
+            wants_restart: slots
+                .is_some_and(|slots| slots.values().any(|it| *it == json!(SlotHealth::AwaitsRestart))),
+        })
+    };
+    directory.get().members.iter().filter_map(describe).collect()
+}

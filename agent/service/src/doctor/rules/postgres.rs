@@ -1,0 +1,112 @@
+//! Rules for each member's PostgreSQL.
+
+use super::subjects::{each_member, period, same_version};
+use crate::doctor::facts::{Facts, MemberStatus};
+use crate::doctor::outcome::Outcome;
+
+const NOT_RUNNING: &str = "PostgreSQL is not running or does not answer";
+
+/// A missing field means "no problem" only while the agent can observe PostgreSQL.
+fn if_running(status: &MemberStatus, outcome: Outcome) -> Outcome {
+    if status.state == "running" { outcome } else { Outcome::unknown(NOT_RUNNING) }
+}
+
+pub(super) fn fencing(facts: &Facts) -> Vec<Outcome> {
+    each_member(facts, |name, status| {
+        if status.watchdog_failed {
+            return Outcome::critical(
+                "watchdog.mode is required, but the device is unusable, so this member cannot be promoted",
+                "fix the device as its agent's log says, and restart the agent",
+            );
+        }
+        let Some(guard) = &status.guard else {
+            return if_running(status, Outcome::ok("fencing is not degraded"));
+        };
+        let reason = guard.trim_start_matches("weak: ");
+        let restart = format!("run `primacy restart {name}`");
+        let remedies = [
+            ("cgroup", "run the agent from the packaged systemd unit, on a host with cgroup v2"),
+            ("inotify", "raise the sysctls fs.inotify.max_user_instances and max_user_watches"),
+            ("started manually", restart.as_str()),
+        ];
+        let mut remedies: Vec<_> =
+            remedies.iter().filter(|it| reason.contains(it.0)).map(|it| it.1).collect();
+        remedies.push("see docs/concepts/fencing.md, \"Degraded fencing\"");
+        Outcome::warning(format!("fencing is degraded: {reason}"), remedies.join("; "))
+    })
+}
+
+pub(super) fn archive(facts: &Facts) -> Vec<Outcome> {
+    each_member(facts, |_, status| {
+        let Some(archive) = &status.archive else {
+            return if_running(status, Outcome::skipped("WAL archiving is off"));
+        };
+        let pending = match archive.pending_files {
+            0 => "no WAL file is pending".to_owned(),
+            files => {
+                format!("pending WAL files: {files}, the oldest for {}", period(archive.lag_seconds as f64))
+            }
+        };
+        match &archive.error {
+            None if archive.unreadable => Outcome::warning(
+                "the agent cannot read the archive, and so cannot avoid the timeline number of a restore drill",
+                "set postgresql.recovery_conf.restore_command with `primacy edit-config`",
+            ),
+            None => if_running(status, Outcome::ok(pending)),
+            Some(error) => Outcome::critical(
+                format!("{error} ({pending})"),
+                "remove the cause that the message names; the output of archive_command is in DATA_DIR.run/postgres.log. \
+                 After a gap, take a new base backup (docs/operations/backups.md)",
+            ),
+        }
+    })
+}
+
+pub(super) fn checksums(facts: &Facts) -> Vec<Outcome> {
+    each_member(facts, |name, status| match &status.checksums {
+        Some(checksums) if checksums.failures > 0 => {
+            let last =
+                checksums.last_failure.as_ref().map(|at| format!(", the last at {at}")).unwrap_or_default();
+            let first = if status.role == "primary" { "`primacy switchover`, then " } else { "" };
+            Outcome::critical(
+                format!(
+                    "PostgreSQL has read corrupted pages (checksum failures: {}{last})",
+                    checksums.failures
+                ),
+                format!(
+                    "check the host's storage; if another member can read the relation named in PostgreSQL's log, \
+                     run {first}`primacy reinit {name}`, otherwise restore a backup"
+                ),
+            )
+        }
+        Some(checksums) if checksums.enabled => if_running(status, Outcome::ok("no checksum failure")),
+        Some(_) => Outcome::warning(
+            "data checksums are off, so corrupted pages go unnoticed",
+            "on one standby at a time, stop the agent and run `pg_checksums --enable`; then switch over and do the \
+             same on the former primary",
+        ),
+        None => if_running(status, Outcome::unknown("its agent has not reported checksum statistics")),
+    })
+}
+
+pub(super) fn restart(facts: &Facts) -> Vec<Outcome> {
+    each_member(facts, |_, status| {
+        let parameters: Vec<_> = status.pending_restart_reason.keys().map(String::as_str).collect();
+        if parameters.is_empty() {
+            return if_running(status, Outcome::ok("no parameter waits for a restart"));
+        }
+        Outcome::warning(
+            format!("a restart is pending for {}", parameters.join(", ")),
+            "run `primacy restart --rolling --pending`",
+        )
+    })
+}
+
+pub(super) fn versions(facts: &Facts) -> Vec<Outcome> {
+    let versions = facts.members.iter().map(|member| {
+        let number =
+            member.status.clone().and_then(|status| status.server_version.ok_or(NOT_RUNNING.to_owned()));
+        (member.name.as_str(), number.map(|number| format!("{}.{}", number / 10_000, number % 10_000)))
+    });
+    same_version("PostgreSQL", versions, "install one minor version on all hosts, and run `primacy restart`")
+}

@@ -1,0 +1,378 @@
+//! Each test changes one fact of a healthy cluster, and compares all findings.
+
+use super::{CHECKS, Skip, judge};
+use crate::doctor::facts::*;
+use crate::doctor::outcome::{Outcome, Verdict};
+use serde_json::json;
+use std::time::Duration;
+
+const DAY: i64 = 86_400;
+const NOW: i64 = 20_000 * DAY;
+const GB: u64 = 1 << 30;
+
+fn member(name: &str, role: &str) -> Member {
+    let status = json!({"state": "running", "role": role, "server_version": 170_002, "primacy": {"version": "1.0"},
+        "replication_state": (role == "replica").then_some("streaming"), "checksums": {"enabled": true}});
+    let status = Ok(serde_json::from_value(status).expect("a status"));
+    Member { name: name.to_owned(), is_registered: Some(true), status }
+}
+
+fn host(name: &str) -> Host {
+    let report = HostReport {
+        rest_is_open: false,
+        routes: Some(Default::default()),
+        exposures: Vec::new(),
+        certificates: vec![Certificate {
+            path: "/c".into(),
+            is_authority: false,
+            renewed_for: None,
+            validity: Ok((0, NOW + 60 * DAY)),
+        }],
+        volumes: vec![Volume { path: "/d".into(), space: Ok((50 * GB, 50 * GB)) }],
+        lacks_reserve: false,
+        errors: Some(Vec::new()),
+        bootstrap_edits: Some(Ok(Vec::new())),
+        competitors: Some(Ok(Vec::new())),
+    };
+    Host { name: name.to_owned(), report: Ok(report), clock_offset_ms: Ok((-2, 3)) }
+}
+
+fn etcd_member(name: &str) -> EtcdMember {
+    let metrics = EtcdMetrics {
+        uptime_seconds: 100_000.0,
+        quota_bytes: (2 * GB) as f64,
+        size_bytes: 4e6,
+        in_use_bytes: 1e6,
+        revision: 100_000.0,
+        compacted_revision: 96_000.0,
+        puts: 100_000.0,
+        leader_changes: 1.0,
+        fsync_buckets: vec![
+            (0.008, 9_990.0),
+            (0.128, 10_000.0),
+            (0.512, 10_000.0),
+            (f64::INFINITY, 10_000.0),
+        ],
+        recent_fsyncs: (2, Duration::from_millis(2)),
+        round_trip: Duration::from_millis(1),
+    };
+    let status = Ok(EtcdStatus { version: "3.5.16".to_owned(), has_leader: true, alarms: Vec::new() });
+    EtcdMember {
+        differs: false,
+        name: name.to_owned(),
+        is_learner: false,
+        is_local: name == "a",
+        status,
+        metrics: Ok(metrics),
+    }
+}
+
+fn healthy() -> Facts {
+    let timing = |ttl_seconds, ms| Timing { ttl_seconds, request_timeout: Duration::from_millis(ms) };
+    let (timing, longer_timings) = (timing(5, 350), vec![timing(10, 1_150), timing(15, 1_950)]);
+    Facts {
+        now: NOW,
+        version: "1.0".to_owned(),
+        leader: Ok(Some("a".to_owned())),
+        config: Ok(ClusterConfig { is_synchronous: true, maintenance: None, timing, longer_timings }),
+        members: vec![member("a", "primary"), member("b", "replica")],
+        hosts: vec![host("a"), host("b")],
+        witnesses: Vec::new(),
+        etcd: Etcd {
+            is_managed: false,
+            retention: None,
+            election_timeout: None,
+            read_latency: Ok(Duration::from_millis(2)),
+            members: Ok(["a", "b", "c"].map(etcd_member).into()),
+        },
+    }
+}
+
+fn after(change: impl FnOnce(&mut Facts)) -> Vec<Outcome> {
+    let mut facts = healthy();
+    change(&mut facts);
+    judge(&facts, &[]).into_iter().filter(|outcome| outcome.status > Verdict::Ok).collect()
+}
+
+/// The findings after `change`, as `VERDICT ID`.
+fn findings(change: impl FnOnce(&mut Facts)) -> String {
+    let outcomes = after(change);
+    for outcome in &outcomes {
+        assert_eq!(outcome.remedy.is_some(), outcome.status > Verdict::Unknown, "{outcome:?}");
+    }
+    outcomes.iter().map(|it| format!("{} {}", it.status.label(), it.id)).collect::<Vec<_>>().join(", ")
+}
+
+fn status(facts: &mut Facts, index: usize) -> &mut MemberStatus {
+    facts.members[index].status.as_mut().expect("a status")
+}
+
+fn report(facts: &mut Facts) -> &mut HostReport {
+    facts.hosts[0].report.as_mut().expect("a report")
+}
+
+fn etcd(facts: &mut Facts) -> &mut Vec<EtcdMember> {
+    facts.etcd.members.as_mut().expect("members")
+}
+
+fn metrics(facts: &mut Facts) -> &mut EtcdMetrics {
+    etcd(facts)[0].metrics.as_mut().expect("metrics")
+}
+
+fn missing<T>() -> Fact<T> {
+    Err("no answer".to_owned())
+}
+
+#[test]
+fn healthy_cluster_has_no_finding() {
+    assert_eq!(findings(|_| ()), "");
+}
+
+#[test]
+fn what_a_failover_would_lose_is_a_finding() {
+    let slot = |index, health: &str| {
+        findings(|facts| drop(status(facts, index).logical_slots.insert("cdc".to_owned(), health.to_owned())))
+    };
+    assert_eq!([slot(0, "ready"), slot(0, "lost")], ["", "CRITICAL cluster.slots"]);
+    assert_eq!([slot(1, "awaits_restart"), slot(1, "unverified")], ["WARNING cluster.slots"; 2]);
+    assert_eq!(
+        findings(|facts| status(facts, 0).unreplicated_slots.push("own".to_owned())),
+        "WARNING cluster.slots"
+    );
+    let unlogged = |facts: &mut Facts| status(facts, 0).unlogged_tables = [("app".to_owned(), 1)].into();
+    assert_eq!(findings(unlogged), "WARNING cluster.unlogged");
+}
+
+#[test]
+fn nothing_passes_without_facts() {
+    let mut facts = healthy();
+    (facts.leader, facts.config) = (missing(), missing());
+    (facts.etcd.members, facts.etcd.read_latency) = (missing(), missing());
+    facts.members.iter_mut().for_each(|it| (it.status, it.is_registered) = (missing(), None));
+    facts.hosts.iter_mut().for_each(|it| (it.report, it.clock_offset_ms) = (missing(), missing()));
+    let without_members = Facts { members: Vec::new(), hosts: Vec::new(), ..facts.clone() };
+    for outcomes in [judge(&facts, &[]), judge(&without_members, &[])] {
+        assert!(outcomes.iter().all(|outcome| outcome.status >= Verdict::Unknown), "{outcomes:#?}");
+        assert_eq!(outcomes.chunk_by(|a, b| a.id == b.id).count(), CHECKS.len());
+    }
+}
+
+#[test]
+fn silent_leader_is_unknown_until_its_key_expires() {
+    let leader = |named: Option<&str>| {
+        let outcomes = after(|facts| {
+            facts.members[0].status = missing();
+            facts.leader = Ok(named.map(str::to_owned));
+        });
+        (outcomes[0].id, outcomes[0].status)
+    };
+    assert_eq!(leader(Some("a")), ("cluster.leader", Verdict::Unknown));
+    assert_eq!(leader(None), ("cluster.leader", Verdict::Critical));
+}
+
+#[test]
+fn a_failover_is_recommended_only_if_nothing_less_harmful_fits() {
+    let advice = |change: fn(&mut Facts)| {
+        let outcomes = after(|facts| {
+            (facts.leader, status(facts, 0).role) = (Ok(None), "replica".to_owned());
+            change(facts);
+        });
+        format!("{:?}", outcomes[0])
+    };
+    assert!(advice(|it| it.members[0].status = missing()).contains("primacy failover"));
+    let unstartable = advice(|it| status(it, 0).start_error = Some("FATAL:  no such file".to_owned()));
+    assert!(unstartable.contains("FATAL:  no such file"), "{unstartable}");
+    for text in [unstartable, advice(|it| it.leader = missing()), advice(|_| ())] {
+        assert!(text.contains("no member is the primary") && !text.contains("failover"), "{text}");
+    }
+}
+
+#[test]
+fn no_command_is_recommended_that_would_fail() {
+    let commands = |change: fn(&mut Facts)| {
+        let outcomes = after(|facts| {
+            status(facts, 0).pending_restart_reason.insert("port".to_owned(), json!({}));
+            facts.members[1] = Member { name: "b".to_owned(), is_registered: None, status: missing() };
+            change(facts);
+        });
+        ["start its host", "primacy forget", "primacy restart"].map(|it| format!("{outcomes:?}").contains(it))
+    };
+    assert_eq!(commands(|_| ()), [true, true, true]);
+    assert_eq!(commands(|it| status(it, 0).role = "replica".to_owned()), [true, true, false]);
+    assert_eq!(commands(|it| it.leader = missing()), [true, false, false]);
+}
+
+#[test]
+fn agent_problems_are_found() {
+    let one = || vec!["x".to_owned()];
+    assert_eq!(findings(|it| report(it).errors = Some(one())), "WARNING agent.errors");
+    assert_eq!(findings(|it| report(it).errors = None), "UNKNOWN agent.errors");
+    assert_eq!(findings(|it| it.witnesses.push(("c".to_owned(), Ok(1)))), "WARNING agent.errors");
+    assert_eq!(findings(|it| report(it).bootstrap_edits = Some(Ok(one()))), "WARNING agent.bootstrap");
+    assert_eq!(findings(|it| report(it).lacks_reserve = true), "WARNING host.reserve");
+}
+
+#[test]
+fn member_problems_are_found() {
+    let text = || Some("x".to_owned());
+    assert_eq!(findings(|it| status(it, 1).needs_operator = text()), "CRITICAL cluster.members");
+    assert_eq!(findings(|it| status(it, 0).waits = text()), "CRITICAL cluster.members");
+    assert_eq!(findings(|it| status(it, 1).role = "primary".into()), "CRITICAL cluster.leader");
+    assert_eq!(findings(|it| status(it, 1).tags = json!({"nofailover": true})), "WARNING cluster.redundancy");
+    assert_eq!(
+        findings(|it| status(it, 1).replication_state = None),
+        "WARNING cluster.members, WARNING cluster.redundancy"
+    );
+    assert_eq!(findings(|it| status(it, 0).guard = text()), "WARNING postgres.fencing");
+    assert_eq!(findings(|it| status(it, 0).checksums = None), "UNKNOWN postgres.checksums");
+    assert_eq!(
+        findings(|it| status(it, 0).checksums = Some(Checksums::default())),
+        "WARNING postgres.checksums"
+    );
+    assert_eq!(findings(|it| status(it, 0).server_version = Some(170_003)), "WARNING postgres.versions");
+    assert_eq!(findings(|it| it.version = "1.1".into()), "WARNING cluster.versions");
+}
+
+#[test]
+fn certificates_warn_earlier_for_an_authority() {
+    for (is_authority, validity, expected) in [
+        (false, (0, NOW + 31 * DAY), ""),
+        (false, (0, NOW + 29 * DAY), "WARNING host.certificates"),
+        (true, (0, NOW + 89 * DAY), "WARNING host.certificates"),
+        (false, (0, NOW + 6 * DAY), "CRITICAL host.certificates"),
+        (false, (0, NOW - 1), "CRITICAL host.certificates"),
+        (false, (NOW + 1, NOW + 365 * DAY), "CRITICAL host.certificates"),
+    ] {
+        let certificate =
+            Certificate { path: "/c".into(), is_authority, renewed_for: None, validity: Ok(validity) };
+        assert_eq!(findings(|it| report(it).certificates = vec![certificate]), expected, "{validity:?}");
+    }
+}
+
+#[test]
+fn short_lived_certificate_is_reported_only_if_its_renewal_is_overdue() {
+    let with = |hours_left: i64| {
+        findings(|it| {
+            let certificate = &mut report(it).certificates[0];
+            (certificate.renewed_for, certificate.validity) = (Some(DAY), Ok((0, NOW + hours_left * 3_600)));
+        })
+    };
+    assert_eq!([with(12), with(7), with(2)], ["", "WARNING host.certificates", "CRITICAL host.certificates"]);
+}
+
+#[test]
+fn disk_space_is_judged_by_share_and_size() {
+    let with = |free, used| findings(|it| report(it).volumes[0].space = Ok((free, used)));
+    assert_eq!(with(9 * GB, 91 * GB), "WARNING host.disk");
+    assert_eq!(with(2 * GB, 98 * GB), "CRITICAL host.disk");
+    assert_eq!(with(GB / 8, GB / 8), "CRITICAL host.disk");
+    assert_eq!(with(200 * GB, 10_000 * GB), "");
+}
+
+#[test]
+fn slow_response_is_not_clock_skew() {
+    let with = |offset| findings(|it| it.hosts[1].clock_offset_ms = Ok(offset));
+    assert_eq!(with((-1_500, 1_500)), "");
+    assert_eq!(with((1_100, 1_200)), "WARNING host.clock");
+    assert_eq!(with((-1_200, -1_100)), "WARNING host.clock");
+}
+
+#[test]
+fn learners_do_not_count_for_the_quorum() {
+    assert_eq!(findings(|it| etcd(it)[2].is_learner = true), "WARNING etcd.redundancy");
+    let without_quorum = findings(|it| {
+        it.etcd.read_latency = missing();
+        etcd(it).iter_mut().for_each(|member| member.status.as_mut().expect("a status").has_leader = false);
+    });
+    assert!(without_quorum.contains("CRITICAL etcd.redundancy"), "{without_quorum}");
+}
+
+#[test]
+fn latency_is_judged_against_ttl_and_election_timeout() {
+    let read = |ms| after(|it| it.etcd.read_latency = Ok(Duration::from_millis(ms))).pop();
+    assert_eq!(read(200), None);
+    assert_eq!(read(300).map(|it| it.status), Some(Verdict::Warning));
+    for (ms, advice) in [(600, "ttl=10"), (1_000, "ttl=15"), (2_000, "no ttl")] {
+        assert!(
+            read(ms).is_some_and(|it| it.status == Verdict::Critical && it.remedy.unwrap().contains(advice))
+        );
+    }
+    let distant = |election_seconds: Option<u64>, is_local| {
+        findings(|it| {
+            metrics(it).round_trip = Duration::from_millis(600);
+            etcd(it)[0].is_local = is_local;
+            it.etcd.election_timeout = election_seconds.map(Duration::from_secs);
+        })
+    };
+    assert_eq!([distant(None, true), distant(Some(1), true)], ["WARNING etcd.elections"; 2]);
+    assert_eq!([distant(Some(8), true), distant(None, false)], ["", "UNKNOWN etcd.elections"]);
+    assert_eq!(findings(|it| metrics(it).leader_changes = 40.0), "WARNING etcd.elections");
+}
+
+#[test]
+fn slow_fsyncs_count_if_frequent_or_current() {
+    let with = |counts: [f64; 4]| {
+        findings(|it| {
+            metrics(it).fsync_buckets = [0.008, 0.128, 0.512, f64::INFINITY].into_iter().zip(counts).collect()
+        })
+    };
+    assert_eq!(with([10.0, 10.0, 12.0, 13.0]), "", "a few outliers after the start");
+    assert_eq!(with([900.0, 980.0, 1_000.0, 1_000.0]), "WARNING etcd.fsync");
+    assert_eq!(with([900.0, 950.0, 980.0, 1_000.0]), "CRITICAL etcd.fsync");
+    assert_eq!(with([0.0; 4]), "UNKNOWN etcd.fsync");
+    assert_eq!(
+        findings(|it| metrics(it).recent_fsyncs = (3, Duration::from_millis(400))),
+        "CRITICAL etcd.fsync"
+    );
+}
+
+#[test]
+fn days_to_quota_follow_the_measured_growth() {
+    // A tenth of the quota was filled in the given number of days.
+    let forecast = |days: f64, uptime_share: f64| {
+        let outcomes = after(|it| {
+            let metrics = metrics(it);
+            (metrics.compacted_revision, metrics.quota_bytes) = (0.0, metrics.in_use_bytes * 10.0);
+            metrics.uptime_seconds = days * DAY as f64 * uptime_share;
+            metrics.puts = metrics.revision * uptime_share;
+        });
+        (outcomes[0].status, outcomes[0].message.rsplit(" in ").next().expect("a period").to_owned())
+    };
+    assert_eq!(forecast(3.5, 1.0), (Verdict::Warning, "31 days".to_owned()));
+    assert_eq!(forecast(3.5, 0.25), (Verdict::Warning, "31 days".to_owned()), "after a restart of etcd");
+    assert_eq!(forecast(0.5, 1.0), (Verdict::Critical, "4 days".to_owned()));
+}
+
+#[test]
+fn managed_etcd_may_be_uncompacted_only_while_young() {
+    let aged = |seconds: f64| {
+        findings(|it| {
+            (it.etcd.is_managed, it.etcd.retention) = (true, Some(Duration::from_secs(600)));
+            let metrics = metrics(it);
+            (metrics.compacted_revision, metrics.uptime_seconds) = (0.0, seconds);
+            (metrics.revision, metrics.puts) = (seconds, seconds);
+        })
+    };
+    assert_eq!([aged(30.0), aged(86_400.0)], ["", "WARNING etcd.compaction"]);
+}
+
+#[test]
+fn skip_selects_checks_groups_and_members() {
+    let mut facts = healthy();
+    facts.hosts.iter_mut().for_each(|host| host.report.as_mut().expect("a report").rest_is_open = true);
+    for (text, left) in [("host.rest", 0), ("host", 0), ("host.rest:b", 1), ("all:b", 1), ("etcd", 2)] {
+        let outcomes = judge(&facts, &[Skip::parse(text).expect("a check")]);
+        assert_eq!(outcomes.iter().filter(|it| it.status == Verdict::Warning).count(), left, "{text}");
+    }
+    for text in ["all", "host.res", ""] {
+        assert!(Skip::parse(text).is_err_and(|error| error.contains("etcd.fsync")), "{text}");
+    }
+}
+
+#[test]
+fn manual_lists_every_check() {
+    let manual = include_str!("../../../../../docs/operations/doctor.md");
+    for (id, _) in CHECKS {
+        assert!(manual.contains(&format!("| `{id}` |")), "{id}");
+    }
+}

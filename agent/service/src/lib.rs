@@ -1,0 +1,32 @@
+//! The agent's REST API, and the services behind it and behind the commands.
+//!
+//! This crate is a layer of the `primacy` program, and its interface can change in any release. Each module imports only
+//! modules from the rows below it.
+//!
+//! | Modules | Responsibility |
+//! |---|---|
+//! | [`proxy`] | routing of clients to the primary and the standbys |
+//! | [`api`] | the REST API |
+//! | [`setup`] | the files of a new member |
+//! | [`doctor`] | health checks of hosts, cluster and etcd |
+//! | [`rotation`] | replacing the CA and the passwords |
+//! | [`pki`] | the cluster CA, certificate renewal and join tokens |
+//! | [`control`] | switchovers, restarts, maintenance mode and their schedules |
+//! | [`pgbouncer`] | pausing, repointing and resuming PgBouncer |
+
+#![allow(missing_docs, rustdoc::private_intra_doc_links, reason = "only the agent uses this crate")]
+
+pub mod api;
+pub mod control;
+pub mod doctor;
+#[cfg(test)]
+mod fuzz;
+pub mod pgbouncer;
+pub mod pki;
+pub mod proxy;
+pub mod rotation;
+pub mod setup;
+
+use primacy_base::{config, host, http, status, telemetry};
+use primacy_instance::instance;
+use primacy_store::{patroni, peer, store};

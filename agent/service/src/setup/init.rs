@@ -1,0 +1,95 @@
+//! Creates the first member of a cluster.
+
+use super::install::{Installed, Origin, Plan};
+use super::member::{Cluster, Options, is_plain};
+use super::protocol::Ports;
+use super::{address, document, render};
+use crate::config::{Section, patch};
+use crate::host::account::Account;
+use crate::pki::Authority;
+use crate::store::StoreClient;
+use crate::store::snapshot::Snapshot;
+use anyhow::{Context as _, ensure};
+use jiff::Timestamp;
+use std::process::Command;
+
+/// The properties of a new cluster.
+pub struct NewCluster {
+    /// The cluster's name.
+    pub scope: String,
+    /// The locale for `initdb`.
+    pub locale: String,
+    /// Further keys for all members. An `etcd3` section selects external etcd.
+    pub shared: Section,
+}
+
+/// Writes the first member's files, or returns those of an unfinished `init`.
+///
+/// # Errors
+/// If the host is unsuitable, or already has a member or data.
+pub async fn prepare(account: &Account, options: &Options, new: NewCluster) -> anyhow::Result<Installed> {
+    let config = options.config_path(account)?;
+    if let Some(installed) = Installed::read(account, &config)? {
+        return resume(installed, options, &new.scope);
+    }
+    ensure!(
+        is_plain(&new.scope),
+        "--scope: expected 1 to 63 characters of A-Z, a-z, 0-9, _, . and -, beginning with none of the last two; found {:?}",
+        new.scope
+    );
+    check_locale(&new.locale)?;
+    let given = options.address.clone().map_or_else(|| address::detect().map(|ip| ip.to_string()), Ok)?;
+    let (address, ip) = address::check(&given)?;
+    let managed_etcd = (!new.shared.contains_key("etcd3")).then(Vec::new);
+    let cluster = Cluster { scope: &new.scope, ports: Ports::default(), version: None, managed_etcd };
+    let member = options.resolve(account, address, cluster, false)?;
+    let mut shared = document::new_cluster(&new.scope, &new.locale)?;
+    patch(&mut shared, new.shared);
+    let document = document::complete(&shared, &member, ip);
+    let plan = Plan { account: account.clone(), config, member, ip, document };
+    plan.check().await?;
+    if plan.member.etcd.is_none() {
+        account.block_on(async || check_external_etcd(&plan.document).await)?;
+    }
+    plan.write(&Authority::generate(Timestamp::now())?, Origin::Init)
+}
+
+fn resume(installed: Installed, options: &Options, scope: &str) -> anyhow::Result<Installed> {
+    let (config, settings) = (installed.config.display(), &installed.settings);
+    ensure!(
+        installed.is_unfinished_init() && settings.scope == scope,
+        "{config} already configures member {} of cluster {}, and is left unchanged. `primacy token` prints the command \
+         for adding a host. For a second cluster on this host, pass --scope, -c and other ports",
+        settings.name,
+        settings.scope
+    );
+    installed.check_identity(options.name.as_deref(), options.address.as_deref())?;
+    note!("continuing an unfinished init with the settings in {config}");
+    Ok(installed)
+}
+
+/// `initdb` would fail only after the agent has started. If `locale` is not installed, nothing can be checked.
+fn check_locale(locale: &str) -> anyhow::Result<()> {
+    let Ok(output) = Command::new("locale").arg("charmap").env("LC_ALL", locale).output() else {
+        return Ok(());
+    };
+    ensure!(
+        ["C", "POSIX"].contains(&locale) || String::from_utf8_lossy(&output.stdout).trim() == "UTF-8",
+        "--locale: {locale:?} is not a UTF-8 locale of this host; `locale -a` lists them"
+    );
+    Ok(())
+}
+
+async fn check_external_etcd(document: &Section) -> anyhow::Result<()> {
+    let settings = crate::config::Settings::parse(&render::yaml(document))?;
+    let snapshot = Snapshot::read(&StoreClient::for_command(&settings)?).await;
+    ensure!(
+        snapshot
+            .context("could not read from etcd; check --etcd and its TLS and password options")?
+            .is_empty(),
+        "etcd already has a cluster named {} below {}; choose another name with --scope, or use `primacy join`",
+        settings.scope,
+        settings.prefix
+    );
+    Ok(())
+}

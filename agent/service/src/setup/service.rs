@@ -1,0 +1,153 @@
+//! Starts a new member's systemd service, and waits until the member does its work.
+
+use super::install::Installed;
+use super::member::is_plain;
+use super::protocol::EtcdPeer;
+use crate::config::{DEFAULT_PATH, Settings};
+use crate::http;
+use crate::store::etcd::etcd_health;
+use anyhow::{Context as _, bail, ensure};
+use std::path::Path;
+use std::process::Command;
+use std::time::{Duration, Instant};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+
+/// How long the operator waits for a clone without an explanation.
+const NOTICE_DELAY: Duration = Duration::from_secs(15);
+
+/// How long another etcd member may be down before the wait ends. A restart takes less.
+const OBSTACLE_PATIENCE: Duration = Duration::from_secs(5);
+
+/// The number of restarts after which the agent is assumed to fail for good.
+const RESTARTS_MAX: u64 = 3;
+
+/// The service that runs the member, if this process can control it.
+pub fn unit(installed: &Installed) -> Option<String> {
+    let (config, default) = (&installed.config, Path::new(DEFAULT_PATH));
+    let instance = config.file_name()?.to_str()?.strip_suffix(".yml").filter(|name| is_plain(name))?;
+    let unit =
+        if config == default { "primacy.service".to_owned() } else { format!("primacy@{instance}.service") };
+    let has_systemd = installed.account.is_other() && Path::new("/run/systemd/system").is_dir();
+    let is_loaded = || property(&unit, "LoadState") != "not-found";
+    (has_systemd && config.parent() == default.parent() && is_loaded()).then_some(unit)
+}
+
+/// Enables and starts `unit`, and waits until the member is ready. Returns its state.
+///
+/// # Errors
+/// If the agent fails, or makes no progress for `limit`. The message ends with its log.
+pub async fn start(unit: &str, settings: &Settings, limit: Duration) -> anyhow::Result<String> {
+    let restarts = || property(unit, "NRestarts").parse::<u64>().unwrap_or(0);
+    let before = restarts();
+    note!("enabling and starting {unit}");
+    run("systemctl", &["enable", "--now", "--no-block", unit])?;
+    let is_running = || {
+        ensure!(restarts() < before + RESTARTS_MAX, "the agent keeps exiting");
+        Ok(())
+    };
+    wait_until_ready(settings, limit, is_running).await.map_err(|error| {
+        let log = run("journalctl", &["--unit", unit, "--lines", "15", "--no-pager", "--output", "cat"]);
+        anyhow::anyhow!(
+            "{error:#}. The service stays enabled; correct the cause, and repeat this command. The end of `journalctl -u \
+             {unit}`:\n{}",
+            log.unwrap_or_default()
+        )
+    })
+}
+
+/// Waits until the member is the primary, a streaming standby or a witness, and its etcd runs. Returns which of them it
+/// is. `limit` does not apply to a clone, whose duration depends on the data.
+pub(super) async fn wait_until_ready(
+    settings: &Settings,
+    limit: Duration,
+    mut is_running: impl FnMut() -> anyhow::Result<()>,
+) -> anyhow::Result<String> {
+    let (mut since, mut notice_at) = (Instant::now(), Some(Instant::now() + NOTICE_DELAY));
+    let mut blocked_since = None;
+    loop {
+        let state = match state(settings).await {
+            Ok(ready) => return Ok(ready.to_owned()),
+            Err(Unready::Blocked(why)) => {
+                ensure!(
+                    blocked_since.get_or_insert_with(Instant::now).elapsed() < OBSTACLE_PATIENCE,
+                    "{why}"
+                );
+                why
+            }
+            Err(Unready::State(state)) => {
+                blocked_since = None;
+                state
+            }
+        };
+        if state == CLONING {
+            since = Instant::now();
+            if notice_at.take_if(|at| *at <= since).is_some() {
+                note!("copying the database; Ctrl-C stops waiting, and `primacy list` shows the progress");
+            }
+        }
+        is_running()?;
+        ensure!(
+            since.elapsed() < limit,
+            "{} is not ready after {} s (state: {state})",
+            settings.name,
+            limit.as_secs()
+        );
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// The `state` of `GET /patroni` during a clone.
+const CLONING: &str = "creating replica";
+
+enum Unready {
+    /// The member's present state.
+    State(String),
+    /// An obstacle that the operator must remove.
+    Blocked(String),
+}
+
+/// The role of a member that is ready.
+async fn state(settings: &Settings) -> Result<&'static str, Unready> {
+    let status = http::status(&settings.rest, &settings.rest.endpoint()).await;
+    let status = status.ok_or_else(|| Unready::State("the agent does not answer".to_owned()))?;
+    let role = match (status["role"].as_str(), status["state"].as_str()) {
+        _ if settings.witness => "a witness",
+        (Some("primary"), Some("running")) => "the primary",
+        _ if status["replication_state"] == "streaming" => "a streaming standby",
+        _ if crate::status::upstream::is_detached_by_design(&status) => "a standby",
+        (_, state) => return Err(Unready::State(state.unwrap_or("unknown").to_owned())),
+    };
+    if settings.store.managed.is_some() {
+        let health = etcd_health(settings).await.map_err(|error| Unready::State(error.to_string()))?;
+        // The second etcd member stays a learner until there is a third.
+        let running = health.members.iter().filter(|member| member.status.is_ok()).count();
+        let votes = |is_learner: bool| !is_learner || running != 3;
+        let mut own = health.members.iter().filter(|member| member.name == settings.name.as_str());
+        if !own.any(|member| member.status.is_ok() && votes(member.is_learner)) {
+            let obstacle = EtcdPeer::obstacle(&EtcdPeer::list(&health.members, settings.name.as_str()));
+            return Err(obstacle.map_or_else(
+                || Unready::State("its etcd member has not joined".to_owned()),
+                Unready::Blocked,
+            ));
+        }
+    }
+    Ok(role)
+}
+
+fn property(unit: &str, name: &str) -> String {
+    run("systemctl", &["show", "--value", "--property", name, unit]).unwrap_or_default()
+}
+
+fn run(program: &str, arguments: &[&str]) -> anyhow::Result<String> {
+    let output =
+        Command::new(program).args(arguments).output().with_context(|| format!("could not run {program}"))?;
+    if !output.status.success() {
+        bail!(
+            "`{program} {}` failed: {}",
+            arguments.join(" "),
+            String::from_utf8_lossy(&output.stderr).trim()
+        );
+    }
+    Ok(String::from_utf8_lossy(&output.stdout).trim().to_owned())
+}

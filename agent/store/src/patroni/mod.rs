@@ -1,0 +1,15 @@
+//! Compatibility with Patroni's tools: the documents that they expect from the REST API and in the store, and the metrics.
+
+pub mod candidacy;
+mod cluster;
+mod fields;
+mod metrics;
+mod page;
+mod status;
+mod sync_role;
+
+pub use cluster::{cluster, history, leader};
+pub use metrics::{metrics, pgbouncer_metrics, witness_metrics};
+pub use page::Page;
+pub use status::{member, role, state, status};
+pub use sync_role::is_quorum_mode;

@@ -1,0 +1,283 @@
+//! Documents about this member: the body of `GET /patroni` and the value of its member key.
+
+use super::candidacy;
+use super::fields::Fields;
+use super::sync_role;
+use crate::config::Settings;
+use crate::host::secret;
+use crate::status::wait_reason::wait_reason;
+use crate::status::{Overview, SOURCE_ADDRESSES_FIELD};
+use crate::store::directory::Member;
+use primacy_core::instance::Instance;
+use primacy_core::status::{MemberRole, PostgresState};
+use primacy_core::{Lsn, Node, Status, Time};
+use primacy_postgres::ChecksumStatus;
+use serde_json::{Map, Value, json};
+
+/// The Patroni version that the agent reports. Patroni members treat older versions differently.
+pub(super) const VERSION: &str = "4.1.0";
+
+/// The `state` field of all documents: the operation in progress, or else the state of PostgreSQL.
+pub fn state(snapshot: &Overview, node: Option<&Status>) -> &'static str {
+    let state = match (snapshot.work.activity, node) {
+        (Some(_), Some(node)) if node.is_restarting => return "restarting",
+        (Some(activity), _) => return activity,
+        (None, Some(_)) if snapshot.details.rejects_connections => PostgresState::Starting,
+        (None, Some(node)) => node.postgres,
+        (None, None) => PostgresState::Unknown,
+    };
+    state.as_str()
+}
+
+/// The `role` field of all documents. It is `primary` only while this member's lease is valid.
+pub fn role(node: Option<&Status>) -> &'static str {
+    node.map_or(MemberRole::Uninitialized, |node| node.member_role).as_str()
+}
+
+/// A standby's source of WAL: the leader, or else the archive if one is configured.
+fn replication_state(node: Option<&Status>, settings: &Settings) -> Option<&'static str> {
+    let standby = node.filter(|node| node.is_standby)?;
+    if standby.is_streaming {
+        return Some("streaming");
+    }
+    let remote = settings.standby_cluster.as_ref().filter(|_| standby.is_standby_leader);
+    let command = remote
+        .and_then(|cluster| cluster.restore_command.as_ref())
+        .or(settings.postgres.restore_command.as_ref());
+    let restores = standby.postgres == PostgresState::Running && command.is_some();
+    restores.then_some("in archive recovery")
+}
+
+/// The value of the key `members/NAME`.
+pub fn member(snapshot: &Overview, settings: &Settings, now: Time) -> Member {
+    let node = snapshot.status(now);
+    let postgres = &settings.postgres;
+    let mut more = Fields::default();
+    more.put("version", VERSION);
+    let proxy_url = postgres.proxy.as_ref().map(|proxy| format!("postgres://{proxy}/{}", postgres.database));
+    more.optional("proxy_url", proxy_url);
+    let digest = settings.rest.bearer().map(|bearer| secret::digest(bearer.as_bytes()));
+    more.optional(secret::BEARER_DIGEST_FIELD, digest);
+    more.unless_empty(SOURCE_ADDRESSES_FIELD, &snapshot.addresses.own);
+    more.unless_empty("tags", published_tags(&settings.tags));
+    restarts(&mut more, snapshot);
+    more.flag("pause", node.as_ref().is_some_and(|node| node.is_paused));
+    more.optional("needs_operator", snapshot.needs_operator());
+    more.flag("diverged", snapshot.work.source_verdict.is_some_and(|verdict| verdict.needs_repair()));
+    let level = Some(snapshot.disk.level).filter(|level| *level != Default::default());
+    more.optional(crate::status::disk::LEVEL_FIELD, level);
+    more.optional("guard", snapshot.details.guard_weak.as_ref().map(|_| "weak"));
+    more.optional("progress", snapshot.progress.as_ref());
+    more.optional("waits", snapshot.local_wait());
+    more.unless_empty("logical_slots", &snapshot.logical_slots);
+    more.optional("archive", snapshot.archive.as_ref());
+    upstream(&mut more, snapshot);
+    let data = snapshot
+        .node
+        .as_deref()
+        .and_then(|node| node.instance().data().filter(|_| node.instance().is_running()));
+    if let Some(data) = data {
+        let end = data.position.lsn.max(snapshot.details.received.unwrap_or_default());
+        more.put("xlog_location", end);
+        more.put("timeline", data.position.epoch);
+        more.optional("receive_lsn", snapshot.details.received);
+        more.optional("replay_lsn", snapshot.details.replayed);
+        more.optional("replication_state", replication_state(node.as_ref(), settings));
+    }
+    Member {
+        conn_url: format!("postgres://{}/{}", postgres.connect, postgres.database),
+        api_url: settings.rest.url("/patroni"),
+        state: state(snapshot, node.as_ref()).to_owned(),
+        role: role(node.as_ref()).to_owned(),
+        more: more.0,
+    }
+}
+
+/// The tags to publish. As in Patroni, a standard tag that is false is omitted, unless its priority tag is also set.
+fn published_tags(tags: &Map<String, Value>) -> Map<String, Value> {
+    const STANDARD_FLAGS: [&str; 5] = ["clonefrom", "nofailover", "noloadbalance", "nosync", "nostream"];
+    let has_priority = |name: &str| match name {
+        "nofailover" => tags.contains_key("failover_priority"),
+        "nosync" => tags.contains_key("sync_priority"),
+        _ => false,
+    };
+    let is_omitted = |name: &str, value: &Value| {
+        STANDARD_FLAGS.contains(&name) && *value == json!(false) && !has_priority(name)
+    };
+    let kept = tags.iter().filter(|(name, value)| !is_omitted(name, value));
+    kept.map(|(name, value)| (name.clone(), value.clone())).collect()
+}
+
+/// The body of `GET /patroni` and of every health check. `last_contact` is the time of the last response from etcd, in Unix
+/// seconds.
+pub fn status(snapshot: &Overview, settings: &Settings, last_contact: u64, now: Time) -> Value {
+    let node = snapshot.status(now);
+    let mut status = Fields::default();
+    let details = &snapshot.details;
+    status.put("state", state(snapshot, node.as_ref()));
+    status.optional("postmaster_start_time", details.postmaster_start_time.as_ref().map(|it| &it.text));
+    status.put("role", role(node.as_ref()));
+    status.optional("server_version", details.server_version);
+    status.optional("progress", snapshot.progress.as_ref());
+    status.optional("archive", snapshot.archive.as_ref().map(|archive| archive.summary()));
+    status.optional("start_error", snapshot.failed_start());
+    status.optional("checksums", snapshot.checksums.as_ref().map(checksum_summary));
+    let instance = snapshot.node.as_deref().map(Node::instance);
+    if let Some(data) = instance.and_then(Instance::data) {
+        status.put("xlog", xlog(snapshot, data.position.lsn, instance));
+        status.put("timeline", data.position.epoch);
+        status.put("database_system_identifier", data.system.to_string());
+    }
+    status.optional("replication_state", replication_state(node.as_ref(), settings));
+    status.unless_empty("replication", &details.replication);
+    if let Some(role) = node.as_ref().and_then(|node| node.sync_role) {
+        status.put(sync_role::shown(role, sync_role::is_quorum_mode(&settings.core)).as_str(), true);
+    }
+    let blocked = snapshot.node.as_deref().and_then(|node| wait_reason(node, now, &settings.prefix));
+    status.optional("waits", blocked.or_else(|| snapshot.local_wait()));
+    status.optional("needs_operator", snapshot.needs_operator());
+    // What a failover would lose.
+    if let Some(found) = &snapshot.unreplicated {
+        status.unless_empty("synchronous_commit", &found.opted_out);
+        status.unless_empty("unreplicated_slots", &found.slots);
+        status.unless_empty("unlogged_tables", &found.unlogged_tables);
+    }
+    status.flag("pause", node.as_ref().is_some_and(|node| node.is_paused));
+    status.flag("watchdog_failed", snapshot.watchdog_failed);
+    status.flag("cluster_unlocked", node.as_ref().is_some_and(|node| node.is_unlocked));
+    if let Some(node) = node.as_ref().filter(|node| node.is_in_failsafe) {
+        status.put("failsafe_mode_is_active", true);
+        status.put("promised_by", &node.failsafe_grantors);
+    }
+    restarts(&mut status, snapshot);
+    status.optional("guard", details.guard_weak.as_ref().map(|why| format!("weak: {why}")));
+    upstream(&mut status, snapshot);
+    status.unless_empty("logical_slots", &snapshot.logical_slots);
+    status.put("dcs_last_seen", last_contact);
+    status.unless_empty("tags", published_tags(&settings.tags));
+    status.put("patroni", json!({"version": VERSION, "scope": settings.scope, "name": settings.name}));
+    let is_idle = node.as_ref().is_some_and(|node| !node.is_restarting);
+    status.put("primacy", extensions(snapshot, settings, is_idle));
+    Value::Object(status.0)
+}
+
+/// Adds the pending and the scheduled restart.
+fn restarts(fields: &mut Fields, snapshot: &Overview) {
+    fields.flag("pending_restart", snapshot.waits_for_restart().is_some());
+    fields.optional("pending_restart_reason", snapshot.waits_for_restart());
+    fields.optional("scheduled_restart", snapshot.scheduled_restart.as_ref());
+}
+
+/// Adds the source of a standby's WAL.
+fn upstream(fields: &mut Fields, snapshot: &Overview) {
+    for (field, value) in snapshot.upstream.fields(&snapshot.delay, snapshot.node.as_deref()) {
+        fields.put(field, value);
+    }
+}
+
+/// The fields that other agents read. `is_idle` says that no restart is in progress.
+fn extensions(snapshot: &Overview, settings: &Settings, is_idle: bool) -> Value {
+    let knows_slots = settings.slots.logical.keys().all(|name| snapshot.logical_slots.contains_key(name));
+    let instance = snapshot.node.as_deref().map(|node| node.instance());
+    let may_be_primary = matches!(instance, None | Some(Instance::Unknown | Instance::Primary { .. }));
+    json!({
+        "version": env!("CARGO_PKG_VERSION"),
+        "candidacy": candidacy::encode(snapshot),
+        "restartable": snapshot.pending_restart().is_some() && is_idle,
+        "config_revision": snapshot.pending.as_ref().map_or(0, |pending| pending.revision),
+        "losses_unknown": may_be_primary && !(knows_slots && snapshot.unreplicated.is_some()),
+    })
+}
+
+fn checksum_summary(status: &ChecksumStatus) -> Value {
+    json!({"enabled": status.enabled, "failures": status.failures, "last_failure": status.last_failure})
+}
+
+fn xlog(snapshot: &Overview, end: Lsn, instance: Option<&Instance>) -> Value {
+    match instance {
+        Some(Instance::Standby { .. }) => json!({
+            "received_location": snapshot.details.received.unwrap_or(end),
+            "replayed_location": snapshot.details.replayed.unwrap_or(end),
+            "replayed_timestamp": snapshot.details.replayed_timestamp.as_ref().map(|moment| &moment.text),
+            "paused": snapshot.details.paused,
+        }),
+        Some(_) | None => json!({"location": end}),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::patroni::cluster::cluster;
+    use crate::status::progress::ProgressReport;
+    use crate::store::directory::Contents;
+    use primacy_core::instance::{Data, Observation, PersistentState};
+    use primacy_core::policy::slots::logical::SlotHealth;
+    use primacy_core::store::View;
+    use primacy_core::{Config, Epoch, Incarnation, Input, Position, Span, SystemId};
+    use std::sync::Arc;
+
+    #[test]
+    fn inconsistent_standby_is_starting() {
+        let state = |ready| {
+            let position = Position { epoch: Epoch(1), lsn: Lsn(100) };
+            let (data, source) = (Data { system: SystemId(1), position, forks: Arc::default() }, None);
+            let instance = Instance::Standby { data, source, streaming: false, ready, starved: false };
+            let mut node = Node::new(
+                Arc::new(Config::new("b".into(), Span::secs(5))),
+                Incarnation(1),
+                PersistentState::default(),
+            );
+            drop(node.handle(Time(1), Input::Instance(Observation { instance, ..Observation::NOTHING })));
+            super::state(&Overview::default(), Some(&node.status(Time(1))))
+        };
+        assert_eq!((state(true), state(false)), ("running", "starting"));
+    }
+
+    #[test]
+    fn a_primary_tells_unknown_losses_from_none() {
+        let file = "{scope: x, name: a, restapi: {listen: localhost}, etcd3: {host: localhost}, \
+            postgresql: {listen: localhost, data_dir: /d}, \
+            bootstrap: {dcs: {slots: {cdc: {type: logical, database: d, plugin: p}}}}}";
+        let settings = Settings::parse(file).expect("a valid file");
+        let data = Data { system: SystemId(1), position: Position::default(), forks: Arc::default() };
+        let instance = Instance::Primary {
+            data,
+            followers: Default::default(),
+            checkpointed: true,
+            acks: Default::default(),
+        };
+        let mut node = Node::new(Arc::new(settings.core.clone()), Incarnation(1), PersistentState::default());
+        drop(node.handle(Time(1), Input::Instance(Observation { instance, ..Observation::NOTHING })));
+        let is_unknown = |has_checked: bool, slots: &[&str]| {
+            let logical_slots = slots.iter().map(|name| (name.to_string(), SlotHealth::Ready)).collect();
+            let (node, unreplicated) = (Some(Arc::new(node.clone())), has_checked.then(Default::default));
+            let overview = Overview { node, unreplicated, logical_slots, ..Overview::default() };
+            status(&overview, &settings, 0, Time(1))["primacy"]["losses_unknown"] == true
+        };
+        assert!(is_unknown(false, &["cdc"]) && is_unknown(true, &[]) && !is_unknown(true, &["cdc"]));
+    }
+
+    #[test]
+    fn rejoining_member_reports_progress() {
+        let file = "scope: x\nname: b\nrestapi: {listen: '127.0.0.1:8008'}\netcd3: {host: '127.0.0.1'}\npostgresql:\n  \
+                    listen: 127.0.0.1:5432\n  data_dir: /data\n";
+        let settings = Settings::parse(file).expect("a valid file");
+        let progress =
+            ProgressReport { what: "copy".to_owned(), percent: Some(42), ..ProgressReport::default() };
+        let expected = json!({"what": "copy", "seconds": 0, "percent": 42});
+        for (progress, expected) in [(Some(progress), expected), (None, Value::Null)] {
+            let mut snapshot = Overview { progress, ..Overview::default() };
+            snapshot.work.activity = Some("creating replica");
+            assert_eq!(status(&snapshot, &settings, 0, Time(0))["progress"], expected);
+            let mut contents = Contents::default();
+            let key = serde_json::to_vec(&member(&snapshot, &settings, Time(0))).expect("a member");
+            contents.update_member("b", &key);
+            let shown = cluster("x", &contents, &View::default(), None, None);
+            assert_eq!(
+                (&shown["members"][0]["progress"], &shown["members"][0]["state"]),
+                (&expected, &json!("creating replica"))
+            );
+        }
+    }
+}

@@ -1,0 +1,41 @@
+//! Recovery from a `ttl` that is too short for the store's latency.
+
+use super::backend::{Backend as _, timeout_limit};
+use super::client::StoreClient;
+use super::directory::Directory;
+use super::dynamic_config;
+use crate::config::live::LiveSettings;
+use crate::host::clock::{now, sleep, span, unix_seconds};
+use crate::telemetry::rate_limit::LogRateLimiter;
+use std::time::Duration;
+use tokio::time::Instant;
+
+const INTERVAL: Duration = Duration::from_secs(5);
+
+/// While the store does not answer the agent in time, reads the dynamic configuration without the timeout limit.
+/// Otherwise an agent whose `ttl` is too short for the latency could never learn of a longer one.
+pub(super) async fn recover(client: StoreClient, settings: LiveSettings, directory: Directory) {
+    let warnings = LogRateLimiter::default();
+    loop {
+        let (since, limit) = (unix_seconds(), timeout_limit(&settings.get().core));
+        sleep(span(INTERVAL.max(limit * 4))).await;
+        if directory.get().last_contact >= since {
+            continue;
+        }
+        let Ok(unlimited) = client.reconnect() else { return };
+        let started = Instant::now();
+        let Ok(stored) = dynamic_config::read(&unlimited, INTERVAL).await else { continue };
+        if directory.get().last_contact >= since || started.elapsed() < limit {
+            continue;
+        }
+        directory.update(|contents| contents.update_dynamic(stored));
+        if warnings.is_due(now(), "slow").is_some() {
+            tracing::warn!(
+                target: "primacy::store::etcd::latency",
+                connect_and_read_ms = started.elapsed().as_millis(),
+                request_timeout_ms = limit.as_millis(),
+                "etcd answers too slowly for this ttl; raise ttl (docs/operations/etcd.md, \"Slow etcd\")"
+            );
+        }
+    }
+}

@@ -1,0 +1,39 @@
+//! The cluster's state in the distributed configuration store.
+//!
+//! Only [`etcd`] and [`managed`] know the store's protocol. The other modules are written against [`backend::Backend`], and the
+//! rest of the agent uses [`StoreClient`]. The commands and checks that exist only for etcd use those two directly.
+
+pub mod addresses;
+pub mod adoption;
+pub mod backend;
+pub mod bootstrap_edits;
+mod client;
+pub mod directory;
+pub mod dynamic_config;
+pub mod etcd;
+pub mod hosts;
+mod latency;
+mod lease;
+mod lease_watch;
+pub mod managed;
+mod membership;
+pub mod paths;
+pub mod patroni_keys;
+mod publisher;
+mod record_store;
+pub mod records;
+pub mod restore_intent;
+pub mod slot_status;
+pub mod snapshot;
+mod status_key;
+pub mod switchover;
+mod transaction;
+mod watch;
+
+pub use backend::{StoreError, timeout_limit};
+pub use client::StoreClient;
+#[doc(hidden)]
+pub use etcd::{saved_cluster_id, testing};
+pub use lease_watch::Sighting;
+pub use membership::Membership;
+pub use patroni_keys::Published;

@@ -1,0 +1,88 @@
+//! The keys that Primacy maintains for Patroni's tools. No failover decision depends on them.
+
+use super::backend::{LeaseId, Write};
+use super::directory::Member;
+use super::paths::Paths;
+use super::slot_status::SlotStatus;
+use crate::status::Notes;
+use primacy_core::store::{Key, QuorumRecord, Versioned};
+use primacy_core::{Lsn, Name, Node, Revision, Span, SystemId};
+use serde_json::{Value, json};
+
+/// The reason that Patroni's `history` gives for a timeline that began with a promotion.
+pub const PROMOTED: &str = "no recovery target specified";
+
+/// The size limit of the `history` key. It is written in the same transaction as an epoch record, which must not
+/// fail because the store rejects large requests.
+pub(super) const HISTORY_BYTES_MAX: usize = 64 << 10;
+
+/// The state that a member publishes in the store.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Published {
+    /// The value of `members/NAME`.
+    pub member: Member,
+    /// The revision of the lease record, while this member is the leader.
+    pub lease_revision: Option<Revision>,
+    /// The quorum record, while this member is the leader.
+    pub quorum: Option<Versioned<QuorumRecord>>,
+    /// Reports to operators. Unlike the member key, they remain after the member has stopped.
+    pub notes: Notes,
+    /// The node's TTL, which exceeds the configured one during a live upgrade. The keys must not expire then either.
+    pub ttl: Span,
+}
+
+impl Published {
+    /// Combines the member key and the reports with the records that `node` has written as the leader.
+    pub fn new(member: Member, node: &Node, notes: Notes) -> Published {
+        let view = node.lease().map(|_| node.view());
+        let lease_revision = view.and_then(|view| view.reign.as_ref()).map(|record| record.revision);
+        Published {
+            member,
+            lease_revision,
+            quorum: view.and_then(|view| view.rule.clone()),
+            notes,
+            ttl: node.config().ttl,
+        }
+    }
+}
+
+/// The value of Patroni's `sync` key: the leader, its synchronous standbys, and how many other standbys a candidate
+/// must consult. `None` if commits wait for no standby and no synchronous mode is `configured`.
+pub fn sync(record: &QuorumRecord, configured: bool) -> Option<Value> {
+    let names: Vec<&str> = record.quorum.members.keys().map(Name::as_str).collect();
+    let quorum = names.len().checked_sub(record.quorum.acks).filter(|_| record.quorum.acks > 0);
+    let standbys = quorum.map(|_| names.join(","));
+    (configured || quorum.is_some())
+        .then(|| json!({"leader": record.leader, "quorum": quorum.unwrap_or(0), "sync_standby": standbys}))
+}
+
+pub(super) fn sync_key(paths: &Paths, record: &QuorumRecord, configured: bool) -> Write {
+    match sync(record, configured) {
+        Some(sync) => Write::Put(paths.patroni("sync"), sync.to_string().into()),
+        None => Write::Delete(paths.patroni("sync")),
+    }
+}
+
+/// The key `initialize` with its value, which is empty during the bootstrap.
+pub(super) fn initialize(paths: &Paths, system: Option<SystemId>) -> (String, Vec<u8>) {
+    (paths.patroni("initialize"), system.map(|system| system.to_string()).unwrap_or_default().into())
+}
+
+pub(super) fn leader(paths: &Paths, name: &Name, lease: LeaseId) -> Write {
+    Write::PutExpiring(paths.of(&Key::Leader), name.as_str().into(), lease)
+}
+
+pub(super) fn status(paths: &Paths, slots: &SlotStatus, end: Lsn) -> Write {
+    Write::Put(paths.patroni("status"), slots.to_value(end).to_string().into())
+}
+
+/// Patroni's `history` key: the newest entries that fit into [`HISTORY_BYTES_MAX`].
+pub(super) fn history(paths: &Paths, entries: &[Value]) -> Write {
+    let mut remaining = Some(HISTORY_BYTES_MAX);
+    let fits = |entry: &&Value| {
+        remaining = remaining.and_then(|bytes| bytes.checked_sub(entry.to_string().len() + 1));
+        remaining.is_some()
+    };
+    let kept = entries.iter().rev().take_while(fits).count();
+    Write::Put(paths.patroni("history"), json!(entries[entries.len() - kept..]).to_string().into())
+}

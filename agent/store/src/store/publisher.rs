@@ -1,0 +1,322 @@
+//! Publishes this member for Patroni's tools: `members/NAME` and, on the leader, `leader`, `sync` and a missing `config`.
+//!
+//! The first two keys are attached to the member's store lease, so they expire after the agent has stopped. No
+//! failover decision depends on them.
+
+use super::backend::{Backend, LeaseId, StoreError, Write};
+use super::directory::{Directory, Member};
+use super::lease::SharedLease;
+use super::patroni_keys::{self, Published};
+use super::transaction::unchanged;
+use super::{dynamic_config, hosts};
+use crate::config::live::LiveSettings;
+use crate::config::{Endpoint, pause};
+use crate::host::clock::{duration, sleep, span};
+use crate::status::Notes;
+use primacy_core::store::{Key, QuorumRecord, Versioned};
+use primacy_core::{Name, Revision, Span};
+use rustix::process::{Signal, getpid, kill_process};
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::Instant;
+
+/// The name under which `log.loggers` selects these messages.
+const LOG: &str = "primacy::store::etcd::publisher";
+
+const REQUEST_TIMEOUT: Duration = Duration::from_millis(400);
+
+const RETRY_DELAY: Duration = Duration::from_millis(250);
+
+/// The minimum interval between writes of the member key while only WAL positions or progress counters change.
+const POSITION_INTERVAL: Duration = Duration::from_secs(3);
+
+/// The fields of the member key that change continuously.
+const POSITION_FIELDS: [&str; 4] = ["xlog_location", "receive_lsn", "replay_lsn", "archive"];
+
+/// Reduces a member key to the fields whose changes are published immediately.
+fn without_positions(mut member: Member) -> Member {
+    POSITION_FIELDS.iter().for_each(|field| drop(member.more.shift_remove(*field)));
+    // Keep the name of the running operation, but not its progress.
+    if let Some(progress) = member.more.get_mut("progress") {
+        *progress = progress["what"].take();
+    }
+    member
+}
+
+/// The REST endpoint in `stored` if it differs from our own, which means that another agent uses this member's name.
+fn duplicate_agent(own: &Member, stored: Option<&Member>) -> Option<Endpoint> {
+    stored?
+        .api_endpoint()
+        .filter(|endpoint| own.api_endpoint().is_none_or(|own| own.address != endpoint.address))
+}
+
+/// The task that publishes one member.
+pub(super) struct Publisher<B> {
+    client: B,
+    settings: LiveSettings,
+    me: Name,
+    directory: Directory,
+    lease: SharedLease,
+    /// The lifetime with which the current lease was granted.
+    lease_ttl: Duration,
+    /// The last [`Published::ttl`].
+    node_ttl: Span,
+    renewed_at: Instant,
+    last_write: Option<MemberWrite>,
+    written_notes: Notes,
+    /// The revision of the quorum record for which `sync` was last written, and whether a synchronous mode was configured.
+    written_sync: Option<(Revision, bool)>,
+    reported_duplicate: Option<(Endpoint, std::time::Instant)>,
+}
+
+/// A completed write of the member key.
+struct MemberWrite {
+    member: Member,
+    lease: LeaseId,
+    at: Instant,
+}
+
+impl<B: Backend> Publisher<B> {
+    pub(super) fn new(client: B, settings: LiveSettings, directory: Directory, lease: SharedLease) -> Self {
+        let current = settings.get();
+        Publisher {
+            client,
+            settings,
+            me: current.name.clone(),
+            directory,
+            lease,
+            lease_ttl: duration(current.core.ttl),
+            node_ttl: Span::ZERO,
+            renewed_at: Instant::now(),
+            last_write: None,
+            written_notes: Notes::new(),
+            written_sync: None,
+            reported_duplicate: None,
+        }
+    }
+
+    /// Runs until the sender of `state` is dropped.
+    pub(super) async fn run(mut self, mut state: watch::Receiver<Published>) {
+        let mut settings = self.settings.subscribe();
+        loop {
+            let desired = state.borrow_and_update().clone();
+            self.node_ttl = desired.ttl;
+            if self.last_write.is_some() {
+                self.report_duplicate_agent(&desired.member).await;
+            }
+            let mut delay = match self.publish(&desired).await {
+                Ok(()) => (self.renewed_at + self.lease_ttl / 2).saturating_duration_since(Instant::now()),
+                Err(error) => {
+                    tracing::debug!(target: LOG, %error, "could not publish this member's state; retrying");
+                    RETRY_DELAY
+                }
+            };
+            if self.last_write.as_ref().is_some_and(|write| write.member != state.borrow().member) {
+                delay = delay.min(POSITION_INTERVAL);
+            }
+            tokio::select! {
+                () = sleep(span(delay.max(Duration::from_millis(10)))) => {}
+                _ = settings.changed() => {}
+                changed = state.changed() => if changed.is_err() { break },
+            }
+        }
+        if let Some(lease) = self.lease.get() {
+            let last = state.borrow().member.clone();
+            // If this write fails, the outdated key still expires with the lease.
+            let _ = self.put_member(&last, lease).await;
+        }
+    }
+
+    /// Logs an error if another agent overwrites this member's key. If that one has replaced this host, the agent stops: its standby
+    /// would acknowledge commits under a name that elections attribute to the other data directory.
+    async fn report_duplicate_agent(&mut self, own: &Member) {
+        let other = duplicate_agent(own, self.directory.get().members.get(self.me.as_str()));
+        let recent = self.reported_duplicate.as_ref().filter(|(_, at)| at.elapsed().as_secs() < 60);
+        if let Some(other) = other.filter(|other| recent.is_none_or(|(reported, _)| reported != other))
+            && self.is_overwritten(own).await
+        {
+            let claim = hosts::claim_in(&self.directory.get().notes, self.me.as_str());
+            if claim.is_some_and(|claim| claim.address == other.address.to_string()) {
+                tracing::error!(
+                    target: LOG,
+                    name = %self.me,
+                    "the host at {other} has joined under this member's name; stopping PostgreSQL and the agent. To use this \
+                     host again, join it under another name"
+                );
+                let _ = kill_process(getpid(), Signal::TERM);
+            } else {
+                tracing::error!(
+                    target: LOG,
+                    name = %self.me,
+                    "another agent, at {other}, runs under this member's name; stop one of the two, or give it its own \
+                     name and data directory"
+                );
+            }
+            self.reported_duplicate = Some((other, std::time::Instant::now()));
+        }
+    }
+
+    /// Reads the member key from the store. The cache can still have the one from before a change of this host's address.
+    async fn is_overwritten(&self, own: &Member) -> bool {
+        let key = self.client.paths().patroni(&format!("members/{}", self.me));
+        let entry = self.client.get(key, REQUEST_TIMEOUT * 5).await.ok().flatten();
+        duplicate_agent(own, entry.and_then(|it| serde_json::from_slice(&it.value).ok()).as_ref()).is_some()
+    }
+
+    async fn publish(&mut self, desired: &Published) -> Result<(), StoreError> {
+        let lease = self.renew_lease().await?;
+        if let Some(lease_revision) = desired.lease_revision {
+            self.restore_leader_key(lease_revision, lease).await?;
+            self.restore_dynamic_config(desired.member.role == "standby_leader").await?;
+        }
+        let due = self.last_write.as_ref().is_none_or(|write| {
+            let changed =
+                without_positions(write.member.clone()) != without_positions(desired.member.clone());
+            let positions_due = write.at.elapsed() >= POSITION_INTERVAL && write.member != desired.member;
+            write.lease != lease || changed || positions_due
+        });
+        if due {
+            self.put_member(&desired.member, lease).await?;
+            self.last_write = Some(MemberWrite { member: desired.member.clone(), lease, at: Instant::now() });
+        }
+        if let Some(record) = &desired.quorum {
+            self.put_sync(record).await?;
+        }
+        self.put_notes(&desired.notes).await
+    }
+
+    /// Creates or deletes the `sync` key of a leader without synchronous standbys. The key is written together with each
+    /// quorum record, but that record stays the same if the mode changes while no standby is streaming.
+    async fn put_sync(&mut self, record: &Versioned<QuorumRecord>) -> Result<(), StoreError> {
+        let configured = self.settings.get().core.acks > 0;
+        if record.quorum.acks > 0 || self.written_sync == Some((record.revision, configured)) {
+            return Ok(());
+        }
+        let write = patroni_keys::sync_key(self.client.paths(), record, configured);
+        // A refusal needs no retry, because the newer record causes another call.
+        self.write(Some((Key::Rule, record.revision)), write).await?;
+        self.written_sync = Some((record.revision, configured));
+        Ok(())
+    }
+
+    /// Returns a live lease. etcd cannot change the lifetime of a lease, so a changed `ttl` needs a new one; the keys
+    /// then move to it, and the old lease expires unused.
+    async fn renew_lease(&mut self) -> Result<LeaseId, StoreError> {
+        let (now, ttl) = (Instant::now(), duration(self.settings.get().core.ttl.max(self.node_ttl)));
+        if let Some(lease) = self.lease.get().filter(|_| self.lease_ttl == ttl) {
+            if self.renewed_at.elapsed() < ttl / 2 - Duration::from_millis(50) {
+                return Ok(lease);
+            }
+            if self.client.renew_lease(lease, REQUEST_TIMEOUT).await? {
+                self.renewed_at = now;
+                return Ok(lease);
+            }
+            self.lease.clear(Some(lease));
+        }
+        let lease = self.client.grant_lease(ttl, REQUEST_TIMEOUT).await?;
+        self.lease.set(lease);
+        (self.renewed_at, self.lease_ttl) = (now, ttl);
+        Ok(lease)
+    }
+
+    /// Writes the `leader` key if it is missing or attached to another lease, provided that this member's lease record
+    /// is still the current one.
+    async fn restore_leader_key(&self, lease_revision: Revision, lease: LeaseId) -> Result<(), StoreError> {
+        let expected = Some((self.me.to_string(), Some(lease)));
+        if self.directory.get().leader == expected {
+            return Ok(());
+        }
+        let write = patroni_keys::leader(self.client.paths(), &self.me, lease);
+        if self.write(Some((Key::Reign, lease_revision)), write).await? {
+            self.directory.update(|contents| contents.leader = expected);
+        }
+        Ok(())
+    }
+
+    /// Writes a missing `config` key: its last known value or, in a new cluster, `bootstrap.dcs` from the file.
+    async fn restore_dynamic_config(&self, is_standby_leader: bool) -> Result<(), StoreError> {
+        if self.directory.get().dynamic.is_some() {
+            return Ok(());
+        }
+        let last = self.directory.get().last_dynamic.clone();
+        let section = last.clone().unwrap_or_else(|| pause::without(self.settings.get().dynamic.clone()));
+        if is_standby_leader && !section.contains_key("standby_cluster") {
+            // A file from before the demotion must not promote the cluster.
+            return Ok(());
+        }
+        if dynamic_config::put(&self.client, &section, None).await? && last.is_some() {
+            tracing::warn!(
+                target: LOG,
+                "the config key in etcd was deleted or invalid; restored the last dynamic configuration"
+            );
+        }
+        Ok(())
+    }
+
+    async fn put_member(&self, member: &Member, lease: LeaseId) -> Result<(), StoreError> {
+        let key = self.client.paths().patroni(&format!("members/{}", self.me));
+        let value = serde_json::to_vec(member).unwrap_or_default();
+        self.write(None, Write::PutExpiring(key, value, lease)).await.map(drop)
+    }
+
+    /// Returns false if the record in `condition` no longer has that revision.
+    async fn write(&self, condition: Option<(Key, Revision)>, write: Write) -> Result<bool, StoreError> {
+        let expected = condition.map(|(key, revision)| unchanged(self.client.paths(), &key, revision));
+        self.client.compare_and_swap(expected.into_iter().collect(), vec![write], REQUEST_TIMEOUT).await
+    }
+
+    /// Writes each version of a report once, so that a key that an operator deletes stays deleted.
+    async fn put_notes(&mut self, notes: &Notes) -> Result<(), StoreError> {
+        self.written_notes.retain(|name, _| notes.contains_key(name));
+        for (name, value) in notes {
+            if self.written_notes.get(name) == Some(value) {
+                continue;
+            }
+            let (key, stored) =
+                (self.client.paths().note(name), self.directory.get().notes.get(name).cloned());
+            if let Some(Err(newer)) =
+                stored.as_ref().map(|note| primacy_postgres::format::check(note.to_string().as_bytes()))
+            {
+                tracing::warn!(target: LOG, "not updating {key}: {newer}");
+            } else if stored.as_ref() != Some(value) {
+                self.write(None, Write::Put(key, value.to_string().into())).await?;
+            }
+            self.written_notes.insert(name.clone(), value.clone());
+        }
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn detects_duplicate_agent_by_address() {
+        let at = |url: &str| serde_json::from_value::<Member>(json!({"api_url": url})).expect("a member");
+        let (own, other) = (at("http://10.0.0.1:8008/patroni"), at("http://10.0.0.9:8008/patroni"));
+        assert_eq!(duplicate_agent(&own, Some(&other)).expect("a duplicate").to_string(), "10.0.0.9:8008");
+        assert_eq!(duplicate_agent(&own, Some(&own)), None);
+        assert_eq!(duplicate_agent(&own, None), None);
+        let https = serde_json::to_string(&own).expect("JSON").replace("http://", "https://");
+        let https: Member = serde_json::from_str(&https).expect("a member key");
+        assert_ne!(https, own);
+        assert_eq!(duplicate_agent(&https, Some(&own)), None, "a reload has turned TLS on");
+        assert_eq!(duplicate_agent(&own, Some(&Member::default())), None, "the key has no address");
+    }
+
+    #[test]
+    fn only_position_changes_are_delayed() {
+        let member = |key: serde_json::Value| {
+            without_positions(serde_json::from_value(key).expect("the key of a member"))
+        };
+        let cloning = |what: &str, percent: u64| {
+            json!({"state": "creating replica", "xlog_location": percent,
+            "progress": {"what": what, "percent": percent}})
+        };
+        assert_eq!(member(cloning("copy", 1)), member(cloning("copy", 2)));
+        assert_ne!(member(cloning("copy", 1)), member(cloning("rewind", 1)));
+        assert_ne!(member(cloning("copy", 1)), member(json!({"state": "creating replica"})));
+    }
+}

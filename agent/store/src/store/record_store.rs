@@ -1,0 +1,163 @@
+//! Serves the core's store requests.
+
+use super::backend::{Backend as _, Cause, Entry, LeaseId, Outcome, StoreError};
+use super::client::StoreClient;
+use super::directory::Directory;
+use super::lease::SharedLease;
+use super::records::{self, InvalidRecordLog};
+use super::transaction::{Translator, bootstraps};
+use super::watch::Watcher;
+use crate::config::live::LiveSettings;
+use crate::host::clock::{duration, now};
+use crate::host::tasks::receive;
+use primacy_core::store::{Request, Response, Txn, TxnResult, View, WatchEvent};
+use primacy_core::{Span, Time};
+use primacy_driver::Store;
+use std::cell::{Cell, RefCell};
+use std::time::Duration;
+use tokio::sync::mpsc;
+
+/// The name under which `log.loggers` selects these messages.
+const LOG: &str = "primacy::store::etcd::record_store";
+
+/// A request ends this long before the core's deadline, so that the client sees the timeout and changes endpoint.
+const DEADLINE_MARGIN: Span = Span::millis(20);
+
+/// The outcome of the last read or write. Only changes of it are logged.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+enum Availability {
+    #[default]
+    Available,
+    Failing,
+    OutOfSpace,
+}
+
+/// The driver's [`Store`].
+pub struct RecordStore {
+    client: StoreClient,
+    translator: Translator,
+    pub(super) directory: Directory,
+    lease: SharedLease,
+    watch_events: RefCell<mpsc::UnboundedReceiver<WatchEvent>>,
+    /// Tracked apart from `writes`, because a full store still serves reads.
+    reads: Cell<Availability>,
+    writes: Cell<Availability>,
+    invalid_records: InvalidRecordLog,
+    may_bootstrap: Box<dyn Fn() -> bool>,
+}
+
+impl RecordStore {
+    /// Creates the store and spawns its watch task.
+    pub(super) fn new(
+        client: StoreClient,
+        settings: LiveSettings,
+        directory: Directory,
+        lease: SharedLease,
+    ) -> RecordStore {
+        let (events, watch_events) = mpsc::unbounded_channel();
+        let store = RecordStore {
+            client: client.strict(),
+            translator: Translator::new(client.paths().clone(), settings.clone(), directory.clone()),
+            directory: directory.clone(),
+            lease,
+            watch_events: RefCell::new(watch_events),
+            reads: Cell::default(),
+            writes: Cell::default(),
+            invalid_records: InvalidRecordLog::default(),
+            may_bootstrap: client.bootstrap_check(&settings.get()),
+        };
+        let invalid_records = store.invalid_records.clone();
+        tokio::spawn(Watcher { client, settings, directory, invalid_records, events }.run());
+        store
+    }
+
+    async fn read(&self, deadline: Time) -> Option<View> {
+        let read = self.client.get_all(time_left(deadline)).await;
+        self.log_availability("reads", &self.reads, read.as_ref().err());
+        let (entries, revision) = read.ok()?;
+        self.view(&entries, revision)
+    }
+
+    async fn transact(&self, txn: &Txn, deadline: Time) -> TxnResult {
+        if bootstraps(txn) && !(self.may_bootstrap)() {
+            return TxnResult::Unknown;
+        }
+        let lease = self.lease.get();
+        let first = self.send(txn, lease, deadline).await;
+        let result = match first {
+            // The store lease has expired, so nothing was written. The record matters more than Patroni's `leader` key,
+            // which the publisher restores once it has a new lease.
+            Err(error) if error.cause == Some(Cause::LeaseExpired) && lease.is_some() => {
+                self.lease.clear(lease);
+                self.send(txn, None, deadline).await
+            }
+            first => first,
+        };
+        self.log_availability("writes", &self.writes, result.as_ref().err());
+        if !matches!(result, Ok(Outcome::Committed(_))) {
+            self.translator.note_failure();
+        }
+        match result {
+            Ok(Outcome::Committed(revision)) => TxnResult::Committed(records::revision(revision)),
+            Ok(Outcome::Refused(entries, revision)) => {
+                self.view(&entries, revision).map_or(TxnResult::Unknown, TxnResult::Refused)
+            }
+            Err(_) => TxnResult::Unknown,
+        }
+    }
+
+    async fn send(&self, txn: &Txn, lease: Option<LeaseId>, deadline: Time) -> Result<Outcome, StoreError> {
+        let (expected, writes) = (self.translator.conditions(txn), self.translator.writes(txn, lease));
+        self.client.transact(expected, writes, time_left(deadline)).await
+    }
+
+    fn view(&self, entries: &[Entry], revision: i64) -> Option<View> {
+        self.directory.update(|contents| contents.replace_all(self.client.paths(), entries));
+        let view = records::view(self.client.paths(), entries, revision, &self.invalid_records);
+        view.map_err(|invalid| self.invalid_records.report(invalid)).ok()
+    }
+
+    fn log_availability(&self, requests: &str, last: &Cell<Availability>, error: Option<&StoreError>) {
+        let availability = match error {
+            None => Availability::Available,
+            Some(error) if matches!(error.cause, Some(Cause::Full(_))) => Availability::OutOfSpace,
+            Some(_) => Availability::Failing,
+        };
+        if availability == Availability::Available {
+            self.directory.note_contact();
+        }
+        let changed = last.replace(availability) != availability;
+        match (error, error.and_then(|error| error.cause)) {
+            (None, _) if changed => {
+                tracing::info!(target: LOG, endpoint = %self.client.endpoint(), "etcd {requests} succeed again");
+            }
+            (None, _) => {}
+            (Some(error), Some(Cause::Full(remedy))) if changed => {
+                tracing::error!(target: LOG, %error, "{remedy}")
+            }
+            (Some(error), _) if changed => {
+                tracing::warn!(target: LOG, %error, "etcd {requests} are failing; retrying")
+            }
+            (Some(error), _) => tracing::debug!(target: LOG, %error, "etcd {requests} are still failing"),
+        }
+    }
+}
+
+fn time_left(deadline: Time) -> Duration {
+    duration(deadline.since(now()))
+}
+
+impl Store for RecordStore {
+    async fn ask(&self, request: Request, until: Time) -> Response {
+        let deadline = until - DEADLINE_MARGIN;
+        match request {
+            Request::Read => Response::Read(self.read(deadline).await),
+            Request::Transact(txn) => Response::Transact(self.transact(&txn, deadline).await),
+        }
+    }
+
+    async fn news(&self) -> WatchEvent {
+        // The channel closes only when the runtime shuts down.
+        receive(&self.watch_events).await
+    }
+}

@@ -1,0 +1,39 @@
+//! Writes Patroni's `status` key when the leader's slots change. Heartbeats write it only when the WAL has grown, and are
+//! rare with a long `ttl`.
+
+use super::backend::Backend;
+use super::directory::Directory;
+use super::patroni_keys::{self, Published};
+use super::transaction::unchanged;
+use primacy_core::Lsn;
+use primacy_core::store::Key;
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::timeout;
+
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// The minimum interval between writes while only positions change. etcd keeps every revision until it is compacted.
+const POSITION_INTERVAL: Duration = Duration::from_secs(10);
+
+/// Runs until the agent exits.
+pub(super) async fn run(client: impl Backend, directory: Directory, published: watch::Receiver<Published>) {
+    let mut slots = directory.slots.subscribe();
+    while slots.changed().await.is_ok() {
+        let status = slots.borrow_and_update().clone();
+        let (revision, end) = {
+            let published = published.borrow();
+            (published.lease_revision, published.member.number("xlog_location"))
+        };
+        let Some((revision, end)) = revision.zip(end) else { continue };
+        let still_leader = unchanged(client.paths(), &Key::Reign, revision);
+        let put = patroni_keys::status(client.paths(), &status, Lsn(end));
+        if let Err(error) = client.compare_and_swap(vec![still_leader], vec![put], REQUEST_TIMEOUT).await {
+            tracing::debug!(target: "primacy::store::etcd::status_key", %error, "could not write the status key; a heartbeat will");
+        }
+        let _ = timeout(POSITION_INTERVAL, slots.wait_for(|now| !now.has_same_names(&status))).await;
+        if *slots.borrow() != status {
+            slots.mark_changed();
+        }
+    }
+}

@@ -1,0 +1,100 @@
+//! Watches all keys of the cluster, updates the [`Directory`] and reports changed records to the core.
+//!
+//! After a failure the watch resumes from the last revision seen. Every possible gap is reported as
+//! [`WatchEvent::Interrupted`], which makes the core read all records again.
+
+use super::backend::{Backend as _, Entry, News};
+use super::client::StoreClient;
+use super::directory::Directory;
+use super::paths::Meaning;
+use super::records::{InvalidRecordLog, decode, revision};
+use crate::config::live::LiveSettings;
+use primacy_core::store::{Key, Leader, Record, WatchEvent};
+use std::time::Duration;
+use tokio::sync::mpsc::UnboundedSender;
+
+const REQUEST_TIMEOUT: Duration = Duration::from_millis(400);
+
+const RETRY_DELAY: Duration = Duration::from_millis(100);
+
+/// The watch task.
+pub(super) struct Watcher {
+    pub client: StoreClient,
+    pub settings: LiveSettings,
+    pub directory: Directory,
+    pub invalid_records: InvalidRecordLog,
+    pub events: UnboundedSender<WatchEvent>,
+}
+
+impl Watcher {
+    /// Runs until the receiver of the events is dropped.
+    pub(super) async fn run(self) {
+        // A leader changes a key with every heartbeat.
+        let (mut position, quiet) = (None, || self.settings.get().core.beat_every.times(2));
+        // Sending fails only while the agent shuts down.
+        let send = |event| drop(self.events.send(event));
+        while !self.events.is_closed() {
+            let (starts_fresh, mut is_open) = (position.is_none(), false);
+            let report = |news| match news {
+                News::Opened => {
+                    is_open = true;
+                    // The core's last read may be older than the revision at which this watch starts.
+                    if starts_fresh {
+                        send(WatchEvent::Interrupted);
+                    }
+                }
+                News::Alive => self.directory.note_contact(),
+                News::Changed(at, changes) => self.apply_revision(at, &changes).into_iter().for_each(send),
+            };
+            let reason = self.client.watch(&mut position, quiet, REQUEST_TIMEOUT, report).await.to_string();
+            if is_open {
+                tracing::debug!(target: "primacy::store::etcd::watch", reason, "etcd watch interrupted; reopening it");
+                send(WatchEvent::Interrupted);
+            } else {
+                tokio::time::sleep(RETRY_DELAY).await;
+            }
+        }
+    }
+
+    /// Applies the changes of revision `at` to the directory, and returns the events for the core.
+    fn apply_revision(&self, at: i64, changes: &[(Vec<u8>, Option<Entry>)]) -> Vec<WatchEvent> {
+        let mut records = Vec::new();
+        let mut interrupted = false;
+        for (key, entry) in changes {
+            let meaning = self.client.paths().meaning(key);
+            match entry {
+                // The directory has none of these, and heartbeats need not copy it.
+                _ if matches!(&meaning, Meaning::Record(key) if *key != Key::Leader) => {}
+                Some(entry) => self.directory.update(|it| it.update(&meaning, entry)),
+                None => self.directory.update(|it| it.remove(&meaning)),
+            }
+            match (&meaning, entry) {
+                (Meaning::Record(key), Some(entry)) => {
+                    match decode(key, &entry.key, &entry.value) {
+                        Ok(record) => records.push(record),
+                        // An interruption makes the core read all records again, and that read logs the
+                        // invalid key.
+                        Err(invalid) if invalid.essential => interrupted = true,
+                        Err(invalid) => drop(self.invalid_records.report(invalid)),
+                    }
+                }
+                (Meaning::Record(Key::Leader), None) => {
+                    records.push(Record::Leader(Leader { name: None }));
+                }
+                // Agents never delete records, so the core has no event for a deletion and must read again.
+                (Meaning::Record(_), None) | (Meaning::Initialized, _) => interrupted = true,
+                (
+                    Meaning::Member(_)
+                    | Meaning::History
+                    | Meaning::Dynamic
+                    | Meaning::ScheduledSwitchover
+                    | Meaning::Note(_)
+                    | Meaning::Other,
+                    _,
+                ) => {}
+            }
+        }
+        let changed = (!records.is_empty()).then(|| WatchEvent::Changed(revision(at), records));
+        changed.into_iter().chain(interrupted.then_some(WatchEvent::Interrupted)).collect()
+    }
+}

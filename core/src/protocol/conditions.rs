@@ -1,0 +1,37 @@
+//! What the agent measures on its host, apart from PostgreSQL.
+
+use crate::types::Name;
+use alloc::collections::BTreeMap;
+
+/// The free space of all members.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(default))]
+#[non_exhaustive]
+pub struct Conditions {
+    /// The level of this member's fullest volume.
+    pub space: Level,
+    /// The agent keeps a reserve, which a standby must not use up.
+    pub has_reserve: bool,
+    /// The levels that the other running members have published.
+    pub others: BTreeMap<Name, Level>,
+}
+
+/// The state of a volume, or of a member's fullest one, from best to worst.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(rename_all = "snake_case"))]
+#[non_exhaustive]
+pub enum Level {
+    /// There is enough space to take over from a full primary.
+    #[default]
+    Ample,
+    /// A switchover to this member would soon have to be repeated.
+    Tight,
+    /// The space runs out within seconds at the present rate.
+    Filling,
+    /// Little more than the reserve is left.
+    Low,
+    /// A quarter of the reserve has been used.
+    Critical,
+    /// PostgreSQL has used its part of the reserve. Without a reserve, no WAL segment fits.
+    Exhausted,
+}

@@ -1,0 +1,93 @@
+//! Invariant I42: when replicated data fills all volumes, etcd always has space, no standby stops, and the primary stays. Writes
+//! resume once the data is deleted.
+//!
+//! The faults are a table that grows in bursts, volumes of different sizes, levels that are published late, and a client that
+//! ignores the read-only default.
+
+use super::{FullDisk, Gauge, Level, Restriction, restriction};
+use crate::models::*;
+use crate::{Span, Time};
+
+const MB: u64 = 1 << 20;
+const STEPS: u64 = 160;
+const DROP_AT: u64 = STEPS - 5;
+
+/// Fills the volumes of three members, of which the first leads, and then drops the table.
+fn check(rng: &mut Rng) -> Result<(), String> {
+    let space = [(); 3].map(|()| rng.between(400, 900) * MB);
+    let ignores_default = rng.permille(500);
+    let (mut gauges, mut full) = (<[Gauge; 3]>::default(), FullDisk::default());
+    let (mut allocated, mut levels, mut table) = ([0; 3], [Level::Tight; 3], 0);
+    let mut standby = FullDisk::default();
+    let mut on_primary = Restriction::None;
+    for step in 0..STEPS {
+        let (now, published) = (Time(0) + Span::millis(100 * step), levels);
+        let is_admitted =
+            on_primary == Restriction::None || ignores_default && on_primary == Restriction::ReadOnly;
+        if step >= DROP_AT {
+            table = 0;
+        } else if is_admitted && rng.permille(700) {
+            table += rng.between(1, 30) * MB;
+        }
+        for (member, gauge) in gauges.iter_mut().enumerate() {
+            if table + allocated[member] + MB > space[member] {
+                return Err(format!("etcd has no space on member {member}; the volumes had {space:?}"));
+            }
+            levels[member] = gauge.observe(now, space[member] - table, 100 << 30, 256 * MB);
+            allocated[member] = gauge.allocation(allocated[member], false);
+            if member > 0 && restriction(levels[member], false, &published) == Restriction::Stopped {
+                return Err(format!(
+                    "standby {member} stops and cannot replay a deletion; the volumes had {space:?}"
+                ));
+            }
+        }
+        if standby.observe(now, levels[1], false, Some(published[0]), &published[2..], 2) {
+            return Err(format!("a standby that commits need becomes ineligible; the volumes had {space:?}"));
+        }
+        on_primary = restriction(levels[0], true, &published[1..]);
+        if full.observe(now, levels[0], true, None, &published[1..], 2) {
+            return Err(format!(
+                "the primary switches over although all volumes fill up; they had {space:?}"
+            ));
+        }
+    }
+    if on_primary != Restriction::None || allocated != [256 * MB; 3] {
+        return Err(format!(
+            "after the deletion the primary has {on_primary:?}, and {allocated:?} is reserved"
+        ));
+    }
+    absent_standby(rng)
+}
+
+/// The slot of an absent standby retains the WAL of a job, which fits on the volume or does not.
+fn absent_standby(rng: &mut Rng) -> Result<(), String> {
+    let (space, rate, job) = (20_000 * MB, rng.between(50, 100) * MB, rng.between(10_000, 25_000) * MB);
+    let mut gauge = Gauge::default();
+    for second in (0..500).step_by(5) {
+        let (now, retained) = (Time(0) + Span::secs(second), job.min(rate * second));
+        if gauge.observe(now, space - retained, space, 256 * MB) >= Level::Filling {
+            return Err(format!(
+                "{retained} bytes of WAL for an absent standby are about to stop the writers"
+            ));
+        }
+        if !gauge.spares_wal(now, retained) {
+            let seconds = (space - retained) / rate;
+            return if seconds < 90 {
+                Ok(())
+            } else {
+                Err(format!("a slot is dropped with space for {seconds} s left"))
+            };
+        }
+    }
+    Ok(())
+}
+
+#[test]
+fn full_volumes_keep_the_cluster_running() {
+    (0..500).for_each(|seed| assert_eq!(check(&mut Rng::new(seed)), Ok(()), "seed {seed}"));
+}
+
+#[test]
+fn full_volumes_stop_no_server() {
+    for_seeds(|seed| check(&mut Rng::new(seed)));
+}

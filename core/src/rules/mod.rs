@@ -1,0 +1,15 @@
+//! The pure functions that [`Node`](crate::Node) calls. Their public paths are in [`policy`](crate::policy).
+
+pub mod adopt;
+pub mod copied;
+pub mod crash;
+pub mod disk_space;
+pub mod lineage;
+pub mod offer;
+pub mod quorum;
+pub mod rebuild;
+pub mod rejoin;
+pub mod reservation;
+pub mod retry;
+pub mod signals;
+pub mod standby_cluster;

@@ -1,0 +1,111 @@
+//! I44: a leader that has been told of unreplicated data or of its agent's absence publishes a lease that is safe for that. One that
+//! has been told of running standbys gives them time to connect before it exits.
+
+use crate::rng::Rng;
+use crate::world::World;
+use crate::world::event::HostId;
+use primacy_core::instance::Instance;
+use primacy_core::{Config, Incarnation, Message, Name, Role, Span, Time};
+
+/// What one agent has told its node.
+#[derive(Clone, Default)]
+pub(crate) struct Told {
+    boot: Incarnation,
+    has_unreplicated: bool,
+    absence: Option<Span>,
+    /// Those two conditions before the last report.
+    previous: (bool, Option<Span>),
+    /// When the agent was last seen before its exit, once it has reported all members as running.
+    expects_standbys: Option<Time>,
+}
+
+impl Told {
+    /// The next report of the agent, if it has one. The conditions end with the faults.
+    pub(crate) fn draw(
+        &mut self,
+        world: &World,
+        host: HostId,
+        rng: &mut Rng,
+        is_calm: bool,
+    ) -> Option<Message> {
+        let machine = &world.hosts[usize::from(host)];
+        if self.boot != machine.boot {
+            *self = Told { boot: machine.boot, ..Told::default() };
+        }
+        self.previous = (self.has_unreplicated, self.absence);
+        let may_report = machine.running().is_some_and(|node| !node.is_exiting());
+        if may_report
+            && (self.expects_standbys.is_some() || !is_calm && rng.permille(20))
+            && self.expects_standbys.replace(world.local(host)).is_none()
+        {
+            return Some(Message::RunningMembers(world.store.view.members.keys().cloned().collect()));
+        }
+        // The agent learns of unreplicated data by queries, which a hung server does not answer.
+        let changes = if is_calm { self.has_unreplicated } else { rng.permille(6) };
+        if changes && !machine.postgres.hangs() {
+            self.has_unreplicated = !self.has_unreplicated;
+            Some(Message::Unreplicated(self.has_unreplicated))
+        } else if self.absence.is_some() && (is_calm || rng.permille(20)) {
+            self.absence = None;
+            Some(Message::Absence(None))
+        } else if !is_calm && rng.permille(3) {
+            self.absence = Some(Span::secs(rng.between(1, 10)));
+            Some(Message::Absence(self.absence))
+        } else {
+            let restart =
+                if host.is_multiple_of(2) { Message::SlotCopyAwaitsRestart } else { Message::LimitsTooLow };
+            (!is_calm && rng.permille(3)).then_some(restart)
+        }
+    }
+
+    /// What the node knows while the last report is still on its way.
+    pub(crate) fn without_last(&self) -> Told {
+        Told { has_unreplicated: self.previous.0, absence: self.previous.1, ..self.clone() }
+    }
+
+    fn is_adjusted(&self, boot: Incarnation) -> bool {
+        self.boot == boot && (self.has_unreplicated || self.absence.is_some())
+    }
+
+    /// The settings that the node of the agent `boot` should derive from its configuration file.
+    pub(crate) fn expected(&self, boot: Incarnation, file: &Config) -> Config {
+        let mut config = file.clone();
+        if self.boot == boot && self.has_unreplicated && file.acks > 0 {
+            config.suspect_after = Span::ZERO;
+            if file.health_age == file.default_health_age() {
+                config.health_age = Config { acks: 0, ..config.clone() }.default_health_age();
+            }
+        }
+        config.for_absence(self.absence.filter(|_| self.boot == boot))
+    }
+
+    /// Checks a node that has just left the primary's role without reporting a reason.
+    pub(crate) fn check_exit(&self, world: &World, host: HostId) -> Option<String> {
+        let machine = &world.hosts[usize::from(host)];
+        let since = self.expects_standbys.filter(|_| machine.boot == self.boot)?;
+        let node = machine.running().filter(|node| matches!(node.role(), Role::Leaving(_)))?;
+        let is_alone = matches!(node.instance(), Instance::Primary { followers, .. } if followers.is_empty());
+        let is_promotable = |name: &&Name| node.view().members.get(*name).is_some_and(|it| it.priority > 0);
+        let successor = node.view().rule.as_ref()?.quorum.members.keys().find(is_promotable)?;
+        (node.is_exiting() && is_alone && world.local(host).since(since) < Span::secs(5))
+            .then(|| format!("{} shuts down without waiting for {successor}", node.config().me))
+    }
+
+    /// Checks the stored lease of a leader that has put its settings into effect.
+    pub(crate) fn check(&self, world: &World, host: HostId) -> Result<(), String> {
+        let machine = &world.hosts[usize::from(host)];
+        let Some(node) = machine.running().filter(|_| self.is_adjusted(machine.boot)) else { return Ok(()) };
+        let Some(lease) = node.view().reign.as_ref().filter(|_| node.is_primary(world.local(host))) else {
+            return Ok(());
+        };
+        if node.status(world.local(host)).is_config_pending {
+            Ok(())
+        } else if lease.suspect_after > Span::ZERO && (self.absence.is_some() || node.config().acks > 0) {
+            Err(format!("{} permits an early failover", lease.holder))
+        } else if let Some(absence) = self.absence.filter(|absence| lease.ttl <= *absence + Span::secs(1)) {
+            Err(format!("the lease of {} ends during an absence of {absence}", lease.holder))
+        } else {
+            Ok(())
+        }
+    }
+}

@@ -1,0 +1,53 @@
+//! The part of a member's configuration file that Primacy and Patroni read alike.
+
+use std::path::Path;
+
+use anyhow::Result;
+use serde_json::{Value, json};
+
+use crate::client::REST_PORT;
+use crate::network::{CLIENT, Host, SUBNET};
+use crate::system::postgres;
+
+/// The name, addresses, directories and roles of `host`, whose files are in `directory`. The caller adds `etcd3` and `bootstrap`.
+///
+/// # Errors
+/// Fails if PostgreSQL is not installed.
+pub fn common(host: Host, directory: &Path) -> Result<Value> {
+    let [rest, postgres] = [REST_PORT, 5432].map(|port| format!("{}:{port}", host.address()));
+    Ok(json!({
+        "scope": "lab",
+        "name": host,
+        "restapi": { "listen": rest, "connect_address": rest },
+        "postgresql": {
+            "listen": postgres,
+            "connect_address": postgres,
+            "data_dir": directory.join("postgres/data"),
+            "bin_dir": postgres::bin_dir()?,
+            "authentication": {
+                "superuser": { "username": "postgres", "password": "lab-superuser" },
+                "replication": { "username": "replicator", "password": "lab-replication" },
+                "rewind": { "username": "rewinder", "password": "lab-rewind" },
+            },
+            "pg_hba": [
+                "local all all trust",
+                "local replication all trust",
+                format!("host replication replicator {SUBNET} scram-sha-256"),
+                format!("host all all {SUBNET} trust"),
+            ],
+            "parameters": { "unix_socket_directories": directory.join("run") },
+        },
+    }))
+}
+
+/// The file of a member whose etcd runs on the client host.
+pub(super) fn with_client_etcd(host: Host, directory: &Path) -> Result<Value> {
+    let mut config = common(host, directory)?;
+    config["etcd3"] = json!({ "hosts": format!("{}:2379", CLIENT.address()) });
+    config["watchdog"] = json!({ "mode": "off" });
+    config["bootstrap"] = json!({
+        "dcs": { "postgresql": { "use_pg_rewind": true, "parameters": { "shared_buffers": "32MB" } } },
+        "initdb": [{ "encoding": "UTF8" }, "data-checksums"],
+    });
+    Ok(config)
+}
