@@ -159,7 +159,7 @@ pub fn stops_writes(leader: Level, candidate: Level) -> bool {
 /// stays eligible while the others are too few for that.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
-pub(crate) struct FullDisk {
+pub struct FullDisk {
     since: Option<Time>,
 }
 
