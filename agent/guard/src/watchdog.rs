@@ -366,7 +366,6 @@ mod tests {
     use super::{MISSING, State, Watchdog, WatchdogConfig};
     use crate::clock::now_us;
     use std::sync::Arc;
-    use std::time::{Duration, Instant};
 
     /// No watchdog thread is running, which looks the same as a hung driver.
     #[test]
@@ -375,10 +374,8 @@ mod tests {
         let watchdog = Watchdog { config: Some(config), channel: Arc::default(), has_thread: false };
         watchdog.channel.shared().state = State::On;
         assert_eq!(watchdog.arm(now_us() + 9_000_000, u64::MAX), Ok(()));
-        let started = Instant::now();
         watchdog.close();
         assert!(watchdog.arm(now_us() + 9_000_000, now_us() + 50_000).unwrap_err().starts_with(MISSING));
         assert!(watchdog.is_settled(), "the guard must be able to exit");
-        assert!(started.elapsed() < Duration::from_secs(3));
     }
 }

@@ -7,6 +7,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 
+use super::failures::{self, Failure};
 use super::output::{self, Counts};
 use super::steps::{Action, Step};
 use crate::system::command::cargo;
@@ -20,23 +21,19 @@ const REPORT_INTERVAL: Duration = Duration::from_secs(30);
 const MIN_TEST_THREADS: usize = 4;
 
 /// Runs `step`, printing its progress and its result through `report`. `resume` is passed on to a nested run.
-pub(super) fn execute(step: &Step, resume: bool, report: &dyn Fn(&str)) -> Counts {
+pub(super) fn execute(step: &Step, resume: bool, report: &dyn Fn(&str)) -> (Counts, Vec<Failure>) {
     let (started, log) = (Instant::now(), log_path(step));
     report("started");
     let result = perform(step, resume, &log, report);
     let (text, seconds) = (read(&log), started.elapsed().as_secs_f64());
     let counts = output::count(result.is_ok(), &text);
-    match result {
-        Ok(()) => report(&format!("{} passed in {seconds:.1} s", counts.passed)),
-        Err(error) => {
-            let excerpt: String = output::excerpt(&text).iter().map(|line| format!("  | {line}\n")).collect();
-            report(&format!(
-                "FAILED after {seconds:.1} s: {error:#}\n{excerpt}  full output: {}",
-                log.display()
-            ));
-        }
-    }
-    counts
+    let Err(error) = result else {
+        report(&format!("{} passed in {seconds:.1} s", counts.passed));
+        return (counts, Vec::new());
+    };
+    let excerpt: String = output::excerpt(&text).iter().map(|line| format!("  | {line}\n")).collect();
+    report(&format!("FAILED after {seconds:.1} s: {error:#}\n{excerpt}  full output: {}", log.display()));
+    (counts, failures::find(step, &format!("{error:#}"), &text))
 }
 
 /// The step's log file. Runs with an explicitly chosen PostgreSQL version have separate logs.
@@ -129,9 +126,9 @@ mod tests {
     #[test]
     fn long_step_reports_progress_and_is_killed_at_its_timeout() {
         let mut child = Command::new("sh").args(["-c", "sleep 30 & wait"]).spawn().unwrap();
-        let (started, ticked) = (Instant::now(), Cell::new(false));
+        let ticked = Cell::new(false);
         let result = wait(&mut child, Duration::from_millis(300), Duration::ZERO, &|_| ticked.set(true));
         assert!(result.unwrap_err().to_string().starts_with("timed out"));
-        assert!(ticked.get() && started.elapsed() < Duration::from_secs(5));
+        assert!(ticked.get() && !child.wait().unwrap().success());
     }
 }

@@ -4,6 +4,7 @@
 
 mod clients;
 mod execute;
+mod failures;
 mod installed;
 mod javascript;
 mod output;

@@ -1,7 +1,7 @@
 //! Extracts test counts and failure messages from the output of a step.
 
 /// Fragments of the lines in which the tools report a failure.
-const FAILURE_MARKERS: [&str; 9] = [
+const FAILURE_MARKERS: [&str; 11] = [
     " panicked at ",
     "error: ",
     "error[",
@@ -11,6 +11,8 @@ const FAILURE_MARKERS: [&str; 9] = [
     "PROBLEM: ",
     "FAILED ",
     "VIOLATED ",
+    "Error: ",
+    "Diff in ",
 ];
 
 /// The numbers of passed and failed checks.
@@ -33,11 +35,20 @@ fn number_before(line: &str, word: &str) -> Option<usize> {
 
 /// The lines to show for a failed step: each failure line with the two after it, or else the end of the output.
 pub(super) fn excerpt(output: &str) -> Vec<&str> {
+    marked_or_last(output, 40)
+}
+
+/// Like [`excerpt`], but the likely cause is among the first few lines.
+pub(super) fn cause(output: &str) -> Vec<&str> {
+    marked_or_last(output.trim_end(), 3)
+}
+
+fn marked_or_last(output: &str, last: usize) -> Vec<&str> {
     let lines: Vec<&str> = output.lines().collect();
     let is_failure = |line: &&str| FAILURE_MARKERS.iter().any(|marker| line.contains(marker));
     let near_failure = |index: &usize| lines[index.saturating_sub(2)..=*index].iter().any(is_failure);
     let shown: Vec<&str> = (0..lines.len()).filter(near_failure).map(|index| lines[index]).take(60).collect();
-    if shown.is_empty() { lines[lines.len().saturating_sub(40)..].to_vec() } else { shown }
+    if shown.is_empty() { lines[lines.len().saturating_sub(last)..].to_vec() } else { shown }
 }
 
 #[cfg(test)]

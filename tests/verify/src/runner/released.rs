@@ -12,7 +12,7 @@ use toml::{Table, Value};
 
 use crate::system::command::cargo;
 use crate::system::paths;
-use crate::system::released::{FIRST, Release, SECOND};
+use crate::system::released::{FIRST, Release, SECOND, THIRD};
 
 pub(super) fn check_first() -> Result<Command> {
     check(FIRST)
@@ -20,6 +20,10 @@ pub(super) fn check_first() -> Result<Command> {
 
 pub(super) fn check_second() -> Result<Command> {
     check(SECOND)
+}
+
+pub(super) fn check_third() -> Result<Command> {
+    check(THIRD)
 }
 
 /// Exports a release into `directory`, so that it can share the target directory, and returns its manifest.

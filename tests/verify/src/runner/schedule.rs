@@ -3,6 +3,7 @@
 use std::time::{Duration, Instant};
 
 use super::execute::execute;
+use super::failures::{self, Failure};
 use super::output::Counts;
 use super::progress::{Progress, clock};
 use super::results::Results;
@@ -14,6 +15,8 @@ const BACKGROUND_NICE: i32 = 19;
 struct Outcome {
     name: &'static str,
     counts: Counts,
+    /// Empty for a step that has passed or was not run.
+    failures: Vec<Failure>,
     duration: Duration,
     /// The time from the start of the run to the end of this step.
     finished: Duration,
@@ -21,7 +24,7 @@ struct Outcome {
 
 /// Runs `steps` and returns whether all passed. With `overlap`, the background lane runs beside the foreground lane.
 ///
-/// The last line printed is `N passed, M failed`.
+/// The output ends with the failures, and its last line is `N passed, M failed`.
 pub fn run(steps: &[Step], overlap: bool) -> bool {
     run_and_summarize(steps, overlap, &Results::open(false))
 }
@@ -39,6 +42,8 @@ fn run_and_summarize(steps: &[Step], overlap: bool, results: &Results) -> bool {
         let result = if *failed == 0 { "ok" } else { "FAILED" };
         println!("{name:<11} {:7.1} s {passed:6} passed  {result}", duration.as_secs_f64());
     }
+    let failures: Vec<_> = outcomes.iter().flat_map(|outcome| outcome.failures.clone()).collect();
+    print!("{}", failures::report(&failures));
     let total = progress.elapsed();
     print!("total {} min", clock(total));
     if let Some(build) = outcomes.iter().find(|outcome| outcome.name == "build") {
@@ -85,22 +90,28 @@ fn run_step(step: &Step, blocker: Option<&str>, results: &Results, progress: &Pr
     let (started, report) = (Instant::now(), progress.reporter(step.name));
     if let Some((counts, duration)) = results.reusable(step) {
         report(&format!("{} passed in an earlier run", counts.passed));
-        return Outcome { name: step.name, counts, duration, finished: progress.elapsed() };
+        return Outcome {
+            name: step.name,
+            counts,
+            failures: Vec::new(),
+            duration,
+            finished: progress.elapsed(),
+        };
     }
-    let counts = match blocker {
+    let (counts, failures) = match blocker {
         None => {
-            let counts = execute(step, results.resume, &report);
+            let (counts, failures) = execute(step, results.resume, &report);
             if let Err(error) = results.record(step, counts, started.elapsed()) {
                 report(&format!("the result is not recorded: {error:#}"));
             }
-            counts
+            (counts, failures)
         }
         Some(blocker) => {
             report(&format!("FAILED: not run because step {blocker} failed"));
-            Counts { passed: 0, failed: 1 }
+            (Counts { passed: 0, failed: 1 }, Vec::new())
         }
     };
-    Outcome { name: step.name, counts, duration: started.elapsed(), finished: progress.elapsed() }
+    Outcome { name: step.name, counts, failures, duration: started.elapsed(), finished: progress.elapsed() }
 }
 
 #[cfg(test)]

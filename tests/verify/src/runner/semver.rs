@@ -11,7 +11,7 @@ use anyhow::{Context, Result};
 use super::released::export;
 use crate::system::command::cargo;
 use crate::system::paths;
-use crate::system::released::{FIRST, SECOND};
+use crate::system::released::{FIRST, SECOND, THIRD};
 
 /// This version needs Rust 1.93 or later.
 const VERSION: &str = "0.51.0";
@@ -51,7 +51,7 @@ pub(super) fn check() -> Result<Command> {
     for (variable, _) in cargo().get_envs() {
         command.env_remove(variable);
     }
-    for release in [FIRST, SECOND] {
+    for release in [FIRST, SECOND, THIRD] {
         let manifest = export(release, &directory.join(format!("source-{}", release.commit)))?;
         let dependencies = manifest["workspace"]["dependencies"].as_table().context("no dependencies")?;
         let libraries = dependencies.iter().filter(|(_, dependency)| dependency.get("path").is_some());

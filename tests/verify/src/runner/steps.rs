@@ -2,6 +2,8 @@
 //!
 //! A default run should finish within [`TARGET`] after the build on two cores. To shorten it, narrow a `Quick` step's
 //! arguments or make the step `Full`. `--full` must always cover everything that the default run covers.
+//!
+//! A default run has the same inputs for every commit, on every machine and date. Random inputs belong in `Full` steps.
 
 use std::process::Command;
 use std::time::Duration;
@@ -10,7 +12,7 @@ use anyhow::{Result, bail};
 
 use super::{clients, installed, javascript, released, scripts, semver};
 use Lane::{Background, Foreground, Setup};
-use Mode::{Always, Full, Quick};
+use Mode::{Always, Full, Named, Quick};
 
 /// The intended duration of a default run after the build, on two cores.
 pub(super) const TARGET: Duration = Duration::from_secs(12 * 60);
@@ -21,6 +23,8 @@ enum Mode {
     Always,
     /// Only the default run; `--full` has a longer step of the same name.
     Quick,
+    /// Only a run without `--full` that names the step; `--full` has a longer step of the same name.
+    Named,
     /// Only `--full`, or a run that names the step.
     Full,
 }
@@ -91,6 +95,11 @@ impl Step {
     }
 }
 
+/// The worlds of a default run: a small one for each part of the protocol.
+const QUICK_MODEL: &str = "@primacy-model check leader-key-loss bootstrap restored-standby switchover-lease-release \
+    switchover-durability agent-shutdown handover-priority heartbeat-loss agent-freeze sync-failover \
+    strict-failover-diverged crash-failover standby-cluster cascade";
+
 /// All steps in order: name, mode, lane, timeout in minutes, command.
 ///
 /// The background lane starts with steps that do not use cargo, so that the `tests` step gets cargo's build lock first.
@@ -113,24 +122,25 @@ const STEPS: &[Step] = &[
     step("simulation",  Quick,  Background,  15, "@primacy-sim sweep --seeds 0..1000"),
     step("simulation",  Full,   Background,  60, "@primacy-sim sweep --seeds 0..5000"),
     step("driver",      Always, Background,  15, "@primacy-sim driver"),
-    step("new-seeds",   Quick,  Background,  15, "@primacy-sim sweep --commit-seeds 200"),
+    step("new-seeds",   Named,  Background,  15, "@primacy-sim sweep --commit-seeds 200"),
     step("new-seeds",   Full,   Background,  60, "@primacy-sim sweep --commit-seeds 5000"),
     step("clippy",      Always, Background,  30, "cargo clippy --workspace --all-targets -- -D warnings"),
     step("docs",        Always, Background,  20, r#"cargo doc --workspace --no-deps --config build.rustdocflags=["-D","warnings"]"#),
     step("old-callers", Full,   Background,  20, "").action(Action::Prepare(released::check_first)).aliases(&["api"]),
     step("callers-127d6a4e", Full, Background, 20, "").action(Action::Prepare(released::check_second)).aliases(&["api", "old-callers"]),
+    step("callers-86845c0c", Full, Background, 20, "").action(Action::Prepare(released::check_third)).aliases(&["api", "old-callers"]),
     step("semver",      Full,   Background,  90, "").action(Action::Prepare(semver::check)),
     step("installed",   Full,   Background,  30, "").action(Action::Prepare(installed::check)),
     step("exhaust",     Quick,  Background,  20, "@primacy-sim exhaust --every 15 switchover failover clean-stop"),
     step("exhaust",     Full,   Background,  30, "@primacy-sim exhaust switchover failover clean-stop"),
     step("exhaust-all", Full,   Background,  60, "@primacy-sim exhaust --every 7 --pairs 3000").aliases(&["exhaust"]),
     step("bugs",        Full,   Background,  60, "@primacy-sim bugs").aliases(&["mistakes"]),
-    step("model",       Quick,  Background,  20, "@primacy-model check --within 30"),
+    step("model",       Quick,  Background,  20, QUICK_MODEL),
     step("model",       Full,   Background,  30, "@primacy-model check"),
     step("model-bugs",  Full,   Background,  60, "@primacy-model bugs").aliases(&["bugs", "mistakes"]),
 
-    step("tests",       Always, Foreground,  30, "cargo test --workspace --no-fail-fast --lib --bins --test rules --test etcd --test guard --test proxy_sockets"),
-    step("properties",  Full,   Foreground,  15, "env PROPTEST_CASES=10000 cargo test --workspace --lib model::").aliases(&["tests"]),
+    step("tests",       Always, Foreground,  30, "env PROPTEST_RNG_SEED=1 cargo test --workspace --no-fail-fast --lib --bins --test rules --test etcd --test guard --test proxy_sockets"),
+    step("properties",  Full,   Foreground,  15, "env PROPTEST_CASES=10000 cargo test --workspace --lib -- model:: policy:: render::").aliases(&["tests"]),
     step("doc-tests",   Always, Foreground,  10, "cargo test --workspace --doc").aliases(&["tests"]),
     step("server",      Quick,  Foreground,  30, "cargo test --workspace --test server -- lifecycle:: sync_mode:: rewind:: loss::").aliases(&["tests"]),
     step("server",      Full,   Foreground,  30, "cargo test --workspace --test server").aliases(&["tests", "server-all"]),
@@ -171,7 +181,7 @@ pub fn select(full: bool, names: &[String]) -> Result<Vec<Step>> {
     let in_run = |step: &Step| step.mode == Always || (step.mode == Full) == full;
     let only_in_full = |name: &str| !STEPS.iter().any(|step| step.is_named(name) && in_run(step));
     let selected = |step: &&Step| match names {
-        [] => in_run(step),
+        [] => in_run(step) && step.mode != Named,
         _ => names.iter().any(|name| step.is_named(name) && (in_run(step) || only_in_full(name))),
     };
     Ok(STEPS.iter().filter(selected).copied().collect())
@@ -208,6 +218,17 @@ mod tests {
         for name in names(false, "").iter().chain(&full) {
             assert_eq!(full.iter().filter(|other| *other == name).count(), 1, "{name}");
         }
+    }
+
+    #[test]
+    fn default_run_has_fixed_seeds_and_worlds() {
+        for step in select(false, &[]).unwrap() {
+            let Action::Run(command) = step.action else { continue };
+            assert!(!command.contains("--commit-seeds") && !command.contains("--within"), "{command}");
+            assert!(!command.contains("--lib") || command.contains("PROPTEST_RNG_SEED"), "{command}");
+        }
+        assert_eq!(names(false, "new-seeds"), ["new-seeds"]);
+        assert!(names(true, "").contains(&"new-seeds"));
     }
 
     #[test]
