@@ -24,6 +24,9 @@ pub fn run(options: &Options) -> Result<bool> {
         "Three hosts on a private network, each with etcd, a Primacy agent and PostgreSQL {}.",
         postgres::major()?
     );
+    if options.etcd.uses_init {
+        println!("`primacy init` and `primacy join` set them up with TLS, managed etcd and quorum commit.");
+    }
     println!(
         "A client writes 40 rows per second to the primary. A second client on each host\nwrites only to that host, to detect split brain.\n"
     );
@@ -42,7 +45,7 @@ pub fn run(options: &Options) -> Result<bool> {
         "\nFinished in {:.0} s. The cluster and its data have been removed.",
         start.elapsed().as_secs_f64()
     );
-    println!("Next: `cargo lab fault` lists more faults; try `cargo lab fault primary-partition`.");
+    println!("Next: `cargo lab fault` lists more faults; try `cargo lab --init fault primary-partition`.");
     Ok(passed)
 }
 

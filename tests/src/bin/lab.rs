@@ -266,7 +266,8 @@ fn options(arguments: &Arguments) -> Result<Options> {
             text.split_once('=').with_context(|| format!("--set {text}: expected KEY=VALUE"))?;
         Ok((key.to_string(), value.to_string()))
     };
-    let EtcdOptions { is_managed, uses_init, .. } = arguments.etcd;
+    let uses_init = arguments.etcd.uses_init || matches!(arguments.run, LabCommand::Demo);
+    let is_managed = arguments.etcd.is_managed || uses_init;
     let mode = arguments.mode.or(uses_init.then_some(Mode::Quorum)).into_iter().flat_map(Mode::settings);
     let mode = mode.map(|(key, value)| Ok(((*key).to_owned(), (*value).to_owned())));
     let dynamic = mode.chain(arguments.dynamic.iter().map(pair)).collect::<Result<_>>()?;
@@ -274,7 +275,7 @@ fn options(arguments: &Arguments) -> Result<Options> {
         name: arguments.name.clone(),
         agent: arguments.agent.clone().unwrap_or_else(paths::agent),
         dynamic,
-        etcd: EtcdOptions { is_managed: is_managed || uses_init, ..arguments.etcd.clone() },
+        etcd: EtcdOptions { is_managed, uses_init, ..arguments.etcd.clone() },
     })
 }
 
@@ -432,7 +433,7 @@ fn repeat(lab: &Lab, fault: &Fault, times: usize, json: bool) -> Result<(Vec<Out
             }
             Err(error) => {
                 broken += 1;
-                eprintln!("{}: {error:#}", fault.name);
+                eprintln!("FAILED  {}: {error:#}", fault.name);
                 save_logs(lab, &name);
             }
         }
@@ -450,6 +451,7 @@ fn run_fault_once(lab: &Lab, fault: &Fault, name: &str, json: bool) -> Result<Ou
         println!("{}", report::text(&outcome));
     }
     if !outcome.problems.is_empty() {
+        eprintln!("FAILED  {}: {}", fault.name, outcome.problems.join("; "));
         save_logs(lab, name);
     }
     Ok(outcome)
