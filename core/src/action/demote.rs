@@ -20,8 +20,8 @@ pub(crate) fn begin(state: &mut State, out: &mut Output, reason: DemotionReason)
     stop_postgres(state, out);
 }
 
-/// Keeps the lease if the shutdown for a switchover or an exit has ended in a crash. The standbys may lack commits then, so the
-/// server recovers and shuts down again.
+/// Keeps the lease if the server has crashed before or during its shutdown for a switchover or an exit. The standbys may lack
+/// commits then, so the server recovers and shuts down again.
 pub(crate) fn on_stopped(state: &mut State) {
     if crash::recovers_before_release(state) && state.lease.is_held() {
         state.role.cancel_demotion();

@@ -15,6 +15,7 @@ use crate::types::{OpId, Span, Time};
 pub(crate) fn on_probe(state: &mut State, now: Time, observation: Observation) {
     if state.operations.is_idle() {
         apply(state, now, observation);
+        demote::on_stopped(state);
     }
 }
 

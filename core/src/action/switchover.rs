@@ -14,6 +14,9 @@ use crate::types::{Name, Span, Time};
 /// How long the target of a switchover may take to receive the WAL that existed when the switchover was requested.
 const CATCH_UP_TIMEOUT: Span = Span::secs(5);
 
+/// How long the target may take to connect after crash recovery: twice the default `wal_retrieve_retry_interval`.
+const RECONNECT_TIMEOUT: Span = Span::secs(10);
+
 /// How long an exit waits for a running standby while no other has the last commits. A standby reconnects only once it has
 /// replayed its WAL, which a query can delay for `max_standby_streaming_delay`.
 const ONLY_SUCCESSOR_TIMEOUT: Span = Span::secs(36);
@@ -52,9 +55,16 @@ fn is_quorum_changing(state: &State, now: Time, request: &Switchover) -> bool {
 /// Begins or continues the wait for a lagging target. Under heavy writes a healthy standby is always beyond the lag limit, so it
 /// is measured against a fixed position. The shutdown sends it the rest.
 fn wait_for_catch_up(state: &mut State, now: Time, request: &Switchover) -> bool {
-    let lags = !state.requests.is_exiting() && switchover::has_streaming_target(state, request.to.as_ref());
-    let Some(data) = state.local.data().filter(|_| lags) else { return false };
-    state.role.begin_catch_up(data.position.lsn, now + CATCH_UP_TIMEOUT);
+    let timeout = if switchover::has_streaming_target(state, request.to.as_ref()) {
+        CATCH_UP_TIMEOUT
+    } else if state.maintenance.is_requested() && state.role.crash_restarts() > 0 {
+        // The server was started for this switchover.
+        RECONNECT_TIMEOUT
+    } else {
+        return false;
+    };
+    let Some(data) = state.local.data().filter(|_| !state.requests.is_exiting()) else { return false };
+    state.role.begin_catch_up(data.position.lsn, now + timeout);
     state.role.catch_up().is_some_and(|(_, until)| now < until)
 }
 

@@ -159,22 +159,29 @@ impl Ledger {
         merged.accepted = Some(timeline).filter(|timeline| *timeline == Epoch(1));
         // The ledgers usually name the same timeline.
         let (mut last, mut highest) = (None, None);
+        // A timeline that this history has left out proves nothing, because its leader has checked only the ancestors of that branch.
+        let carried = |accepted: Epoch| {
+            if accepted > timeline || history.begin(accepted).is_some() { accepted } else { Epoch(1) }
+        };
         for ledger in ledgers {
             last.take_if(|(known, _)| *known != ledger.timeline);
             let (_, theirs) =
                 last.get_or_insert_with(|| (ledger.timeline, History::of(view, ledger.timeline)));
             let theirs = theirs.as_ref().filter(|theirs| theirs.nonce == ledger.nonce);
             let Some((common, shared)) = theirs.map(|theirs| history.shared(theirs, size)) else {
-                highest = highest.max(ledger.accepted);
+                highest = highest.max(ledger.accepted.map(carried));
                 continue;
             };
-            highest =
-                highest.max(ledger.accepted.filter(|accepted| *accepted > ledger.timeline.min(timeline)));
+            match ledger.accepted {
+                Some(later) if later > ledger.timeline.min(timeline) => {
+                    highest = highest.max(Some(carried(later)))
+                }
+                own => merged.accepted = merged.accepted.max(own.map(|accepted| accepted.min(common))),
+            }
             for range in ledger.segments.ranges() {
                 merged.segments.insert(range.start..range.end.min(shared));
             }
             merged.histories = merged.histories.max(ledger.histories.min(timeline));
-            merged.accepted = merged.accepted.max(ledger.accepted.map(|accepted| accepted.min(common)));
             merged.since = merged.since.into_iter().chain(ledger.since).min();
         }
         // A restored or rebuilt store may not know a ledger's timeline. That must neither raise doubts about it nor end those about

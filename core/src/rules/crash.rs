@@ -46,13 +46,12 @@ impl Crash {
 
     /// Whether to release the lease instead of starting recovery. `answers` are from the standbys that have just responded.
     ///
-    /// Any of them may win the election, so each must have less to replay. The winner must be left with enough standbys for its
-    /// commits. That also keeps a query that crashes every primary from using up the standbys.
+    /// Any listed standby may win the election, even one that is silent now, so each must be known to have less to replay. The winner
+    /// must be left with enough standbys for its commits. That also keeps a query that crashes every primary from using up the standbys.
     pub fn prefers_failover(&self, quorum: &Quorum, answers: &BTreeMap<Name, Candidacy>) -> bool {
-        let voters = || answers.iter().filter(|(name, _)| quorum.members.contains_key(*name));
+        let is_faster = |standby: &Candidacy| self.replay_bytes.saturating_sub(standby.backlog) >= SAVING_MIN;
         self.may_fail_over(quorum)
-            && voters().count() >= quorum.seals_needed().max(quorum.acks + 1)
-            && voters().all(|(_, standby)| self.replay_bytes.saturating_sub(standby.backlog) >= SAVING_MIN)
+            && quorum.members.keys().all(|name| answers.get(name).is_some_and(is_faster))
     }
 }
 
@@ -158,5 +157,8 @@ mod tests {
         assert!(!decide(long, 1, &["b"], &both), "the winner would have no listed standby");
         assert!(!decide(long, 1, &["b", "c", "d"], &both), "too few for an election");
         assert!(!decide(long, 1, &["b", "c"], &[("b", 0), ("c", 1)]), "a standby lags in replay");
+        let three = [("b", 0), ("c", 0), ("d", 0)];
+        assert!(decide(long, 2, &["b", "c", "d"], &three));
+        assert!(!decide(long, 2, &["b", "c", "d", "e"], &three), "a silent standby may lag, and win");
     }
 }

@@ -302,6 +302,12 @@ impl RoleState {
         }
     }
 
+    pub fn make_demotion_final(&mut self) {
+        if let Role::Leaving(demoting) = &mut self.role {
+            demoting.restarts = None;
+        }
+    }
+
     pub fn note_kill_failed(&mut self) {
         if let Role::Leaving(demoting) = &mut self.role {
             demoting.kill_failed = true;

@@ -23,6 +23,8 @@ pub(super) fn step(state: &mut State, out: &mut Output) -> Option<Role> {
         demote::stop_postgres(state, out);
         return None;
     }
+    // The next heartbeat releases the lease, and may take effect without a confirmation.
+    state.role.make_demotion_final();
     if state.lease.is_held() {
         let clean = state.store.lease_record()?.released.as_ref()?.end.is_some();
         out.emit(Event::Released { clean });

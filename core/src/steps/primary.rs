@@ -54,10 +54,14 @@ fn keeps_lease_on_exit(state: &State) -> bool {
     maintenance::is_passive(state) || (state.maintenance.is_requested() && cannot_start)
 }
 
-/// Performs a switchover to a named member after an operator has stopped the primary in maintenance mode.
+/// Performs a switchover to a named member while the primary is down in maintenance mode. A crashed server recovers first.
 fn switch_over_while_stopped(state: &mut State, out: &mut Output) {
     let target = query::switchover::request(state).and_then(|request| request.to);
-    if let Some(target) = target.filter(|_| maintenance::is_primary_stopped(state)) {
+    let Some(target) = target.filter(|_| maintenance::is_primary_stopped(state)) else { return };
+    if query::crash::recovers_before_release(state) {
+        state.maintenance.require_recovery();
+        fencing::update_mode(state, out);
+    } else {
         switchover::hand_over(state, out, target);
     }
 }
@@ -78,7 +82,7 @@ fn restart_in_place(state: &mut State, out: &mut Output) {
     }
     let (crashed, restarts) = (!state.requests.is_down_for_restart(), state.role.crash_restarts());
     if crashed && restarts >= state.config().restarts_max {
-        return demote::give_up(state, out);
+        return give_up_restarts(state, out);
     }
     if !crash::choose(state, out) {
         return;
@@ -94,6 +98,14 @@ fn restart_in_place(state: &mut State, out: &mut Output) {
         out.emit(Event::PrimaryDied { restart: restarts + 1 });
     }
     state.health.note_healthy(out.now, state.settings.config());
+}
+
+/// In maintenance mode no election follows, so the lease goes to the member that the operator has named.
+fn give_up_restarts(state: &mut State, out: &mut Output) {
+    let request = query::switchover::request(state).filter(|_| state.maintenance.is_requested());
+    let Some(target) = request.and_then(|request| request.to) else { return demote::give_up(state, out) };
+    out.emit(Event::PrimaryGivenUp);
+    switchover::hand_over(state, out, target);
 }
 
 fn serve(state: &mut State, out: &mut Output) {

@@ -158,3 +158,18 @@ fn a_shutdown_that_keeps_crashing_ends_in_a_failover() {
     assert_eq!(starts, sync_config().restarts_max);
     assert!(a.take_events().contains(&Event::PrimaryGivenUp));
 }
+
+#[test]
+fn a_server_is_not_restarted_once_the_release_may_have_been_sent() {
+    let mut a = leader();
+    a.command(Command::Shutdown);
+    let checkpoint = a.take_operation();
+    a.complete(&checkpoint);
+    let stop = a.take_operation();
+    assert_eq!(stop.operation.op, Op::Stop);
+    a.postgres = Instance::Stopped { data: data(at(2, 201)), clean: true, signal: false };
+    a.complete(&stop);
+    // An operator has started the server, and it has crashed.
+    a.observe(crash_at(202));
+    assert_eq!((a.role(), a.op()), ("leaving", None));
+}

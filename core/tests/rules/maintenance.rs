@@ -689,6 +689,21 @@ fn stopped_primary_switches_over_on_request() {
 }
 
 #[test]
+fn crashed_primary_recovers_for_a_switchover_and_awaits_the_target() {
+    let mut a = Host::primary_of(&[("b", 200)]);
+    a.command(Command::Pause(true));
+    a.settle();
+    a.observe(Instance::Stopped { data: data(at(2, 240)), clean: false, signal: false });
+    a.switchover(Some("b"));
+    a.settle();
+    assert!(matches!(a.postgres, Instance::Primary { .. }), "only a clean shutdown sends b the last commits");
+    a.observe(writable(at(2, 241), &[("b", 241)]));
+    a.settle();
+    let released = a.store.reign.as_ref().unwrap().released.clone().unwrap();
+    assert_eq!((released.end.is_some(), released.to), (true, Some("b".into())));
+}
+
+#[test]
 fn epoch_begun_while_agent_was_down_is_followed_while_paused() {
     let mut store = store_led_by_a(3);
     write(

@@ -13,6 +13,8 @@ pub const CASES: &[Case] = &[
     Case::full("exit-beside-failing-standby", exit_beside_failing_standby),
     Case::full("exit-of-all-members", exit_of_all_members),
     Case::full("crash-during-switchover", crash_during_switchover),
+    Case::full("crash-in-maintenance", crash_in_maintenance),
+    Case::full("crash-in-maintenance-without-start", crash_in_maintenance_without_start),
     Case::full("crash-keeps-slots", crash_keeps_slots),
     Case::full("crash-keeps-messages", crash_keeps_messages),
     Case::full("crash-keeps-retained-wal", crash_keeps_retained_wal),
@@ -166,6 +168,37 @@ fn crash_during_switchover(cluster: &Cluster) -> Result<()> {
     primary.cli(&["switchover", "--force"])?;
     ensure!(!script.exists(), "the server has not crashed");
     cluster.wait_healthy()?.wait_sql("SELECT sum(n) FROM t", "1")
+}
+
+/// Leaves the primary down in maintenance mode, with a commit that the standby lacks.
+fn pause_and_crash(cluster: &Cluster) -> Result<[Node; 2]> {
+    let [primary, standby] = cluster.start()?;
+    primary.sql("CREATE TABLE t (n int)")?;
+    cluster.wait_electable(&[&standby])?;
+    ensure!(primary.cli(&["pause"])?.success, "could not pause");
+    crash_after_unsent(&primary, &["INSERT INTO t VALUES (1)"])?;
+    wait_until("the primary is down", TIMEOUT, || Ok(primary.get("/patroni")?.body["state"] != "running"))?;
+    Ok([primary, standby])
+}
+
+fn switch_over_to(standby: &Node) -> Result<()> {
+    let output = standby.cli(&["switchover", "--force", "--candidate", &standby.host.to_string()])?;
+    ensure!(output.success, "{}", output.text);
+    standby.wait_sql("SELECT pg_is_in_recovery()", "f")
+}
+
+fn crash_in_maintenance(cluster: &Cluster) -> Result<()> {
+    let [_, standby] = pause_and_crash(cluster)?;
+    switch_over_to(&standby)?;
+    ensure!(standby.sql("SELECT count(*) FROM t")? == "1", "the switchover has lost a commit");
+    Ok(())
+}
+
+/// A server that cannot recover does not prevent the switchover.
+fn crash_in_maintenance_without_start(cluster: &Cluster) -> Result<()> {
+    let [primary, standby] = pause_and_crash(cluster)?;
+    primary.sh("echo \"shared_preload_libraries = 'missing'\" >> data/postgresql.auto.conf")?;
+    switch_over_to(&standby)
 }
 
 /// A slot of either type that only the primary has prevents the failover. A permanent one with ready copies does not.
