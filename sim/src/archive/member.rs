@@ -19,7 +19,7 @@ pub struct Member {
     pub ledger: Ledger,
     /// The unarchived segments of ended timelines, as published to the other members.
     pub pending: Segments,
-    /// The timeline whose files this leader asks the operator to move out of the archive.
+    /// The timeline that this leader reports as another server's, or as refused by the archive.
     pub conflict: Option<Epoch>,
     /// The segments in `pg_wal`, and those saved before a rewind or re-clone.
     held: BTreeSet<File>,

@@ -11,6 +11,7 @@ use crate::world::World;
 use crate::world::event::{HostId, Site};
 use member::Member;
 use primacy_core::archive::{History, Ledger, RESERVATION};
+use primacy_core::event::NeedsOperator;
 use primacy_core::store::View;
 use primacy_core::{Epoch, Node};
 use repository::{File, Repository, SEGMENT, history_file};
@@ -144,7 +145,11 @@ impl Archive {
     fn turn(&mut self, world: &World, id: HostId) -> bool {
         let (at, host) = (usize::from(id), &world.hosts[usize::from(id)]);
         self.members[at].observe(id, host);
-        let Some(node) = host.running().filter(|node| node.needs_operator().is_none()) else { return false };
+        // Beside a primary, a manually promoted member is re-cloned, and then archives the segments that it has saved.
+        let is_repaired = |why| self.is_draining && why == NeedsOperator::PromotedByHand;
+        let Some(node) = host.running().filter(|node| node.needs_operator().is_none_or(is_repaired)) else {
+            return false;
+        };
         let Some(history) = History::elected(node.view()) else { return false };
         let online = |id: HostId| {
             let epoch = |view: &View| view.rule.as_ref().map(|quorum_record| quorum_record.epoch);
@@ -173,7 +178,7 @@ impl Archive {
         if let Some(timeline) = member.conflict.take()
             && (self.is_draining || self.rng.permille(50))
         {
-            self.repository.remove(timeline);
+            self.repository.resolve_conflict(timeline);
         }
         progress | member.archive_pending(node, &history, &others, &mut self.repository)
     }
@@ -189,7 +194,7 @@ impl Archive {
                 "segment {} of timeline {} is archived, although the archive has a restore drill's timeline {drill}",
                 file.segment, file.timeline.epoch
             ))
-        } else if latest < newest {
+        } else if latest < newest && self.repository.vacated != Some(latest.next()) {
             Err(format!("a restore ends on timeline {latest}, but commits of timeline {newest} are archived"))
         } else if !world.record.promotions.contains_key(&latest) && !self.repository.is_foreign(latest) {
             Err(format!("a restore targets timeline {latest}, which is a placeholder"))

@@ -35,6 +35,8 @@ pub struct Repository {
     histories: BTreeMap<Epoch, Vec<Position>>,
     /// The timelines of restore drills that have branched where the cluster's timeline of that number does, and have archived WAL.
     twins: BTreeSet<Epoch>,
+    /// The drill's timeline that an operator has moved away, until the cluster archives its own history file or WAL that needs it.
+    pub vacated: Option<Epoch>,
     /// The agents have a `restore_command`.
     pub is_readable: bool,
     /// The first segment of the cluster that a restore would take for part of another server's timeline, or read after that.
@@ -44,6 +46,7 @@ pub struct Repository {
 impl Repository {
     pub fn put_segment(&mut self, file: File, history: &History) {
         self.segments.entry((file.timeline.epoch, file.segment)).or_insert(file.timeline);
+        self.vacated.take_if(|number| *number <= file.timeline.epoch);
         let read = (0..=file.segment).map(|segment| history.owner(segment, SEGMENT));
         let mut drills = self.histories.keys().filter(|number| self.is_foreign(**number));
         let drill =
@@ -53,6 +56,7 @@ impl Repository {
 
     /// Returns false if the archive refuses the file, because it has one of that name.
     pub fn put_history(&mut self, number: Epoch, lines: Vec<Position>) -> bool {
+        self.vacated.take_if(|vacated| *vacated == number);
         let is_new = !self.histories.contains_key(&number);
         self.histories.entry(number).or_insert(lines);
         is_new
@@ -67,10 +71,16 @@ impl Repository {
         }
     }
 
-    /// An operator moves the files of a timeline away, as the leader's error asks.
-    pub fn remove(&mut self, number: Epoch) {
-        self.histories.remove(&number);
-        self.twins.remove(&number);
+    /// An operator does what the leader's error about a timeline asks: moves a restore drill's files away, or else sets
+    /// `restore_command`.
+    pub fn resolve_conflict(&mut self, number: Epoch) {
+        if self.is_foreign(number) || self.is_readable {
+            self.vacated = self.is_foreign(number).then_some(number);
+            self.histories.remove(&number);
+            self.twins.remove(&number);
+        } else {
+            self.is_readable = true;
+        }
     }
 
     /// What an agent finds out about the history file of its timeline `number`, and about the first segment.

@@ -38,7 +38,10 @@ impl Told {
             && (self.expects_standbys.is_some() || !is_calm && rng.permille(20))
             && self.expects_standbys.replace(world.local(host)).is_none()
         {
-            return Some(Message::RunningMembers(world.store.view.members.keys().cloned().collect()));
+            // The report is made once, and possibly before all members have registered.
+            return Some(Message::RunningMembers(
+                world.setup.configs.iter().map(|it| it.me.clone()).collect(),
+            ));
         }
         // The agent learns of unreplicated data by queries, which a hung server does not answer.
         let changes = if is_calm { self.has_unreplicated } else { rng.permille(6) };

@@ -11,6 +11,7 @@ use crate::world::event::HostId;
 use primacy_core::inquiry::{Answer, Question};
 use primacy_core::instance::Op;
 use primacy_core::quorum::Quorum;
+use primacy_core::store::View;
 use primacy_core::{Event, Name};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -92,13 +93,17 @@ impl Crash {
     }
 
     /// Checks the decision for a recovery by a leader that has received every answer, and whose quorum is settled.
-    pub(crate) fn check_recovery(&self, quorum: &Quorum) -> Result<(), String> {
+    pub(crate) fn check_recovery(&self, view: &View, quorum: &Quorum) -> Result<(), String> {
+        // An answer says nothing about a data directory that has replaced the listed one since.
+        let member = |name| view.members.get(name).filter(|member| quorum.members[name] == member.copy);
+        let voters: Vec<_> = quorum.members.keys().filter_map(member).collect();
+        let can_elect = voters.len() >= quorum.seals_needed() && voters.iter().any(|it| it.priority > 0);
         let is_ideal = |name| {
             let is_fast =
                 self.backlogs.get(name).is_some_and(|backlog| backlog + 64 * MIB < self.replay_bytes);
             is_fast && self.complete.contains(name) && !self.without_copy.contains(name)
         };
-        if self.known.as_ref() == Some(quorum) && quorum.members.keys().all(is_ideal) {
+        if can_elect && self.known.as_ref() == Some(quorum) && quorum.members.keys().all(is_ideal) {
             return Err(format!("waits for a long recovery: {self:?}"));
         }
         Ok(())

@@ -4,8 +4,8 @@
 use crate::world::World;
 use crate::world::event::HostId;
 use crate::world::host::Host;
-use crate::world::postgres::Data;
-use primacy_core::{Lsn, Name, lineage};
+use crate::world::postgres::{Data, Process};
+use primacy_core::{Lsn, Name, Role, lineage};
 deprecated_aliases!(succession);
 /// The last activated leader, according to the quorum record.
 pub fn last_leader(world: &World) -> Option<HostId> {
@@ -15,6 +15,14 @@ pub fn last_leader(world: &World) -> Option<HostId> {
 /// Whether any host is a writable primary or a standby leader.
 pub fn has_primary(world: &World) -> bool {
     (0..world.hosts.len() as HostId).any(|host| super::progress::serves(world, host))
+}
+
+/// Whether a successor has been promoted in strict mode, in which it rejects clients until it has synchronous standbys.
+pub(crate) fn awaits_standby(world: &World) -> bool {
+    let promoted = world.hosts.iter().filter(|machine| machine.postgres.process == Process::Primary);
+    promoted
+        .filter_map(Host::running)
+        .any(|node| *node.role() == Role::Promoting && node.config().strict && node.config().acks > 0)
 }
 
 /// A member other than the last leader that could be elected: the quorum record lists its data directory,

@@ -209,7 +209,7 @@ impl Run {
         let result = match decision {
             CRASH_FAILOVER => asker.crash.check_failover(quorum),
             CRASH_RECOVERY if is_settled && self.world.now < asker.examined_at + PROMPT_US => {
-                asker.crash.check_recovery(quorum)
+                asker.crash.check_recovery(node.view(), quorum)
             }
             _ => Ok(()),
         };

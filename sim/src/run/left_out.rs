@@ -1,8 +1,8 @@
 //! I8 after a rebuild of the store or a demotion of the cluster: an acknowledged commit that the leader lacks is discarded only after
-//! an operator's consent for the member that has it.
+//! an operator's consent: for the member that has it, or in a manual failover away from a standby leader that has it.
 
 use super::state::{Commit, Run};
-use crate::invariants::Violation;
+use crate::invariants::{Violation, succession};
 use crate::world::World;
 use crate::world::event::{Event, HostId};
 use primacy_core::instance::Op;
@@ -40,6 +40,20 @@ impl Run {
         }
     }
 
+    /// Notes the commits of the standby leader that an operator gives up by a manual failover to `host`.
+    pub(super) fn note_manual_failover(&mut self, host: HostId) {
+        let world = &self.world;
+        if let Some(leader) = succession::last_leader(world).filter(|_| world.is_standby_cluster()) {
+            self.accepted_losses.extend(commits_missing_on(world, leader, host));
+        }
+    }
+
+    fn is_loss_accepted(&self, commit: &Commit) -> bool {
+        self.accepted_losses
+            .iter()
+            .any(|it| it.epoch == commit.epoch && it.by == commit.by && it.lsn >= commit.lsn)
+    }
+
     fn check_demoted(&mut self) {
         let world = &self.world;
         let leader = world.store.view.reign.as_ref().and_then(|lease| world.setup.host(&lease.holder));
@@ -48,7 +62,7 @@ impl Run {
             let machine = &world.hosts[usize::from(*host)];
             machine.order.as_ref().is_some_and(|(_, it)| it.op == Op::SetAside)
                 && machine.given_up != Some(machine.saved.copy)
-                && commits_missing_on(world, *host, leader).next().is_some()
+                && commits_missing_on(world, *host, leader).any(|commit| !self.is_loss_accepted(&commit))
         };
         if let Some(host) = (0..self.hosts()).find(discards_unasked) {
             let name = world.setup.name(host);

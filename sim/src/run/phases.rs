@@ -116,6 +116,10 @@ impl Run {
                 self.require_restore();
                 return self.heal();
             }
+            // The promotion needs no operator. Its activation can, if I8 keeps the remaining standbys from following.
+            if succession::awaits_standby(&self.world) {
+                self.accept_loss_of_kept_wal();
+            }
         }
         match self.schedule.next_at() {
             Some(at) if at <= self.until => self.apply_next_event(),

@@ -40,6 +40,8 @@ pub struct Run {
     pub(super) restores: Option<Restores>,
     /// The commits that the last rebuild of the store has left out, while their hosts have them.
     pub(super) left_out: Vec<Commit>,
+    /// The commits whose loss an operator has accepted in a manual failover of a standby cluster.
+    pub(super) accepted_losses: Vec<Commit>,
     pub(super) plan: Plan,
     pub(super) archive: Archive,
     pub(super) retention: crate::retention::Retention,
@@ -120,6 +122,7 @@ impl Run {
             inquiries: None,
             restores: Restores::new(seed, plan),
             left_out: Vec::new(),
+            accepted_losses: Vec::new(),
             plan: plan.clone(),
             archive: Archive::new(seed, hosts),
             retention: crate::retention::Retention::new(seed, hosts),

@@ -212,6 +212,12 @@ impl Run {
             *self.counts.told.entry(label).or_default() += 1;
             self.add_to_fingerprint(u64::from(*host) + label.len() as u64 * 8);
             self.switchover_attempts.record(*host, event);
+            match event {
+                primacy_core::Event::Consented { .. } => self.note_manual_failover(*host),
+                // A standby may have become electable since the last periodic check.
+                primacy_core::Event::PrimaryHangs { .. } => self.record_successor(*host),
+                _ => {}
+            }
             let probes_fail = self.plan.knobs.failing_permille > 0;
             if let Some(description) = self.failover_history.check(&self.world, *host, event, probes_fail) {
                 self.record_violation(Violation {

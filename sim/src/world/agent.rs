@@ -105,8 +105,10 @@ impl World {
         let now = self.local(host);
         let Agent::Up(node) = &mut self.host(host).agent else { return false };
         let (before, kind) = (node.role().label(), message_label(&message));
+        let health_age = node.config().health_age;
         let actions = node.step(now, message);
         output.moves.push((before, kind, node.role().label()));
+        self.note_health_age(host, health_age);
         for action in &actions {
             if let Action::Report(notice) = action {
                 self.record_notice(host, notice, output);
@@ -144,7 +146,16 @@ impl World {
     ) {
         let (Agent::Up(clone) | Agent::Frozen(clone)) = &mut self.host(host).agent else { return };
         output.moves.push((clone.role().label(), input, node.role().label()));
+        let health_age = clone.config().health_age;
         **clone = node.clone();
+        self.note_health_age(host, health_age);
+    }
+
+    /// A `health_age` that differs from the one `before` counts from now.
+    fn note_health_age(&mut self, host: HostId, before: Span) {
+        if self.hosts[usize::from(host)].node().is_some_and(|node| node.config().health_age != before) {
+            self.restart_hang_timer(host);
+        }
     }
 
     /// Lets a running agent apply its configuration file in place, as it does on SIGHUP.

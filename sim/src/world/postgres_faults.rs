@@ -136,7 +136,9 @@ impl World {
             .is_some_and(|quorum_record| quorum_record.quorum.members.get(&config.me) == Some(&data_dir));
         let able = view.members.get(&config.me).is_some_and(|member| member.priority > 0);
         let near = end(primary).saturating_sub(end(other)) <= config.lag_bytes_max;
-        listed && able && near && self.streams(other) == Some(primary)
+        // The shutdown cannot send a stalled standby the commits that it lacks.
+        let would_lose = self.hosts[usize::from(other)].postgres.stalls && end(other) < end(primary);
+        listed && able && near && !would_lose && self.streams(other) == Some(primary)
     }
 
     pub(crate) fn postgres_keeps_dying(&mut self, host: HostId, output: &mut StepOutput) -> bool {

@@ -106,7 +106,9 @@ impl World {
                 *kept = reached.min(*end).max(*kept);
             }
         }
-        self.take_over_remotely(remote, data);
+        // The first leader of a new standby cluster has only a copy, which does not replace the other site's later WAL.
+        let theirs = self.host(remote).postgres.data.clone().filter(|theirs| data.can_stream_from(theirs));
+        self.take_over_remotely(remote, theirs.filter(|_| self.record.promotions.is_empty()).unwrap_or(data));
     }
 
     /// The other site has received `data`, and is promoted.
