@@ -120,8 +120,13 @@ impl World {
         let keeps_lease = machine.postgres.full
             && leads
             && (0..self.hosts.len() as HostId).any(|other| self.could_lead(other, host));
+        // A long lease can outlast an outage of the store without failsafe mode.
+        let is_cut_off = machine.running().is_some_and(|node| {
+            self.local(host)
+                > node.unchanged_since() + node.config().beat_every + node.config().store_patience
+        });
         let probes = &mut self.host(host).postgres.clung;
-        *probes = if keeps_lease { probes.saturating_add(1) } else { 0 };
+        *probes = if keeps_lease { probes.saturating_add(u8::from(!is_cut_off)) } else { 0 };
     }
 
     fn could_lead(&self, other: HostId, primary: HostId) -> bool {
