@@ -57,7 +57,8 @@ pub(crate) fn base_eligibility(state: &State) -> Option<(Eligibility, Time)> {
     if manual {
         return Some((Eligibility::Consented, manual_failover_time(state, record)));
     }
-    let newer = data.position.epoch > active.epoch;
+    let newer =
+        data.position.epoch > active.epoch && !standby_cluster::is_promoted_since(state, data.position.epoch);
     if synchronous && newer && is_in_active_history(state, data) {
         return Some((Eligibility::Complete, failover_time(state, record)));
     }

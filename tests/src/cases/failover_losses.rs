@@ -176,8 +176,13 @@ fn pause_and_crash(cluster: &Cluster) -> Result<[Node; 2]> {
     primary.sql("CREATE TABLE t (n int)")?;
     cluster.wait_electable(&[&standby])?;
     ensure!(primary.cli(&["pause"])?.success, "could not pause");
-    crash_after_unsent(&primary, &["INSERT INTO t VALUES (1)"])?;
-    wait_until("the primary is down", TIMEOUT, || Ok(primary.get("/patroni")?.body["state"] != "running"))?;
+    primary.sh(&format!("kill -STOP {}", primary.sql("SELECT pid FROM pg_stat_replication")?))?;
+    primary.sql("INSERT INTO t VALUES (1)")?;
+    // In maintenance mode, a surviving postmaster would recover by itself.
+    primary.signal(&Target::POSTGRES, Signal::Kill)?;
+    wait_until("the primary is down", TIMEOUT, || {
+        Ok(matches!(primary.get("/patroni")?.body["state"].as_str(), Some("stopped" | "crashed")))
+    })?;
     Ok([primary, standby])
 }
 
