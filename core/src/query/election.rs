@@ -51,7 +51,7 @@ pub(crate) fn base_eligibility(state: &State) -> Option<(Eligibility, Time)> {
         return Some((Eligibility::HandedOver, from));
     }
     let led = active.leader == *state.me() && active.leader_copy == state.local.data_dir();
-    if led && !has_lost_wal(state, active.epoch, data.position) {
+    if led && !has_lost_wal(state, data) {
         return Some((Eligibility::Leader, last_leader_time(state, record)));
     }
     if manual {
@@ -59,7 +59,7 @@ pub(crate) fn base_eligibility(state: &State) -> Option<(Eligibility, Time)> {
     }
     let newer =
         data.position.epoch > active.epoch && !standby_cluster::is_promoted_since(state, data.position.epoch);
-    if synchronous && newer && is_in_active_history(state, data) {
+    if synchronous && newer && !led && is_in_active_history(state, data) {
         return Some((Eligibility::Complete, failover_time(state, record)));
     }
     if synchronous {
@@ -124,8 +124,12 @@ fn is_in_active_history(state: &State, data: &Data) -> bool {
 
 /// Whether the last leader lacks more of its own published WAL than the lag limit allows, as after a storage fault or a restore.
 /// A crash can lose a few bytes, because the published position may lie inside a record.
-fn has_lost_wal(state: &State, led: Epoch, position: Position) -> bool {
-    position.epoch <= led && lease::lag(state, position) > state.config().lag_bytes_max
+///
+/// An asynchronous leader that was elected again despite that may repeat a failed promotion. A synchronous one may not, because its
+/// standbys have the commits. Its loss can show that late, when a successor has published its own position.
+fn has_lost_wal(state: &State, data: &Data) -> bool {
+    let may_retry = data.position.epoch > state.store.active_epoch() && !state.store.has_synchronous_quorum();
+    !may_retry && lease::lag(state, comparable_position(state, data)) > state.config().lag_bytes_max
 }
 
 /// When this member may take over from a leader that shut down cleanly; `None` unless it has all of that leader's WAL.
