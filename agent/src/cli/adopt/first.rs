@@ -1,7 +1,10 @@
 //! The checks for the data directory that starts a cluster: no other member runs, and none is known to have newer data.
+//!
+//! `--accept-loss` overrides everything except a server that answers.
 
 use super::report::Report;
 use super::source::{Source, former_config};
+use crate::cli::adopt_args::AdoptArgs;
 use crate::cli::former::{self, LastLeader};
 use crate::cli::survey::print_contacts;
 use crate::config::{Address, Endpoint};
@@ -9,7 +12,7 @@ use crate::instance::adoption::Candidate;
 use crate::peer::contact::{Contacts, Port};
 
 /// Adds the obstacles to `report`, and returns the answers of the other members.
-pub async fn check(source: &Source, local: &Candidate, excluded: &[String], report: &mut Report) -> Contacts {
+pub async fn check(source: &Source, local: &Candidate, args: &AdoptArgs, report: &mut Report) -> Contacts {
     let Source { settings, snapshot, keys, .. } = source;
     let me = settings.name.as_str();
     if keys.in_v2 && !keys.members().is_empty() {
@@ -27,11 +30,13 @@ pub async fn check(source: &Source, local: &Candidate, excluded: &[String], repo
     // Patroni keeps the addresses only while it runs. For such members, the confirmation of the loss says that they are stopped.
     let nowhere =
         members.iter().filter(|(_, urls)| urls.as_ref().is_none_or(|urls| urls.conn_url.is_empty()));
-    let confirmed: Vec<_> = nowhere.map(|(name, _)| name).chain(excluded).cloned().collect();
+    let confirmed: Vec<_> = nowhere.map(|(name, _)| name).chain(&args.exclude).cloned().collect();
     let others = print_contacts(settings, members).await;
-    report.steps.extend(others.require_stopped(&confirmed).err());
+    let stopped =
+        if args.accept_loss { others.require_none_running() } else { others.require_stopped(&confirmed) };
+    report.steps.extend(stopped.err());
     if local.server.is_none() {
-        report.blockers.extend(newer_copy(source, local, &others, excluded).await);
+        report.blockers.extend(newer_copy(source, local, &others, args).await);
     }
     others
 }
@@ -47,8 +52,9 @@ async fn newer_copy(
     source: &Source,
     local: &Candidate,
     others: &Contacts,
-    excluded: &[String],
+    args: &AdoptArgs,
 ) -> Option<String> {
+    let (excluded, mut is_running) = (&args.exclude, false);
     let (me, end) = (source.settings.name.as_str(), local.data.position);
     let (holders, finding) = match last_leader(source, local) {
         Some(last) if last.is_contained_in(&local.data) => {
@@ -76,10 +82,8 @@ async fn newer_copy(
         None if others.0.is_empty() => {
             let parameters = local.postgres.former_parameters(&former_config(&source.settings));
             let upstream = upstream(parameters.get("primary_conninfo")?)?;
-            let state = match Port::probe(&upstream).await {
-                Port::Open => "is still running",
-                Port::Closed | Port::Unknown(_) => "may have more WAL",
-            };
+            is_running = Port::probe(&upstream).await == Port::Open;
+            let state = if is_running { "is still running" } else { "may have more WAL" };
             (vec![upstream.host.clone()], format!("{me} was a standby of {upstream}, which {state}"))
         }
         None => {
@@ -95,13 +99,15 @@ async fn newer_copy(
             (names, finding)
         }
     };
-    if !excluded.is_empty() && holders.iter().all(|name| excluded.contains(name)) {
+    let is_excluded = !excluded.is_empty() && holders.iter().all(|name| excluded.contains(name));
+    if is_excluded || args.accept_loss && !is_running {
         return None;
     }
-    let names = if holders.is_empty() { "with its name".to_owned() } else { holders.join(" --exclude ") };
+    let consent =
+        if is_running { format!("--exclude {}", holders.concat()) } else { "--accept-loss".to_owned() };
     Some(format!(
         "{finding}. Adopt the last primary first, which loses nothing. If you know that {me} has all WAL, or to give up the \
-         rest, pass --exclude {names}"
+         rest, pass {consent}"
     ))
 }
 

@@ -13,8 +13,9 @@ use crate::instance::{preflight, try_parameters};
 use crate::store::adoption::FormerKeys;
 use crate::store::snapshot::Snapshot;
 use primacy_core::SystemId;
-use primacy_core::policy::adopt::Refusal;
+use primacy_core::policy::adopt::{Refusal, cluster_exists};
 use primacy_postgres::adoption::RunningServer;
+use primacy_postgres::names::{IDENTITY, RECOVERED};
 use std::path::PathBuf;
 
 /// The cluster as the store shows it, and this member's settings in it.
@@ -106,6 +107,16 @@ impl Source {
                  postgresql.data_dir",
                 local.data.system
             ),
+            Refusal::PromotedManually | Refusal::AlreadyManaged
+                if self.system().is_none() && !cluster_exists(&self.snapshot.view) =>
+            {
+                format!(
+                    "this data directory belonged to a Primacy cluster, of which etcd has no keys. Check scope and etcd3. If \
+                     etcd has lost its data, run `primacy rebuild-store`. To start a new cluster from it, first run: rm -f {0}/{IDENTITY} {0}/{RECOVERED} {1}/{IDENTITY}",
+                    local.data_dir().display(),
+                    local.run_dir().display()
+                )
+            }
             Refusal::PromotedManually => format!(
                 "this data directory belonged to a Primacy cluster and has since been promoted without Primacy. If you \
                  moved the cluster to another manager on purpose, pause it and run `primacy adopt --revert` on all \

@@ -35,7 +35,7 @@ pub async fn run(cluster: &Cluster, args: &AdoptArgs) -> Result<(), Failure> {
     check(&source, &local, locked.as_ref().map_or(&local.saved, |instance| &instance.saved), &mut report);
     let others = match adopt::cluster_exists(view) {
         true => contact_members(&source.settings, &source.snapshot, Some(me.as_str())).await,
-        false => first::check(&source, &local, &args.exclude, &mut report).await,
+        false => first::check(&source, &local, args, &mut report).await,
     };
     let hba = source.compare(&local, None, &mut report).await;
     describe_files(&local, &hba, &source.settings, &mut report);
