@@ -237,6 +237,17 @@ impl Overview {
         reason.map(|reason| reason.to_string()).or_else(|| self.kept_wal.commits.clone())
     }
 
+    /// Whether this member needs an operator and has a database, even a damaged one or one of another major version.
+    pub fn waits_with_data(&self) -> bool {
+        use primacy_core::instance::{Foreign, Instance};
+        self.node.as_deref().filter(|node| node.needs_operator().is_some()).is_some_and(|node| {
+            !matches!(
+                node.instance(),
+                Instance::Unknown | Instance::Absent | Instance::Foreign(Foreign::NotPostgres)
+            )
+        })
+    }
+
     /// Why PostgreSQL does not start; `None` while it runs, also if an operator has started it.
     pub fn failed_start(&self) -> Option<&String> {
         self.work

@@ -7,7 +7,7 @@ use crate::config::Settings;
 use crate::host::secret;
 use crate::status::wait_reason::wait_reason;
 use crate::status::{Overview, SOURCE_ADDRESSES_FIELD};
-use crate::store::directory::Member;
+use crate::store::directory::{Member, WAITS_WITH_DATA_FIELD};
 use primacy_core::instance::Instance;
 use primacy_core::status::{MemberRole, PostgresState};
 use primacy_core::{Lsn, Node, Status, Time};
@@ -63,6 +63,7 @@ pub fn member(snapshot: &Overview, settings: &Settings, now: Time) -> Member {
     restarts(&mut more, snapshot);
     more.flag("pause", node.as_ref().is_some_and(|node| node.is_paused));
     more.optional("needs_operator", snapshot.needs_operator());
+    more.flag(WAITS_WITH_DATA_FIELD, snapshot.waits_with_data());
     more.flag("diverged", snapshot.work.source_verdict.is_some_and(|verdict| verdict.needs_repair()));
     let level = Some(snapshot.disk.level).filter(|level| *level != Default::default());
     more.optional(crate::status::disk::LEVEL_FIELD, level);

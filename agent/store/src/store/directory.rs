@@ -21,6 +21,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use tokio::sync::{Notify, watch};
 
+/// The flag in the key of a member that has a database and needs an operator.
+pub(crate) const WAITS_WITH_DATA_FIELD: &str = "waits_with_data";
+
 /// A shared handle to the cache, which the store's watch keeps current.
 #[derive(Clone, Debug, Default)]
 pub struct Directory {
@@ -243,6 +246,15 @@ impl Contents {
             }
             Err(_) => drop(self.members.remove(name)),
         }
+    }
+
+    /// A member other than `me` that has a database and needs an operator. It still counts after its key has expired,
+    /// because the operator stops its agent for the remedy.
+    pub fn waiting_with_data(&self, me: &Name) -> Option<&str> {
+        let mut others = self.last_seen.iter().filter(|(name, _)| *name != me.as_str());
+        others
+            .find(|(_, member)| member.more.contains_key(WAITS_WITH_DATA_FIELD))
+            .map(|(name, _)| name.as_str())
     }
 
     /// The standby that `me` should clone in `epoch`, with its address; `None` to clone the primary. The member that

@@ -19,6 +19,9 @@ const HOOK: &str = "post_bootstrap";
 /// The script's timeout. It is long because the script may restore a dump.
 const HOOK_TIMEOUT: Duration = Duration::from_secs(24 * 3_600);
 
+/// The interval between looks at the cached member keys while `initdb` runs.
+const MEMBER_CHECK_INTERVAL: Duration = Duration::from_millis(50);
+
 /// Runs `initdb` or the bootstrap method, and marks the new cluster as needing the script.
 pub async fn create_cluster(
     ctx: &Context,
@@ -37,7 +40,11 @@ pub async fn create_cluster(
     } else {
         restore::check_not_restoring(ctx)?;
         let identity = state_file::identity(&operation.saved).map_err(state_failure)?;
-        ctx.postgres.initdb(&identity, instant(operation.until)).await.map_err(failure)?;
+        tokio::select! {
+            biased;
+            refusal = wait_for_other_data(ctx) => return Err(refusal),
+            result = ctx.postgres.initdb(&identity, instant(operation.until)) => result.map_err(failure)?,
+        }
     }
     if ctx.settings().callbacks.contains_key(HOOK)
         && let Err(error) = files::replace(&ctx.data_dir.join(POST_BOOTSTRAP_PENDING), b"")
@@ -45,6 +52,21 @@ pub async fn create_cluster(
         tracing::error!(%error, "could not schedule the {HOOK} script; run it manually");
     }
     Ok(())
+}
+
+/// Returns once another member is known to wait with a database, which an empty cluster would lock out. If the agents start
+/// together, its key may appear only while `initdb` runs.
+async fn wait_for_other_data(ctx: &Context) -> Failure {
+    loop {
+        if let Some(member) = ctx.directory.get().waiting_with_data(&ctx.settings().name) {
+            let message = format!(
+                "{member} has a database and needs an operator, so this member does not create an empty one; see \
+                 `primacy list` or its log. For an empty cluster, stop the agent of {member} and restart this one"
+            );
+            return Failure::Other(message.into());
+        }
+        tokio::time::sleep(MEMBER_CHECK_INTERVAL).await;
+    }
 }
 
 /// In a cluster that a bootstrap method has restored, clears the record of the logical slots, so that they are created again.
