@@ -182,8 +182,9 @@ pub fn check_owner(data_dir: &Path) -> anyhow::Result<()> {
                 metadata.uid()
             );
         }
-        // PostgreSQL allows read access for the group, and no access for others.
-        if metadata.mode() & 0o027 != 0 && data_dir.join("PG_VERSION").exists() {
+        // PostgreSQL allows read access for the group, and no access for others. The agent corrects its own directory.
+        let has = |name| data_dir.join(name).exists();
+        if metadata.mode() & 0o027 != 0 && has("PG_VERSION") && !has(names::IDENTITY) {
             bail!(
                 "postgresql.data_dir: {shown} has mode {:04o}, but PostgreSQL requires 0700 or 0750; run: chmod 0700 {shown}",
                 metadata.mode() & 0o7777

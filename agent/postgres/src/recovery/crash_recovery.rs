@@ -5,7 +5,7 @@ use crate::error::Error;
 use crate::handle::Postgres;
 use crate::names::{STANDBY_SIGNAL, SUSPENDED_SIGNAL};
 use crate::settings::{Setup, Upstream};
-use crate::util::files;
+use crate::util::{files, permissions};
 use std::fs;
 use std::path::Path;
 use tokio::time::Instant;
@@ -15,6 +15,7 @@ impl Postgres {
     pub(crate) async fn recover(&self, deadline: Instant) -> Result<(), Error> {
         let (settings, dir) = (&self.setup(), &self.setup().data_dir);
         let is_standby = settings.is_standby()?;
+        permissions::restrict(dir);
         // An adopted data directory with Debian's layout has no configuration until the agent first starts it.
         if !files::exists(&dir.join("postgresql.conf"))? {
             self.write_config().await?;

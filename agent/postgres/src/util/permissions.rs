@@ -28,6 +28,25 @@ pub fn apply(path: &Path) -> io::Result<()> {
     fs::set_permissions(path, Permissions::from_mode(mode))
 }
 
+/// Takes from a data directory the permissions with which PostgreSQL refuses to start: write access for the group, and any
+/// access for others. Container runtimes and configuration tools add them.
+pub(crate) fn restrict(data_dir: &Path) {
+    const FORBIDDEN: u32 = 0o027;
+    let Ok(mode) = fs::metadata(data_dir).map(|found| found.permissions().mode() & 0o7777) else { return };
+    if mode & FORBIDDEN == 0 {
+        return;
+    }
+    let (from, to) = (format!("{mode:04o}"), format!("{:04o}", mode & !FORBIDDEN));
+    match fs::set_permissions(data_dir, Permissions::from_mode(mode & !FORBIDDEN)) {
+        Ok(()) => tracing::warn!(
+            from,
+            to,
+            "corrected the mode of the data directory, which PostgreSQL would refuse"
+        ),
+        Err(error) => tracing::warn!(%error, from, to, "could not correct the mode of the data directory"),
+    }
+}
+
 /// Adds missing group access to the files that an agent has written, for example before the directory was given it.
 pub(crate) fn repair(data_dir: &Path) {
     if for_file(&data_dir.join("PG_VERSION")) & 0o040 == 0 {

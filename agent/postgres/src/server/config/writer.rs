@@ -50,6 +50,7 @@ impl Postgres {
             // outside the data directory.
             (false, false) => files::write(base, Vec::new()).await?,
         }
+        permissions::restrict(dir);
         permissions::repair(dir);
         self.include_new_external_conf();
         self.hba.copy_source().await?;
