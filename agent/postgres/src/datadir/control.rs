@@ -46,6 +46,8 @@ pub(crate) struct ControlData {
     pub state: State,
     /// Recovery has not yet replayed the end of the base backup that it began with.
     pub in_backup: bool,
+    /// The last `wal_level` was `minimal`, which `pg_resetwal` also records.
+    pub is_minimal: bool,
 }
 
 /// The database cluster state.
@@ -142,6 +144,7 @@ pub(crate) fn parse(text: &str) -> Option<ControlData> {
             _ => State::Other,
         },
         in_backup: lsn("Backup start location") != Some(0),
+        is_minimal: fields.get("wal_level setting") == Some(&"minimal"),
         limits: LIMITS.map(|(_, output)| number(output).unwrap_or_default()),
     })
 }

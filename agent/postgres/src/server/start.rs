@@ -13,9 +13,9 @@ use crate::process::postmaster::wait;
 use crate::runner::Runner;
 use crate::settings::Setup;
 use crate::util::dirs::remove_all;
-use crate::util::files;
 use crate::util::progress::{ProgressTracker, process_counters};
 use crate::util::quoting::quoted;
+use crate::util::{files, programs};
 use crate::version::Feature;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -57,6 +57,7 @@ impl Postgres {
         self.hba.set_rejects_clients(false);
         self.requested.set_primary(false);
         self.write_config().await?;
+        refuse_minimal_wal(&self.setup(), deadline).await?;
         open_archive_for_backup(&self.setup(), history, deadline).await?;
         self.setup().remove_diverged_histories(&self.setup().control(deadline).await?)?;
         self.setup().remove_placeholders()?;
@@ -158,6 +159,21 @@ impl Postmaster {
         self.record_activity(tracker);
         Some(title)
     }
+}
+
+/// PostgreSQL cannot start as a standby after `pg_resetwal`, until it has run once without recovery. The agent leaves that
+/// to an operator: the data may be inconsistent, and its WAL position would outrank intact copies in an election.
+async fn refuse_minimal_wal(settings: &Setup, deadline: Instant) -> Result<(), Error> {
+    if !settings.control(deadline).await?.is_minimal {
+        return Ok(());
+    }
+    let (dir, postgres) = (settings.data_dir.display(), programs::path(&settings.bin_dir, "postgres"));
+    Err(Error::Unfit(format!(
+        "the WAL was reset with pg_resetwal, or written with wal_level = minimal. If another member has the data, let that one \
+         lead, and run `primacy reinit --accept-loss` here. Otherwise stop the agent, run this as its user, and start it again: \
+         rm -f '{dir}/{STANDBY_SIGNAL}' && '{}' --single -D '{dir}' template1 </dev/null",
+        postgres.display()
+    )))
 }
 
 /// Removes the slot that PostgreSQL 19 keeps on a primary for subscriptions with `retain_dead_tuples`. On a standby nothing
