@@ -2,7 +2,7 @@
 //!
 //! The links to the WAL directory and the tablespaces disappear with the data directory, and a path alone proves nothing:
 //! another instance may use it by then. The record therefore has the inode and creation time of a subdirectory that every
-//! instance creates for itself.
+//! instance creates for itself. If the record was lost with the data volume, the WAL directory is recognized by its contents.
 
 use crate::datadir::external::links;
 use crate::datadir::host_files::{HostFiles, is_agents};
@@ -127,6 +127,25 @@ impl Postgres {
         }
         settings.record_parts(parts_of(dir)?)?;
         settings.copy_credentials(&HostFiles::of(dir), is_intact)
+    }
+
+    /// Records the configured WAL directory for [`Postgres::quarantine_leftovers`], if the data directory is vacant and the
+    /// WAL is that of the database system `system`.
+    ///
+    /// # Errors
+    /// If an interrupted clone cannot be removed, or a file in the run directory cannot be read or written.
+    pub async fn record_leftover_wal(&self, system: u64, deadline: Instant) -> Result<(), Error> {
+        // The WAL of an interrupted clone is not worth keeping.
+        self.remove_unfinished(deadline).await?;
+        let settings = self.setup();
+        let part = settings.wal_dir_of(system)?.and_then(|location| {
+            let subdirectory = Inode::of(&location.join("archive_status"))?;
+            Some(Part { link: "pg_wal".into(), location, subdirectory })
+        });
+        match part {
+            Some(part) if is_vacant(&settings.data_dir)? => settings.record_parts(vec![part]),
+            Some(_) | None => Ok(()),
+        }
     }
 
     /// Quarantines the WAL directory and the tablespaces of a data directory that was deleted, and returns the path of the

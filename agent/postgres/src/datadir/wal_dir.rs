@@ -8,8 +8,11 @@ use crate::util::dirs::{entry_names, is_empty};
 use crate::util::files;
 use crate::util::layout::is_mount_point;
 use rustix::fs::{Access, access};
+use std::collections::BTreeSet;
+use std::ffi::OsString;
 use std::fs::{self, File};
 use std::io;
+use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
 
 const OPTION: &str = "--waldir=";
@@ -22,12 +25,17 @@ impl Settings {
         if is_mount_point(&self.wal_dir()) {
             return Ok(Some(self.wal_dir()));
         }
-        let named = |options: &[String]| {
-            options.iter().rev().find_map(|it| it.strip_prefix(OPTION).map(PathBuf::from))
-        };
         let previous = files::read(&self.run_dir.join(PREVIOUS_WAL_DIR))?.map(PathBuf::from);
         let chosen = named(own).or(previous).map(resolve);
         Ok(chosen.or_else(|| named(other).map(resolve).filter(|dir| is_usable(dir))))
+    }
+
+    /// The WAL directory that a clone would use if it were empty, if all its WAL is of the database system `system`.
+    pub(crate) fn wal_dir_of(&self, system: u64) -> Result<Option<PathBuf>, Error> {
+        let dir = self.choose_wal_dir(&self.basebackup, &[])?.or_else(|| named(&self.initdb).map(resolve));
+        Ok(dir
+            .and_then(|dir| dir.canonicalize().ok())
+            .filter(|dir| systems_in(dir) == BTreeSet::from([system])))
     }
 
     /// A path on the file system to which the next clone writes its WAL.
@@ -68,6 +76,25 @@ impl Settings {
     pub(crate) fn forget_wal_dir(&self) -> Result<(), Error> {
         files::remove(&self.run_dir.join(PREVIOUS_WAL_DIR))
     }
+}
+
+/// The WAL directory in the options of `initdb` or `pg_basebackup`.
+fn named(options: &[String]) -> Option<PathBuf> {
+    options.iter().rev().find_map(|it| it.strip_prefix(OPTION).map(PathBuf::from))
+}
+
+/// The system identifiers in the headers of the segments in `dir`. A preallocated segment has none.
+fn systems_in(dir: &Path) -> BTreeSet<u64> {
+    /// The offset of `xlp_sysid` in a segment's first page.
+    const OFFSET: u64 = 24;
+    let is_segment =
+        |name: &OsString| name.len() == 24 && name.as_encoded_bytes().iter().all(u8::is_ascii_hexdigit);
+    let system = |name: OsString| {
+        let mut bytes = [0; 8];
+        File::open(dir.join(name)).and_then(|file| file.read_exact_at(&mut bytes, OFFSET)).ok()?;
+        Some(u64::from_ne_bytes(bytes)).filter(|system| *system != 0)
+    };
+    entry_names(dir).unwrap_or_default().into_iter().filter(is_segment).filter_map(system).collect()
 }
 
 /// The path to use for the WAL directory `dir`. A dangling symbolic link resolves to its target, which a

@@ -16,6 +16,9 @@ const EMPTIED: &str = "these files were left when the data directory was deleted
 
 /// Moves the WAL and the tablespaces of a deleted data directory aside, so that a new one can use their locations.
 pub async fn set_aside_leftovers(ctx: &Context, operation: &Operation) -> Result<(), Failure> {
+    if let Some(system) = ctx.with_node(|node| node.view().initialize.as_ref()?.system).flatten() {
+        ctx.postgres.record_leftover_wal(system.0, instant(operation.until)).await.map_err(failure)?;
+    }
     let (why, at, member) = (EMPTIED.to_owned(), calendar_now(), ctx.settings().name.to_string());
     let aside = QuarantineInfo { why, at, member, ..QuarantineInfo::default() };
     if let Some(path) =
