@@ -12,9 +12,12 @@ mod stopped;
 
 use super::adopt_args::AdoptArgs;
 use super::args::Cluster;
+use super::cluster::settings;
 use super::failure::Failure;
+use crate::host::service_user::become_owner_of;
 
 pub async fn run(cluster: &Cluster, args: &AdoptArgs) -> Result<(), Failure> {
+    become_owner_of(&settings(cluster)?.postgres.data_dir)?;
     if args.revert {
         revert::run(cluster, args).await
     } else if args.running {

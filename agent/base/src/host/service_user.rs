@@ -1,4 +1,4 @@
-//! Lets root check a configuration with the permissions of the user that will run the agent.
+//! Lets root run a command with the permissions of the user that runs the agent.
 
 use anyhow::{Context, bail};
 use rustix::process::{DumpableBehavior, geteuid, set_dumpable_behavior};

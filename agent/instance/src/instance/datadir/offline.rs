@@ -2,7 +2,7 @@
 
 use super::state_file;
 use crate::config::Settings;
-use crate::host::directories;
+use crate::host::{directories, service_user};
 use crate::instance::adapter;
 use crate::instance::convert::data;
 use anyhow::{Context, bail};
@@ -40,12 +40,12 @@ impl OfflineInstance {
     }
 }
 
-/// Locks and inspects the data directory named in `settings`.
+/// Locks and inspects the data directory named in `settings`. A process of root changes for good to the directory's owner.
 ///
 /// # Errors
 /// If an agent or PostgreSQL is running on it, or if it is empty, incomplete or unreadable.
 pub async fn inspect(mut settings: Settings) -> anyhow::Result<OfflineInstance> {
-    directories::check_user()?;
+    service_user::become_owner_of(&settings.postgres.data_dir)?;
     let directories::Claim { data_dir, run_dir, lock } =
         directories::claim(&settings.postgres.data_dir, settings.postgres.run_dir.as_deref())?;
     settings.postgres.data_dir = data_dir;
