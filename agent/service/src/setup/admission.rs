@@ -141,6 +141,7 @@ pub async fn admit(
         postgres_version: version.to_string(),
         managed_etcd: managed.map(|_| started.map(|member| member.endpoint.clone()).collect()),
         etcd_members: super::protocol::EtcdPeer::list(&etcd, &request.name),
+        sslrootcert: document::other_root_certificates(settings),
         notes,
     })
 }

@@ -6,6 +6,7 @@ use crate::host::secret;
 use crate::pki::{CA_CERTIFICATE, MEMBER_CERTIFICATE, MEMBER_KEY};
 use serde_json::{Value, json};
 use std::net::IpAddr;
+use std::path::Path;
 
 /// The keys that a joining member does not inherit.
 const HOST_KEYS: &[(&str, &[&str])] = &[
@@ -80,6 +81,15 @@ pub(super) fn shared(mut document: Value, settings: &Settings, for_witness: bool
         patch(&mut shared, section(json!({"primacy": {"pgbouncer": null}})));
     }
     shared
+}
+
+/// The `sslrootcert` of a running member, if it is not the cluster CA's file. That of the replication role is preferred, because
+/// a standby cluster streams with it.
+pub(super) fn other_root_certificates(settings: &Settings) -> Option<String> {
+    let (postgres, own) = (&settings.postgres, settings.pki.as_ref()?.dir.join(CA_CERTIFICATE));
+    let mut options =
+        [&postgres.replication, &postgres.superuser].into_iter().flat_map(|login| &login.connection);
+    options.find(|(key, path)| *key == "sslrootcert" && own != Path::new(path)).map(|(_, path)| path.clone())
 }
 
 /// The complete configuration of `member`, whose address is `ip`.

@@ -5,13 +5,16 @@ use super::install::{Installed, Origin, Plan};
 use super::member::{Cluster, Options};
 use super::protocol::{EtcdPeer, Offer, Request};
 use super::{address, document, programs};
-use crate::config::{Address, Endpoint};
+use crate::config::{Address, Endpoint, Section, patch};
 use crate::host::account::Account;
+use crate::host::files;
 use crate::pki::{Authority, Token};
 use anyhow::{Context as _, bail, ensure};
 use primacy_core::policy::etcd::version::Version as EtcdVersion;
 use primacy_postgres::Version;
+use serde_json::json;
 use std::net::IpAddr;
+use std::path::Path;
 
 /// The cluster to join, and in which capacity.
 pub struct Application {
@@ -58,7 +61,10 @@ pub async fn prepare(
             .map(|it| (&*it.name, it.version.as_deref().and_then(EtcdVersion::parse)));
         programs::etcd_beside(account, &etcd.bin, &Vec::from_iter(peers))?;
     }
-    let document = document::complete(&offer.shared, &member, ip);
+    let mut document = document::complete(&offer.shared, &member, ip);
+    if let Some(path) = offer.sslrootcert.as_deref().filter(|_| !application.witness) {
+        inherit_root_certificates(account, path, &offer.ca, &mut document);
+    }
     let authority = Authority::from_pem(&offer.ca, &offer.ca_key)?;
     let plan = Plan { account: account.clone(), config, member, ip, document };
     plan.check().await?;
@@ -67,6 +73,22 @@ pub async fn prepare(
         return Err(error.context(format!("{} did not reserve the name", session.endpoint.address)));
     }
     plan.write(&authority, Origin::Join)
+}
+
+/// Makes the roles trust the file at `path`, as on the member, if this host has it with the cluster's `ca`. Otherwise they keep
+/// trusting only that CA, which is enough within the cluster.
+fn inherit_root_certificates(account: &Account, path: &str, ca: &str, document: &mut Section) {
+    let compact = |text: &str| text.split_whitespace().collect::<String>();
+    let found = account.run(|| files::read(Path::new(path)));
+    if Path::new(path).is_absolute() && found.is_ok_and(|text| compact(&text).contains(&compact(ca))) {
+        let superuser = json!({"superuser": {"sslrootcert": path}});
+        return patch(document, document::section(json!({"postgresql": {"authentication": superuser}})));
+    }
+    note!(
+        "warning: the member's sslrootcert is {path}, but this host has no such file with the cluster's CA that the agent can \
+         read. This member trusts only the cluster's CA, so it cannot replicate from another site. Copy the file, set \
+         postgresql.authentication.superuser.sslrootcert, and run `primacy reload`"
+    );
 }
 
 /// The token is not verified, so that a configuration management tool can repeat the command after it has expired.

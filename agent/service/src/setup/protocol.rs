@@ -55,6 +55,9 @@ pub struct Offer {
     /// The other members of managed etcd. Earlier releases send none.
     #[serde(default)]
     pub etcd_members: Vec<EtcdPeer>,
+    /// The member's `sslrootcert`, unless that is the cluster CA's file. With two sites, it has the CAs of both.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub sslrootcert: Option<String>,
     /// For a replacement: the members that were reached, and what is lost.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub notes: Vec<String>,

@@ -391,7 +391,7 @@ pub async fn find_server(
     }
     Err(format!(
         "could not connect to the upstream of the standby cluster: {}; check standby_cluster.host and port, the \
-         replication password, and the upstream's pg_hba.conf",
+         replication password, the upstream's pg_hba.conf, and that sslrootcert in postgresql.authentication has the upstream's CA",
         reasons.join("; ")
     ))
 }
