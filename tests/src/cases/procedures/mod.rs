@@ -12,8 +12,10 @@ mod hosts;
 mod ledger;
 mod lost_keys;
 mod lost_quorum;
+mod major_upgrade;
 mod no_leader;
 mod recreate;
+mod repairs;
 mod rotation;
 mod sites;
 pub(super) mod upgrade;
@@ -44,7 +46,15 @@ pub const CASES: &[Case] = &[
     Case::full("procedure-site-old-snapshot", sites::old_snapshot),
     Case::full("procedure-site-upstream-restored", sites::upstream_restored),
     Case::full("procedure-site-archive-gap", sites::archive_gap),
-    // runbook.md and maintenance.md
+    Case::full("procedure-site-join", sites::join_standby_site),
+    // upgrades.md
+    Case::full("procedure-major-upgrade", major_upgrade::with_pg_upgrade),
+    // runbook.md, storage.md and maintenance.md
+    Case::full("procedure-data-mode", repairs::changed_mode),
+    Case::full("procedure-reset-wal", repairs::reset_wal),
+    Case::full("procedure-lost-data-volume", repairs::lost_data_volume),
+    Case::full("procedure-as-root", repairs::emergency_as_root),
+    Case::full("procedure-skipped-adoption", recreate::without_adoption),
     Case::full("procedure-forced-failover", no_leader::forced_failover),
     Case::full("procedure-failover-exclude", no_leader::excluded_member),
     Case::full("procedure-harmless-remedies", no_leader::harmless_remedies),

@@ -1,12 +1,12 @@
 //! The procedures that remove a cluster, or create one from existing data.
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 
 use super::data_directory::{quarantined, wait_status};
 use super::deployment::{self, Deployment, refused};
 use super::ledger::{self, Rows};
 use super::lost_quorum::wait_replicated;
-use crate::cases::harness::{Cluster, Node, TIMEOUT, wait_for, wait_until};
+use crate::cases::harness::{Cluster, Node, TIMEOUT, wait_until};
 use crate::network::Rule;
 
 const REMOVE: [&str; 3] = ["remove", "--confirm", "main"];
@@ -44,18 +44,20 @@ pub fn from_stale_member(cluster: &Cluster) -> Result<()> {
     let output = c.cli(&REMOVE)?.checked()?;
     ensure!(output.contains("h2: agent stopped") && output.contains("most recent data is on h1"), "{output}");
     refused(c.cli(&REMOVE)?, "no cluster")?;
-    refused(c.cli(&ADOPT)?, "already belongs to a Primacy cluster")?;
-    c.sh(FORGET_IDENTITY)?;
-    refused(c.cli(&ADOPT)?, "but h1 has reached")?;
+    let refusal = c.cli(&ADOPT)?.text;
+    c.sh(refusal
+        .split_once("first run: ")
+        .and_then(|(_, rest)| rest.lines().next())
+        .context(refusal.clone())?)?;
+    refused(c.cli(&["adopt"])?, "but h1 has reached")?;
 
     println!("  a host cannot be reached");
     cluster.lab().set_rules(Rule::isolate(b.host))?;
     wait_until("h2 must be excluded", TIMEOUT, || {
         refused(c.cli(&["adopt", "--exclude", "h1"])?, "--exclude h2").map(|()| true)
     })?;
+    let output = c.cli(&ADOPT)?.checked()?;
     cluster.lab().set_rules(Vec::new())?;
-    let adopt = || c.cli(&["adopt", "--accept-loss", "--exclude", "h1"])?.checked();
-    let output = wait_for("the adoption", TIMEOUT, || adopt().map(Some))?;
     ensure!(output.contains("missing here will be lost"), "{output}");
     start_first(&c)?;
     let lost = site.ledger.missing(&c)?;
@@ -83,7 +85,7 @@ pub fn in_maintenance_mode(cluster: &Cluster) -> Result<()> {
     }
     b.sh("pg_ctl stop")?;
     c.cli(&REMOVE)?.checked()?;
-    refused(c.cli(&ADOPT)?, "h1 has not recorded a clean shutdown")?;
+    refused(c.cli(&["adopt"])?, "h1 has not recorded a clean shutdown")?;
     a.cli(&["adopt", "--accept-loss", "--exclude", "h2", "--exclude", "h3"])?.checked()?;
     start_first(&a)?;
     [&b, &c].into_iter().try_for_each(start_other)?;
@@ -111,7 +113,7 @@ pub fn from_promoted_standby(cluster: &Cluster) -> Result<()> {
     save_config(&c)?;
     c.cli(&REMOVE)?.checked()?;
     c.sh(FORGET_IDENTITY)?;
-    c.cli(&["adopt", "--accept-loss", "--exclude", "h1"])?.checked()?;
+    c.cli(&ADOPT)?.checked()?;
     start_first(&c)?;
     [&a, &b].into_iter().try_for_each(start_other)?;
     ensure!(kept.is_subset(&ledger::rows(&c)?), "a row of the promoted standby is lost");
@@ -151,7 +153,7 @@ pub fn after_interrupted_rewind(cluster: &Cluster) -> Result<()> {
     c.cli(&[&REMOVE[..], &["--exclude", "h1"]].concat())?.checked()?;
     refused(c.cli(&ADOPT)?, "belonged to a Primacy cluster")?;
     c.sh(FORGET_IDENTITY)?;
-    refused(c.cli(&ADOPT)?, "--exclude")?;
+    refused(c.cli(&["adopt"])?, "pass --accept-loss")?;
     c.cli(&["adopt", "--accept-loss", "--exclude", "h1", "--exclude", "h2"])?.checked()?;
     start_first(&c)?;
     [&a, &b].into_iter().try_for_each(start_other)?;
@@ -169,7 +171,7 @@ pub fn from_existing_data(cluster: &Cluster) -> Result<()> {
     for node in [&a, &c] {
         node.sh(FORGET_IDENTITY)?;
     }
-    refused(c.cli(&ADOPT)?, "h3 was a standby")?;
+    refused(c.cli(&["adopt"])?, "h3 was a standby")?;
     for node in [&a, &c] {
         node.start()?;
         wait_status(node, "needs_operator", "etcd has no cluster in this scope")?;
@@ -178,9 +180,9 @@ pub fn from_existing_data(cluster: &Cluster) -> Result<()> {
     a.stop()?;
     refused(a.cli(&ADOPT)?, "the agent of h3 is running")?;
     c.stop()?;
-    refused(a.cli(&ADOPT)?, "h1 may have been replaced")?;
+    refused(a.cli(&["adopt"])?, "h1 may have been replaced")?;
     for _ in 0..2 {
-        a.cli(&["adopt", "--accept-loss", "--exclude", "h2", "--exclude", "h3"])?.checked()?;
+        a.cli(&ADOPT)?.checked()?;
     }
     a.start()?;
     a.wait_ok("/primary")?;
@@ -188,6 +190,29 @@ pub fn from_existing_data(cluster: &Cluster) -> Result<()> {
     c.start()?;
     start_other(&b)?;
     site.check(&[&a, &b, &c], &Rows::new())
+}
+
+/// The operator skips `adopt`, and starts a member without data beside the one that has it.
+pub fn without_adoption(cluster: &Cluster) -> Result<()> {
+    let [a, b] = cluster.start()?;
+    a.sql("CREATE TABLE kept AS SELECT 1")?;
+    b.stop()?;
+    a.stop()?;
+    a.cli(&["remove", "--confirm", "lab"])?.checked()?;
+    a.sh(FORGET_IDENTITY)?;
+    b.sh("rm -r data data.run")?;
+    a.start()?;
+    wait_status(&a, "needs_operator", "etcd has no cluster in this scope")?;
+    b.start()?;
+    wait_until("the empty member decides", TIMEOUT, || {
+        Ok(b.log().contains("h1 has a database and needs an operator") || b.is_ok("/primary"))
+    })?;
+    a.stop()?;
+    ensure!(!b.data().join("PG_VERSION").exists(), "an empty cluster was created");
+    b.stop()?;
+    a.cli(&ADOPT)?.checked()?;
+    [&a, &b].iter().try_for_each(|node| node.start())?;
+    b.wait_sql("TABLE kept", "1")
 }
 
 /// "Removing a cluster": `remove` refuses until every server is stopped, and a host that is skipped keeps its data.

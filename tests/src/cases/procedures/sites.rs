@@ -7,7 +7,7 @@ use serde_json::{Value, json};
 
 use super::backups::{MOVE_AWAY, REMOVE, prepare_recovery, restore_on};
 use super::deployment::{self, Deployment, refused};
-use super::hosts::stop_with_etcd;
+use super::hosts::{erase, stop_with_etcd};
 use super::ledger::{self, Rows};
 use crate::cases::harness::{Cluster, Node, Output, TIMEOUT, wait_for, wait_until};
 
@@ -20,6 +20,12 @@ struct Sites {
     archives: bool,
 }
 
+const HBA: [&str; 3] = [
+    "local all all peer",
+    "hostssl all all all scram-sha-256",
+    "hostssl replication replicator all scram-sha-256",
+];
+
 fn cli(node: &Node, words: &[&str]) -> Result<String> {
     node.cli(words)?.checked()
 }
@@ -28,11 +34,7 @@ impl Sites {
     fn start(cluster: &Cluster, archives: bool) -> Result<Sites> {
         let (deployment, east) = Deployment::start::<2>(cluster)?;
         let [.., west] = cluster.nodes::<3>();
-        let hba = json!([
-            "local all all peer",
-            "hostssl all all all scram-sha-256",
-            "hostssl replication replicator all scram-sha-256"
-        ]);
+        let hba = json!(HBA);
         cli(&east[0], &["edit-config", "--force", "-s", &format!("postgresql.pg_hba={hba}")])?;
         if !archives {
             cli(
@@ -104,7 +106,7 @@ impl Sites {
 }
 
 /// Gives west the passwords of east, and lets each site trust the other's CA.
-fn share_credentials(east: &[Node; 2], west: &Node) -> Result<()> {
+fn share_credentials(east: &[Node], west: &Node) -> Result<()> {
     let authority = |node: &Node| fs::read_to_string(node.home().join("tls/ca.crt"));
     let authorities = authority(&east[0])? + &authority(west)?;
     let file: Value = serde_saphyr::from_str(&fs::read_to_string(east[0].config_file())?)?;
@@ -117,6 +119,36 @@ fn share_credentials(east: &[Node; 2], west: &Node) -> Result<()> {
         }
     }
     cli(&east[0], &["reload", "--force"]).map(drop)
+}
+
+/// A host joins the standby site, first without the file that has both CAs. It then becomes the standby leader.
+pub fn join_standby_site(cluster: &Cluster) -> Result<()> {
+    let (site, east) = Deployment::start::<1>(cluster)?;
+    let [_, west, new] = cluster.nodes();
+    cli(&east[0], &["edit-config", "--force", "-s", &format!("postgresql.pg_hba={}", json!(HBA))])?;
+    deployment::init(&west, &["--scope", "west"])?.checked()?;
+    west.configure(json!({"bootstrap": {"dcs": {"standby_cluster": {"host": east[0].host.address()}}}}));
+    share_credentials(&east, &west)?;
+    west.start()?;
+    west.wait_ok("/standby-leader")?;
+
+    let token = deployment::token(&west)?;
+    let join = || deployment::set_up(&new, &["join", &west.host.address(), "--token", &token])?.checked();
+    west.sh("mv sites.crt hidden.crt")?;
+    let output = join()?;
+    ensure!(output.contains("cannot replicate from another site"), "no warning: {output}");
+    west.sh("mv hidden.crt sites.crt")?;
+    erase(&new)?;
+    let output = join()?;
+    ensure!(!output.contains("sslrootcert"), "{output}");
+    new.start()?;
+    new.wait_ok("/replica")?;
+    wait_until("the new host leads", TIMEOUT, || {
+        west.cli(&["switchover", "--force", "--candidate", &new.name()])?;
+        Ok(new.is_ok("/standby-leader"))
+    })?;
+    site.ledger.write(&east[0])?;
+    wait_until("the new host has all rows", TIMEOUT, || Ok(site.ledger.missing(&new)?.is_empty()))
 }
 
 /// "Switching sites", there and back, with steps out of order, repeated, and on the wrong site.
