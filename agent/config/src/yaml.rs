@@ -56,10 +56,35 @@ fn read_with<T: DeserializeOwned>(yaml: &str, repeated: DuplicateKeyPolicy) -> R
             _ => UserMessageFormatter.format_message(error),
         };
         Invalid::one(match error.location() {
-            Some(at) => format!("line {} column {}: {message}", at.line(), at.column()),
+            Some(at) => {
+                let cause = false_space(yaml, at.line()).unwrap_or_default();
+                format!("line {} column {}: {message}{cause}", at.line(), at.column())
+            }
             None => message.into_owned(),
         })
     })
+}
+
+/// Describes the last character up to line `end` that looks like a space and is where YAML needs one: in the indentation, or
+/// after a `:` or `-`. The parser takes it for text, and often fails only on a later line.
+fn false_space(yaml: &str, end: u64) -> Option<String> {
+    let lines =
+        (1..=end).zip(yaml.lines()).filter(|(_, line)| !line.trim_start_matches(' ').starts_with('#'));
+    let found = lines.filter_map(|(number, line)| {
+        let (at, space) = line.char_indices().find(|(_, it)| it.is_whitespace() && !it.is_ascii())?;
+        let before = line[..at].trim_start_matches([' ', '-']);
+        let follows_key = before.trim_end().strip_suffix(':').is_some_and(|key| !key.contains(": "));
+        (before.is_empty() || follows_key).then(|| (number, line[..at].chars().count() + 1, space))
+    });
+    let (line, column, space) = found.last()?;
+    let name = match space {
+        '\u{a0}' | '\u{2007}' | '\u{202f}' => "a non-breaking space",
+        _ => "a Unicode space",
+    };
+    let code = u32::from(space);
+    Some(format!(
+        "; line {line} column {column} has {name} (U+{code:04X}); replace it with an ordinary space"
+    ))
 }
 
 /// Refuses a password that YAML reads as a comment, an anchor or a tag, which would leave the role without one.
@@ -86,4 +111,27 @@ pub(super) fn check_unquoted_passwords(yaml: &str) -> Result<(), Invalid> {
         }
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::document;
+
+    #[test]
+    fn an_error_names_a_non_breaking_space() {
+        for (yaml, place) in [
+            ("scope:\u{a0}a\nname: b\n", "line 1 column 7"),
+            ("scope: a\nname:\u{a0}b\nlog: {}\n", "line 2 column 6"),
+            ("log:\n  level: INFO\n  \u{a0}dir\n  type: json\n", "line 3 column 3"),
+        ] {
+            let error = document(yaml).expect_err(yaml);
+            assert!(error.contains(&format!("{place} has a non-breaking space (U+00A0)")), "{error}");
+        }
+    }
+
+    #[test]
+    fn a_non_breaking_space_in_a_value_or_comment_is_not_blamed() {
+        let error = document("# a:\u{a0}b\npassword: 'a:\u{a0}b'\nname: b: c\n").expect_err("two colons");
+        assert!(!error.contains("U+00A0"), "{error}");
+    }
 }

@@ -44,6 +44,10 @@ pub enum Feature {
     ConflictSlot,
     /// The parameter `hosts_file`, which names `pg_hosts.conf`.
     HostsFile,
+    /// The authentication method `radius`.
+    Radius,
+    /// The authentication method `oauth`.
+    Oauth,
 }
 
 impl Feature {
@@ -58,7 +62,8 @@ impl Feature {
             | Feature::FailoverSlots
             | Feature::WalSummarizer
             | Feature::SslNegotiation => 17..=NEWEST,
-            Feature::ChecksumsByDefault => 18..=NEWEST,
+            Feature::Radius => OLDEST..=18,
+            Feature::ChecksumsByDefault | Feature::Oauth => 18..=NEWEST,
             Feature::LogicalOnDemand
             | Feature::SenderShutdownTimeout
             | Feature::PaddedLsns

@@ -121,7 +121,7 @@ async fn run(settings: &Settings, ignore_ports: bool, is_wanted: fn(AtStart) -> 
         if has_programs {
             checks.run("parameters", Later, preflight::check_options(settings)).await;
         }
-        checks.run("pg_hba", Logs, async { hba::check(settings) }).await;
+        checks.run("pg_hba", Logs, hba::check(settings)).await;
         checks.run("data_directory", Stops, async { postgres_files::check_data_directory(postgres) }).await;
         checks.run("PostgreSQL files", Logs, async { postgres_files::check_access(settings) }).await;
     }

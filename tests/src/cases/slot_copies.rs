@@ -11,7 +11,35 @@ pub const CASES: &[Case] = &[
     Case::full("logical-slot-sole-standby", sole_standby_is_not_restarted),
     Case::full("logical-slot-promoted-site", promoted_site_reports_lost_slots),
     Case::full("logical-slot-restored", restored_cluster_creates_its_slots),
+    Case::full("logical-slot-plugin", plugins_must_be_allowed),
 ];
+
+/// `output_plugin_libraries` lacks the plugin of one slot on the standby, and that of another one everywhere.
+fn plugins_must_be_allowed(cluster: &Cluster) -> Result<()> {
+    cluster.dcs(json!({ "slots": { "cdc": logical("test_decoding"), "json": logical("wal2json") } }));
+    let [a, b] = cluster.start()?;
+    wait_health(&b, "cdc", "ready")?;
+    if a.sql("SELECT current_setting('output_plugin_libraries', true) IS NULL")? == "t" {
+        println!("  skipped: this release of PostgreSQL allows every plugin");
+        return Ok(());
+    }
+    let allow = |plugins: &str| {
+        let set = format!("ALTER SYSTEM SET output_plugin_libraries = {plugins}");
+        b.sql_in("postgres", &[&set, "SELECT pg_reload_conf()"])
+    };
+    allow("pgoutput")?;
+    wait_health(&b, "cdc", "unusable")?;
+    b.wait_log("add test_decoding to the parameter output_plugin_libraries")?;
+    a.wait_log("add wal2json to the parameter output_plugin_libraries")?;
+    a.sql(
+        "CREATE ROLE consumer REPLICATION; ALTER ROLE consumer SET output_plugin_libraries = test_decoding",
+    )?;
+    wait_health(&b, "cdc", "ready")?;
+    a.sql("DROP ROLE consumer")?;
+    wait_health(&b, "cdc", "unusable")?;
+    allow("'Other', test_decoding")?;
+    wait_health(&b, "cdc", "ready")
+}
 
 /// A subscription turns `two_phase` on after the standby has copied the slot. One transaction is prepared before that and
 /// one after it, and both commit after a switchover.

@@ -7,7 +7,7 @@ use crate::settings::Upstream;
 use serde::Deserialize;
 use tokio::time::Instant;
 
-/// The columns that only some versions have are read through `to_jsonb`.
+/// The columns that only some versions have are read through `to_jsonb`. Only a superuser may read `output_plugin_libraries`.
 const QUERY: &str = "\
 SELECT jsonb_build_object(
   'timeline', CASE WHEN NOT pg_is_in_recovery() THEN ('x' || left(pg_walfile_name(pg_current_wal_insert_lsn()), 8))::bit(32)::bigint END,
@@ -15,6 +15,10 @@ SELECT jsonb_build_object(
   'received', coalesce(pg_last_wal_receive_lsn() - '0/0', 0),
   'wal_level', current_setting('wal_level'),
   'has_sync_worker', coalesce(current_setting('sync_replication_slots', true) = 'on', false),
+  'allowed_plugins', CASE WHEN current_setting('is_superuser') = 'on' THEN current_setting('output_plugin_libraries', true)
+                       || (SELECT coalesce(string_agg(',' || split_part(setting, '=', 2), ''), '')
+                             FROM pg_db_role_setting, unnest(setconfig) AS setting
+                            WHERE starts_with(setting, 'output_plugin_libraries=')) END,
   'slots', (SELECT coalesce(jsonb_agg(jsonb_build_object(
                      'name', slot_name, 'database', database, 'plugin', plugin, 'active', active, 'two_phase', two_phase,
                      'restart_lsn', restart_lsn - '0/0', 'confirmed_lsn', confirmed_flush_lsn - '0/0',
@@ -38,6 +42,8 @@ pub struct SlotList {
     pub wal_level: String,
     /// `sync_replication_slots` is on.
     pub has_sync_worker: bool,
+    /// `output_plugin_libraries`, followed by its values for single roles and databases. Older minor releases lack it.
+    allowed_plugins: Option<String>,
     /// The slots, including those of users.
     pub slots: Vec<ListedSlot>,
 }
@@ -85,6 +91,12 @@ impl SlotList {
     /// The slot with this name.
     pub fn get(&self, name: &str) -> Option<&ListedSlot> {
         self.slots.iter().find(|slot| slot.name == name)
+    }
+
+    /// Whether any consumer may use this output plugin. PostgreSQL compares the names exactly, including case and directory.
+    pub fn allows_plugin(&self, plugin: &str) -> bool {
+        let is_listed = |list: &String| list.split(',').any(|name| name.trim().trim_matches('"') == plugin);
+        self.allowed_plugins.as_ref().is_none_or(is_listed)
     }
 
     fn parse(json: &str) -> Result<SlotList, Error> {

@@ -61,14 +61,19 @@ fn installations() -> Vec<PathBuf> {
 /// Returns `given`, or else the installed `etcd`, if its version is usable.
 pub(super) fn etcd(account: &Account, given: Option<&Path>) -> anyhow::Result<PathBuf> {
     let bin = given.map_or_else(|| Ok("etcd".into()), std::path::absolute)?;
-    etcd_beside(account, &bin, &[])
+    let Program { path, version, .. } = etcd_beside(account, &bin, &[])?;
+    if let Some(warning) = version.warning() {
+        note!("warning: {warning}");
+    }
+    Ok(path)
 }
 
-/// Returns the path of `bin`, if it may join these members.
-pub(super) fn etcd_beside(account: &Account, bin: &Path, members: &[Peer<'_>]) -> anyhow::Result<PathBuf> {
-    let Program { path, version, .. } = account.run(|| Program::find(bin, "--etcd-bin"))?;
-    version::check(version, None, members).map_err(|why| anyhow!("--etcd-bin: {}: {why}", path.display()))?;
-    Ok(path)
+/// Returns the program `bin`, if it may join these members.
+pub(super) fn etcd_beside(account: &Account, bin: &Path, members: &[Peer<'_>]) -> anyhow::Result<Program> {
+    let program = account.run(|| Program::find(bin, "--etcd-bin"))?;
+    version::check(program.version, None, members)
+        .map_err(|why| anyhow!("--etcd-bin: {}: {why}", program.path.display()))?;
+    Ok(program)
 }
 
 fn on_path(program: &str) -> Option<PathBuf> {

@@ -4,6 +4,7 @@
 use crate::config::hba::fields;
 use crate::config::{Settings, refuse};
 use crate::instance::preflight;
+use primacy_postgres::{Feature, Version};
 use std::net::IpAddr;
 
 const TYPES: [&str; 6] = ["local", "host", "hostssl", "hostnossl", "hostgssenc", "hostnogssenc"];
@@ -11,24 +12,15 @@ const TYPES: [&str; 6] = ["local", "host", "hostssl", "hostnossl", "hostgssenc",
 /// The directives of PostgreSQL 16 and later.
 const INCLUDES: [&str; 3] = ["include", "include_if_exists", "include_dir"];
 
-/// The methods that PostgreSQL has on Linux. `oauth` needs version 18.
-const METHODS: [&str; 13] = [
-    "scram-sha-256",
-    "md5",
-    "password",
-    "trust",
-    "reject",
-    "peer",
-    "ident",
-    "cert",
-    "gss",
-    "ldap",
-    "radius",
-    "pam",
-    "oauth",
-];
+/// The methods that PostgreSQL has on Linux in all versions.
+const METHODS: [&str; 11] =
+    ["scram-sha-256", "md5", "password", "trust", "reject", "peer", "ident", "cert", "gss", "ldap", "pam"];
 
-pub(super) fn check(settings: &Settings) -> anyhow::Result<()> {
+/// The methods that only some versions have.
+const VERSION_DEPENDENT: [(&str, Feature); 2] = [("radius", Feature::Radius), ("oauth", Feature::Oauth)];
+
+pub(super) async fn check(settings: &Settings) -> anyhow::Result<()> {
+    let version = preflight::check_version(settings).await.ok().map(|(_, version)| version);
     let postgres = &settings.postgres;
     let mut lists = vec![
         ("pg_hba", &postgres.hba),
@@ -36,10 +28,15 @@ pub(super) fn check(settings: &Settings) -> anyhow::Result<()> {
         ("pg_hba_replica", &postgres.replica.hba),
     ];
     lists.extend((!preflight::has_data(settings)).then_some(("bootstrap.pg_hba", &postgres.bootstrap_hba)));
-    refuse(lists.into_iter().flat_map(|(key, lines)| problems(lines).map(move |it| format!("{key}: {it}"))))
+    refuse(
+        lists
+            .into_iter()
+            .flat_map(|(key, lines)| problems(lines, version).map(move |it| format!("{key}: {it}"))),
+    )
 }
 
-fn problems(lines: &[String]) -> impl Iterator<Item = String> {
+/// Without a `version`, the methods of all versions are accepted.
+fn problems(lines: &[String], version: Option<Version>) -> impl Iterator<Item = String> {
     let (mut found, mut record) = (Vec::new(), String::new());
     for (index, line) in
         lines.iter().enumerate().flat_map(|(index, it)| it.lines().map(move |it| (index, it)))
@@ -48,13 +45,13 @@ fn problems(lines: &[String]) -> impl Iterator<Item = String> {
             record += continued;
             continue;
         }
-        let problem = check_record(&fields(&(std::mem::take(&mut record) + line))).err();
+        let problem = check_record(&fields(&(std::mem::take(&mut record) + line)), version).err();
         found.extend(problem.map(|problem| format!("line {}: {problem}", index + 1)));
     }
     found.into_iter()
 }
 
-fn check_record(fields: &[String]) -> Result<(), String> {
+fn check_record(fields: &[String], version: Option<Version>) -> Result<(), String> {
     // An option such as `ldapbindpasswd=...` may have slipped into the field.
     let shown = |field: &str| format!("{:?}", field.split('=').next().unwrap_or_default());
     let Some(kind) = fields.first().map(String::as_str).filter(|kind| !INCLUDES.contains(kind)) else {
@@ -72,12 +69,22 @@ fn check_record(fields: &[String]) -> Result<(), String> {
             (5, "TYPE DATABASE USER ADDRESS MASK METHOD, or a prefix length such as /32 after the address")
         }
     };
+    let exists = |(_, feature): &(_, Feature)| version.is_none_or(|version| version.has(*feature));
+    let methods: Vec<_> = METHODS
+        .into_iter()
+        .chain(VERSION_DEPENDENT.into_iter().filter(exists).map(|(name, _)| name))
+        .collect();
     match (kind, fields.get(position).map(String::as_str)) {
         (_, None) => Err(format!("the authentication method is missing; expected {syntax}")),
         // PostgreSQL reads such a field from a file.
         (_, Some(method)) if method.starts_with('@') => Ok(()),
-        (_, Some(method)) if !METHODS.contains(&method) => {
-            Err(format!("unknown authentication method {}; use one of {}", shown(method), METHODS.join(", ")))
+        (_, Some(method)) if !methods.contains(&method) => {
+            let scope = version.map(|version| format!(" in PostgreSQL {version}")).unwrap_or_default();
+            Err(format!(
+                "unknown authentication method {}{scope}; use one of {}",
+                shown(method),
+                methods.join(", ")
+            ))
         }
         ("local", Some("gss")) => {
             Err("gss does not work with the connection type local; use host".to_owned())
@@ -90,10 +97,22 @@ fn check_record(fields: &[String]) -> Result<(), String> {
 
 #[cfg(test)]
 mod tests {
-    use super::problems;
+    use super::{Version, problems};
 
     fn problem(text: &str) -> String {
-        problems(&text.split('|').map(str::to_owned).collect::<Vec<_>>()).collect()
+        problems(&text.split('|').map(str::to_owned).collect::<Vec<_>>(), None).collect()
+    }
+
+    #[test]
+    fn refuses_a_method_that_the_version_lacks() {
+        for (method, version, is_known) in
+            [("radius", "18", true), ("radius", "19", false), ("oauth", "17", false), ("oauth", "18", true)]
+        {
+            let found: String =
+                problems(&[format!("host all all all {method}")], Version::parse(version).ok()).collect();
+            assert_eq!(found.is_empty(), is_known, "{method} in {version}: {found}");
+            assert!(is_known || found.contains(&format!("in PostgreSQL {version}")), "{found}");
+        }
     }
 
     #[test]

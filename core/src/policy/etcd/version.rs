@@ -13,6 +13,8 @@ use core::fmt;
 pub struct Series {
     /// The oldest usable release. Earlier ones can lose committed writes.
     pub oldest: Version,
+    /// The oldest release that etcd's maintainers recommend for production.
+    pub recommended: Version,
     /// The oldest release that may run beside this series, or whose data it may open.
     pub oldest_peer: Version,
     /// The option that accepts a peer whose source address is not in its certificate.
@@ -36,6 +38,7 @@ impl Series {
 pub const SERIES: &[Series] = &[
     Series {
         oldest: Version::new(3, 4, 0),
+        recommended: Version::new(3, 4, 22),
         oldest_peer: Version::new(3, 4, 0),
         skip_peer_address_option: "experimental-peer-skip-client-san-verification",
         restore_tool: "etcdctl",
@@ -44,6 +47,7 @@ pub const SERIES: &[Series] = &[
     },
     Series {
         oldest: Version::new(3, 5, 3),
+        recommended: Version::new(3, 5, 6),
         oldest_peer: Version::new(3, 4, 0),
         skip_peer_address_option: "experimental-peer-skip-client-san-verification",
         restore_tool: "etcdutl",
@@ -52,6 +56,7 @@ pub const SERIES: &[Series] = &[
     },
     Series {
         oldest: Version::new(3, 6, 0),
+        recommended: Version::new(3, 6, 0),
         // 3.6 reads the member list from the database, where earlier releases leave it outdated.
         oldest_peer: Version::new(3, 5, 26),
         skip_peer_address_option: "peer-skip-client-san-verification",
@@ -61,6 +66,7 @@ pub const SERIES: &[Series] = &[
     },
     Series {
         oldest: Version::new(3, 7, 0),
+        recommended: Version::new(3, 7, 0),
         // A requirement of etcd's upgrade guide.
         oldest_peer: Version::new(3, 6, 11),
         skip_peer_address_option: "peer-skip-client-san-verification",
@@ -94,6 +100,14 @@ impl Version {
         SERIES.iter().find(|series| series.oldest.series == self.series).ok_or_else(|| {
             let [first, last] = [0, SERIES.len() - 1].map(|index| SERIES[index].oldest.series_name());
             format!("this release of Primacy cannot run etcd {self}; install one of etcd {first} to {last}")
+        })
+    }
+
+    /// A warning for the operator, if this release is older than the [recommended](Series::recommended) one.
+    pub fn warning(self) -> Option<String> {
+        let recommended = SERIES.iter().map(|it| it.recommended).find(|it| self.series <= it.series)?;
+        (self < recommended).then(|| {
+            format!("etcd {self} can lose or corrupt data in a crash; install {}", recommended.or_later())
         })
     }
 
@@ -177,6 +191,17 @@ pub fn check(program: Version, own: Option<Version>, others: &[Peer<'_>]) -> Res
 mod tests {
     use super::*;
     use alloc::vec::Vec;
+
+    #[test]
+    fn warns_of_releases_before_the_recommended_ones() {
+        let warning = |text| Version::parse(text).unwrap().warning();
+        for (text, remedy) in [("3.3.27", "3.4.22"), ("3.4.21", "3.4.22"), ("3.5.5", "3.5.6")] {
+            assert!(warning(text).is_some_and(|it| it.contains(remedy)), "{text}");
+        }
+        for text in ["3.4.22", "3.5.6", "3.6.0", "3.99.0"] {
+            assert_eq!(warning(text), None);
+        }
+    }
 
     #[test]
     fn permits_only_the_steps_that_etcd_supports() {

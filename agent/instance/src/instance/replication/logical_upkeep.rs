@@ -125,7 +125,7 @@ impl LogicalUpkeep {
             if health == SlotHealth::Ready {
                 ctx.postgres.manage_slots(&BTreeSet::from([name.clone()])).await?;
             }
-            publish(ctx, name, health);
+            publish(ctx, name, memory.check_plugin(name, wanted, &found.local, health));
         }
         record(ctx, &recorded, &mut stored).await
     }
@@ -184,7 +184,7 @@ impl LogicalUpkeep {
                 (_, None, Some(copy)) => memory.check.observe(&original, copy, feedback, replayed),
                 (_, None, None) => SlotHealth::Missing,
             };
-            publish(ctx, name, health);
+            publish(ctx, name, memory.check_plugin(name, wanted, &found.local, health));
         }
         if must_synchronize
             && !found.local.has_sync_worker
@@ -270,12 +270,32 @@ impl Memory {
             }
             Err(error) => {
                 self.retry_at = now() + RETRY_AFTER;
-                let remedy =
-                    format!("check that database {database} exists and that plugin {plugin} is installed");
+                let remedy = if local.allows_plugin(plugin) {
+                    format!("check that database {database} exists and that plugin {plugin} is installed")
+                } else {
+                    format!("add {plugin} to the parameter output_plugin_libraries")
+                };
                 self.error(name, &format!("could not {error}; {remedy}, or correct slots.{name}. Retrying"));
                 SlotHealth::Missing
             }
         }
+    }
+
+    /// Corrects the `health` of a slot whose plugin this server does not allow. Such a slot can still be copied and advanced.
+    fn check_plugin(
+        &mut self,
+        name: &str,
+        wanted: &Decoding,
+        local: &SlotList,
+        health: SlotHealth,
+    ) -> SlotHealth {
+        let plugin = &wanted.plugin;
+        if local.allows_plugin(plugin) || !matches!(health, SlotHealth::Ready | SlotHealth::Unverified) {
+            return health;
+        }
+        let remedy = format!("add {plugin} to the parameter output_plugin_libraries");
+        self.error(name, &format!("this member does not allow the plugin of a logical slot, so no consumer can use it here; {remedy}"));
+        SlotHealth::Unusable
     }
 
     fn report(&mut self, name: &str, wanted: &Decoding, step: PrimaryStep) -> SlotHealth {

@@ -203,8 +203,10 @@ pub(super) fn versions(facts: &Facts) -> Vec<Outcome> {
     with_members(facts, |members| {
         let versions =
             members.iter().map(|it| (it.name.as_str(), it.status.clone().map(|status| status.version)));
-        let unfit = versions.clone().filter(|_| facts.etcd.is_managed).filter_map(|(name, text)| {
-            let why = version::check(Version::parse(&text.ok()?)?, None, &[]).err()?;
+        let unfit = versions.clone().filter_map(|(name, text)| {
+            let found = Version::parse(&text.ok()?)?;
+            let refusal = version::check(found, None, &[]).err().filter(|_| facts.etcd.is_managed);
+            let why = found.warning().or(refusal)?;
             Some(Outcome::warning(why, "see \"Versions\" in docs/operations/managed-etcd.md").about(name))
         });
         let remedy = "install one version on all hosts, and restart one etcd member at a time";

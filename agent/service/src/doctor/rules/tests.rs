@@ -234,6 +234,19 @@ fn member_problems_are_found() {
 }
 
 #[test]
+fn an_outdated_etcd_is_reported_also_if_it_is_external() {
+    for is_managed in [true, false] {
+        let found = findings(|facts| {
+            facts.etcd.is_managed = is_managed;
+            for member in facts.etcd.members.as_mut().expect("members") {
+                member.status.as_mut().expect("a status").version = "3.5.5".to_owned();
+            }
+        });
+        assert!(found.contains("WARNING etcd.versions"), "{found}");
+    }
+}
+
+#[test]
 fn certificates_warn_earlier_for_an_authority() {
     for (is_authority, validity, expected) in [
         (false, (0, NOW + 31 * DAY), ""),
