@@ -3,6 +3,8 @@
 //! Replicated data fills the volumes of all members together, so a switchover does not help. Each agent therefore keeps a
 //! reserve allocated. When the rest of a volume is used up, it frees three quarters of the reserve for PostgreSQL and stops
 //! the writers, so that all servers keep running and can apply a `DROP TABLE`. The last quarter is for etcd and the agent.
+//!
+//! A volume with only tablespaces restricts nobody, because PostgreSQL fails just the statements that need its space.
 
 #[cfg(test)]
 mod model;
@@ -110,6 +112,19 @@ impl Gauge {
         if is_recloning { wanted } else { wanted.max(least) }
     }
 
+    /// Like [`Gauge::allocation`], for a volume with only tablespaces. A primary never frees its reserve, so its statements fail
+    /// while the standbys, which free theirs, still have space to replay all that it has written.
+    pub fn tablespace_allocation(&self, allocated: u64, is_primary: bool) -> u64 {
+        if is_primary {
+            // A file system may refuse to allocate its last blocks.
+            allocated.max(self.available.saturating_sub(self.reserve / 8)).min(self.reserve)
+        } else if self.level < Level::Low {
+            self.reserve
+        } else {
+            0
+        }
+    }
+
     /// The free space, beside the agent's allocation, at which a low volume stops being so.
     pub fn needed(&self) -> u64 {
         if self.reserve > 0 { self.reserve - self.reserve / 4 + 2 * self.margin() } else { 4 * SEGMENT }
@@ -128,7 +143,7 @@ pub enum Restriction {
     /// PostgreSQL runs as configured.
     #[default]
     None,
-    /// Transactions are read-only unless they ask otherwise.
+    /// Clients can connect and read, and their writes fail.
     ReadOnly,
     /// Only the local superuser can connect.
     NoClients,
@@ -216,6 +231,21 @@ mod tests {
     fn the_last_quarter_is_freed_gradually() {
         assert_eq!(follow(256, 60, [191, 79, 4]), [(Critical, 64), (Exhausted, 47), (Exhausted, 4)]);
         assert_eq!(follow(256, 60, [4]), [(Exhausted, 0)], "a starting agent needs what is left");
+    }
+
+    #[test]
+    fn two_agents_on_one_volume_settle() {
+        let (mut gauges, mut allocated, mut free) = (<[Gauge; 2]>::default(), [256 * MB; 2], 60 * MB);
+        let mut levels = alloc::vec::Vec::new();
+        for step in 0..8 {
+            let (now, agent) = (Time(0) + Span::secs(60 * step), step as usize % 2);
+            // Both measure before either has freed its reserve.
+            let available = if step < 2 { 60 * MB } else { free } + allocated[agent];
+            levels.push(gauges[agent].observe(now, available, 100 << 30, 256 * MB));
+            let wanted = gauges[agent].allocation(allocated[agent], false);
+            (free, allocated[agent]) = (free + allocated[agent] - wanted, wanted);
+        }
+        assert_eq!(levels, [Low, Low, Tight, Low, Tight, Low, Tight, Low]);
     }
 
     #[test]

@@ -14,7 +14,7 @@ pub fn published_level(field: Option<&serde_json::Value>) -> Level {
 /// The result of the last measurement.
 #[derive(Clone, Debug, Default)]
 pub struct DiskStatus {
-    /// The level of PostgreSQL's fullest volume.
+    /// The level of the fullest volume that the whole server needs.
     pub level: Level,
     /// A directory on that volume.
     pub path: PathBuf,
@@ -45,7 +45,7 @@ impl DiskLimit {
         let effect = match self.restriction {
             Restriction::None if disk.level < Level::Low => return None,
             Restriction::None => "writes can fail",
-            Restriction::ReadOnly => "transactions are read-only",
+            Restriction::ReadOnly => "statements that write are canceled",
             Restriction::Stopped => "this standby stays stopped",
             _ => "PostgreSQL admits only the local superuser",
         };

@@ -213,12 +213,15 @@ impl Hba {
     }
 
     fn render(&self, rules: &Rules) -> Vec<u8> {
+        rules.render(&self.head(), &(self.replication_lines() + &self.rewind_lines()))
+    }
+
+    fn replication_lines(&self) -> String {
         let mut databases = "replication".to_owned();
         if self.access.lock().admits_synchronization {
             databases += &format!(",{}", identifier(&self.setup.get().options.database));
         }
-        let tail = self.member_lines(&databases, &self.setup.get().replication) + &self.rewind_lines();
-        rules.render(&self.head(), &tail)
+        self.member_lines(&databases, &self.setup.get().replication)
     }
 
     /// The lines before the user's. The first matching line decides, and `all` does not match physical replication.
@@ -232,9 +235,13 @@ impl Hba {
         }
         // Admit rewind connections even while clients are rejected, because a member may need a rewind before
         // it can become a synchronous standby.
-        let rewind = self.rewind_lines();
+        let mut members = self.rewind_lines();
+        // Slot synchronization logs in to a database. Without it, the copies of logical slots retain WAL.
+        if self.lacks_space() && self.access.lock().admits_synchronization {
+            members += &self.replication_lines();
+        }
         format!(
-            "{header}\n{agent}{rewind}local all all reject{GENERATED}\nhost all all all reject{GENERATED}\n"
+            "{header}\n{agent}{members}local all all reject{GENERATED}\nhost all all all reject{GENERATED}\n"
         )
     }
 

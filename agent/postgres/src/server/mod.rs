@@ -16,5 +16,6 @@ pub(crate) mod senders;
 pub(crate) mod start;
 pub(crate) mod status;
 pub(crate) mod stop;
+pub(crate) mod table_locks;
 pub(crate) mod wal_switch;
 pub(crate) mod write_limit;

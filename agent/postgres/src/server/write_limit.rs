@@ -7,22 +7,22 @@ use crate::util::files;
 use tokio::time::Instant;
 
 /// Autovacuum is off because it writes WAL for every page of a newly loaded table. Recycled WAL files would keep their space.
-const PARAMETERS: &str = "default_transaction_read_only = on\nautovacuum = off\nwal_recycle = off\n";
+const PARAMETERS: &str = "autovacuum = off\nwal_recycle = off\n";
 
 /// Selects the sessions that have written or have temporary files, which are named after their process.
-const USES_SPACE: &str = "backend_xid IS NOT NULL OR pid::text IN (\
+pub(super) const USES_SPACE: &str = "backend_xid IS NOT NULL OR pid::text IN (\
     SELECT substring(name FROM '[0-9]+') FROM pg_tablespace, pg_ls_tmpdir(oid) WHERE spcname <> 'pg_global')";
 
 impl Postgres {
-    /// Makes transactions read-only by default, or ends that, also for later starts. `rejects_clients` admits only the
-    /// local superuser and other members.
+    /// Stops the server's own use of space, or ends that, also for later starts. [`Postgres::block_writers`] stops that of
+    /// clients. `rejects_clients` admits only the local superuser and other members.
     ///
     /// # Errors
     /// If a file cannot be written, or a running server cannot be signaled.
-    pub async fn limit_writes(&self, is_read_only: bool, rejects_clients: bool) -> Result<(), Error> {
+    pub async fn limit_writes(&self, is_limited: bool, rejects_clients: bool) -> Result<(), Error> {
         let path = self.setup().run_dir.join(FULL_DISK_CONF);
         self.hba.set_lacks_space(rejects_clients);
-        if is_read_only {
+        if is_limited {
             files::write(path, PARAMETERS.into()).await?;
         } else {
             files::off_thread(move || files::remove(&path)).await?;

@@ -1,8 +1,8 @@
 //! Invariant I42: when replicated data fills all volumes, etcd always has space, no standby stops, and the primary stays. Writes
 //! resume once the data is deleted.
 //!
-//! The faults are a table that grows in bursts, volumes of different sizes, levels that are published late, and a client that
-//! ignores the read-only default.
+//! The faults are a table that grows in bursts, volumes of different sizes, levels that are published late, and a client whose
+//! writes the primary's locks do not stop.
 
 use super::{FullDisk, Gauge, Level, Restriction, restriction};
 use crate::models::*;
@@ -15,7 +15,7 @@ const DROP_AT: u64 = STEPS - 5;
 /// Fills the volumes of three members, of which the first leads, and then drops the table.
 fn check(rng: &mut Rng) -> Result<(), String> {
     let space = [(); 3].map(|()| rng.between(400, 900) * MB);
-    let ignores_default = rng.permille(500);
+    let evades_locks = rng.permille(500);
     let (mut gauges, mut full) = (<[Gauge; 3]>::default(), FullDisk::default());
     let (mut allocated, mut levels, mut table) = ([0; 3], [Level::Tight; 3], 0);
     let mut standby = FullDisk::default();
@@ -23,7 +23,7 @@ fn check(rng: &mut Rng) -> Result<(), String> {
     for step in 0..STEPS {
         let (now, published) = (Time(0) + Span::millis(100 * step), levels);
         let is_admitted =
-            on_primary == Restriction::None || ignores_default && on_primary == Restriction::ReadOnly;
+            on_primary == Restriction::None || evades_locks && on_primary == Restriction::ReadOnly;
         if step >= DROP_AT {
             table = 0;
         } else if is_admitted && rng.permille(700) {
@@ -56,7 +56,28 @@ fn check(rng: &mut Rng) -> Result<(), String> {
             "after the deletion the primary has {on_primary:?}, and {allocated:?} is reserved"
         ));
     }
+    tablespace(rng)?;
     absent_standby(rng)
+}
+
+/// A table fills a tablespace whose volume is somewhat smaller on the standby than on the primary.
+fn tablespace(rng: &mut Rng) -> Result<(), String> {
+    let on_primary = rng.between(600, 900) * MB;
+    let space = [on_primary, on_primary - rng.between(0, 200) * MB];
+    let (mut gauges, mut allocated, mut table) = (<[Gauge; 2]>::default(), [0; 2], 0);
+    for step in 0..STEPS {
+        for (member, gauge) in gauges.iter_mut().enumerate() {
+            gauge.observe(Time(0) + Span::millis(100 * step), space[member] - table, 100 << 30, 256 * MB);
+            allocated[member] = gauge.tablespace_allocation(allocated[member], member == 0);
+        }
+        table = (table + rng.between(1, 30) * MB).min(space[0] - allocated[0]);
+        if table + allocated[1] > space[1] {
+            return Err(format!(
+                "the standby cannot replay a write to a tablespace; the volumes had {space:?}"
+            ));
+        }
+    }
+    Ok(())
 }
 
 /// The slot of an absent standby retains the WAL of a job, which fits on the volume or does not.

@@ -10,10 +10,16 @@ use super::deployment::{etcdctl, init, join, refused, wait_voters};
 use super::ledger::Ledger;
 use crate::cases::doctor::{MACHINE, expect, expect_none};
 use crate::cases::harness::{Cluster, Node, Output, TIMEOUT, wait_until};
+use crate::cases::pgbouncer::{Pooler, section};
+use crate::cases::slots::{has_failover_slots, logical, wait_health};
 use crate::cases::storage::mounts::{as_root, leave_free, mount_ext4};
+use crate::network::CLIENT;
 
 /// Adds 2 MB to the table, and as much WAL.
 const INSERT: &str = "INSERT INTO big SELECT repeat('x', 1000) FROM generate_series(1, 2000)";
+
+/// The error of a write at the level `low`.
+const CANCELED: &str = "canceling statement due to user request";
 
 /// Creates the cluster, and leaves each host this many megabytes beside its reserve.
 fn start(cluster: &Cluster, mount: fn(&Node) -> Result<()>, free: [u32; 3]) -> Result<(Ledger, [Node; 3])> {
@@ -59,9 +65,7 @@ fn wait_refusal(node: &Node, statement: &str, reason: &str) -> Result<()> {
 
 /// Runs the runbook's command that deletes data.
 fn drop_table(primary: &Node) -> Result<()> {
-    primary
-        .sh("psql -h $PWD/volume/data.run -c 'SET default_transaction_read_only = off' -c 'DROP TABLE big'")
-        .map(drop)
+    primary.sh("psql -h $PWD/volume/data.run -c 'DROP TABLE big'").map(drop)
 }
 
 fn ext4(node: &Node) -> Result<()> {
@@ -100,9 +104,9 @@ pub fn dropping(cluster: &Cluster) -> Result<()> {
     expect(a, &[("warning host.disk h1", "enlarge")])?;
     let client = ledger.keep_writing(&nodes.each_ref())?;
     ensure!(!repeat(a, INSERT)?.success, "the volumes did not fill up");
-    wait_refusal(a, INSERT, "read-only transaction")?;
+    wait_refusal(a, INSERT, CANCELED)?;
     expect(b, &[("critical cluster.members h1", "Disks are full")])?;
-    ensure!(b.cli(&["list"])?.text.contains("is full, so transactions are read-only"));
+    ensure!(b.cli(&["list"])?.text.contains("is full, so statements that write are canceled"));
     b.stop()?;
     b.start()?;
     b.wait_sql("SELECT count(*) > 0 FROM big", "t")?;
@@ -159,12 +163,12 @@ pub fn standbys_and_wal(cluster: &Cluster) -> Result<()> {
     check(&ledger, &nodes, a, 1)
 }
 
-/// A client overrides the read-only default, and is rejected. The volumes are enlarged.
+/// A client writes WAL without using a table, and is rejected. The volumes are enlarged.
 pub fn enlarging(cluster: &Cluster) -> Result<()> {
     let (ledger, nodes) = start(cluster, tmpfs, [120; 3])?;
-    let (a, insert) = (&nodes[0], format!("BEGIN READ WRITE; {INSERT}; COMMIT"));
-    wait_until("the client is rejected", TIMEOUT, || Ok(repeat(a, &insert).is_err()))?;
-    wait_refusal(a, &insert, "pg_hba.conf rejects connection")?;
+    let (a, insert) = (&nodes[0], "SELECT pg_logical_emit_message(false, '', repeat('x', 4000000))");
+    wait_until("the client is rejected", TIMEOUT, || Ok(repeat(a, insert).is_err()))?;
+    wait_refusal(a, insert, "pg_hba.conf rejects connection")?;
     for node in &nodes {
         etcdctl(node, &["put", "/lab/key", &"x".repeat(100_000)])?.checked()?;
     }
@@ -184,9 +188,9 @@ pub fn other_files(cluster: &Cluster) -> Result<()> {
         node.sh("fallocate -l $(df -B1 --output=avail volume | tail -1) $(mktemp volume/other.XXX) || :")
     };
     nodes.iter().try_for_each(|node| fill(node).map(drop))?;
-    wait_refusal(a, INSERT, "read-only transaction")?;
+    wait_refusal(a, INSERT, CANCELED)?;
     a.cli(&["restart", "h1", "--force"])?.checked()?;
-    wait_refusal(a, INSERT, "read-only transaction")?;
+    wait_refusal(a, INSERT, CANCELED)?;
 
     println!("  one standby has ample space again");
     nodes[1].sh("rm volume/other.*")?;
@@ -265,4 +269,102 @@ pub fn recloning(cluster: &Cluster) -> Result<()> {
     ledger.write(&a)?;
     wait_until("the clone has all rows", TIMEOUT, || Ok(ledger.missing(&b)?.is_empty()))?;
     b.sh("test ! -e $(cat mark); ! grep -i 'no space left' volume/etcd/etcd.log").map(drop)
+}
+
+/// At `low`, direct and pooled clients read but do not write, and the operator deletes data. At `critical`, slots are still
+/// synchronized. Afterwards all clients write, including a pooled session that began at `low`.
+pub fn clients(cluster: &Cluster) -> Result<()> {
+    const WRITE: &str = "INSERT INTO t VALUES (1)";
+    let (client, [a, b]) = (cluster.client(), cluster.nodes());
+    let pooler = Pooler::start(&client, CLIENT, "")?;
+    cluster.configure(section(&[&pooler]));
+    cluster.dcs(json!({"slots": {"cdc": logical("pgoutput")}}));
+    for node in [&a, &b] {
+        tmpfs(node)?;
+        let data_dir = node.home().join("volume/data");
+        node.configure(json!({"postgresql": {"data_dir": data_dir}, "primacy": {"disk_reserve_mb": 256}}));
+        node.start()?;
+        node.wait_ok(if *node == a { "/primary" } else { "/replica" })?;
+    }
+    wait_health(&b, "cdc", "ready")?;
+    a.sql_in("postgres", &["CREATE TABLE t AS SELECT 0 n", "CREATE TABLE old ()", "CREATE DATABASE other"])?;
+    a.sql_in(
+        "other",
+        &["CREATE TABLE t (n int) PARTITION BY LIST (n); CREATE TABLE \"P 1\" PARTITION OF t DEFAULT"],
+    )?;
+    for node in [&b, &a] {
+        leave_free(node, "volume", 40)?;
+        node.wait_log("is full")?;
+    }
+    let direct = |database: &str| {
+        format!("host={} dbname={database} target_session_attrs=read-write", a.host.address())
+    };
+    let attempt = |conninfo: &str, statement: &str| client.spawn_sql(conninfo, &[statement])?.wait(TIMEOUT);
+    let conninfos = [direct("postgres"), direct("other"), pooler.conninfo("postgres")];
+    for conninfo in &conninfos {
+        client.sql_in(conninfo, &["TABLE t"])?;
+        wait_until("writes fail", TIMEOUT, || refused(attempt(conninfo, WRITE)?, CANCELED).map(|()| true))?;
+        refused(attempt(conninfo, &format!("BEGIN READ WRITE; {WRITE}; COMMIT"))?, CANCELED)?;
+        client.sql_in(conninfo, &["TABLE t"])?;
+    }
+    refused(
+        attempt(&conninfos[0], "CREATE TABLE new AS SELECT 1 FROM pg_sleep(600)")?,
+        "terminating connection",
+    )?;
+    a.sql_in("postgres", &["DROP TABLE old", "BEGIN; LOCK t; DELETE FROM t; COMMIT", "VACUUM t"])?;
+    wait_until("writes fail again", TIMEOUT, || {
+        refused(attempt(&conninfos[0], WRITE)?, CANCELED).map(|()| true)
+    })?;
+    let wait = "\\! touch connected; until test -e resumed; do sleep 0.1; done";
+    let session = pooler.spawn_sql(&["TABLE t", wait, WRITE])?;
+    wait_until("the session has read", TIMEOUT, || Ok(client.home().join("connected").exists()))?;
+
+    a.sh("fallocate -l 110M volume/other")?;
+    wait_until("clients are rejected", TIMEOUT, || {
+        refused(attempt(&conninfos[0], "TABLE t")?, "pg_hba.conf rejects connection").map(|()| true)
+    })?;
+    if has_failover_slots(&b)? {
+        wait_until("slots are synchronized", TIMEOUT, || {
+            b.sql("SELECT pg_sync_replication_slots()").map(|_| true)
+        })?;
+    }
+    for node in [&a, &b] {
+        node.sh("rm -f volume/other volume/ballast")?;
+        node.wait_log("there is free disk space again")?;
+    }
+    for conninfo in &conninfos {
+        wait_until("writes work", TIMEOUT, || client.sql_in(conninfo, &[WRITE]).map(|_| true))?;
+    }
+    (0..5).try_for_each(|_| client.sql_in(&conninfos[2], &[WRITE]).map(drop))?;
+    client.sh("touch resumed")?;
+    session.wait(TIMEOUT)?.checked().map(drop)
+}
+
+/// A table fills a tablespace that is smaller on the standby. Only writes to it fail, and the standby keeps replaying.
+pub fn tablespace(cluster: &Cluster) -> Result<()> {
+    cluster.configure(json!({"primacy": {"disk_reserve_mb": 256}}));
+    let [a, b] = cluster.start()?;
+    let (client, path) = (cluster.client(), a.home().join("cold"));
+    for (node, size) in [(&a, 200), (&b, 180)] {
+        let mount =
+            format!("mkdir -p $1; mount -t tmpfs -o size={size}M,mode=700 tmpfs $1; chown postgres: $1");
+        as_root(node, &mount, &[&path])?;
+    }
+    let table = "CREATE TABLE big (line text) TABLESPACE cold";
+    let create = format!("CREATE TABLESPACE cold LOCATION '{}'", path.display());
+    a.sql_in("postgres", &[&create, table, "CREATE TABLE t (n int)"])?;
+    for node in [&a, &b] {
+        let is_allocated = format!("test $(df -m --output=used {} | tail -1) -ge 45", path.display());
+        wait_until("the reserve is allocated", TIMEOUT, || node.sh(&is_allocated).map(|_| true))?;
+    }
+    let conninfo = format!("host={} dbname=postgres target_session_attrs=read-write", a.host.address());
+    let load = [INSERT, "SELECT pg_sleep(0.1)"].repeat(120);
+    refused(client.spawn_sql(&conninfo, &load)?.wait(3 * TIMEOUT)?, "No space left on device")?;
+    client.sql_in(&conninfo, &["INSERT INTO t VALUES (1)", "SELECT count(*) FROM big"])?;
+    b.wait_sql("TABLE t", "1")?;
+    client.sql_in(&conninfo, &["DROP TABLE big", table, INSERT])?;
+    b.wait_sql("SELECT count(*) FROM big", "2000")?;
+    ensure!(!b.postgres_log().contains("No space left"), "the standby could not replay a write");
+    ensure!(a.is_ok("/primary") && !a.log().contains("is full"), "the whole server was restricted");
+    Ok(())
 }

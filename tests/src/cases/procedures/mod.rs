@@ -75,6 +75,8 @@ pub const CASES: &[Case] = &[
     Case::full("full-disks-other-files", full_disks::other_files),
     Case::full("full-disks-standby-down", full_disks::absent_standby),
     Case::full("full-disks-reclone", full_disks::recloning),
+    Case::full("full-disks-clients", full_disks::clients),
+    Case::full("full-disks-tablespace", full_disks::tablespace),
     // managed-etcd.md, members.md, and etcd in runbook.md
     Case::full("procedure-lost-quorum", lost_quorum::hosts_return),
     Case::full("procedure-lost-quorum-wrong-host", lost_quorum::wrong_host),

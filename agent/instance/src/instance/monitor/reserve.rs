@@ -6,6 +6,7 @@ use crate::host::clock::{duration, now};
 use crate::instance::context::Context;
 use crate::status::disk::DiskStatus;
 use primacy_core::Span;
+use primacy_core::instance::Instance;
 use primacy_core::policy::disk_space::Gauge;
 use rustix::fs::{FallocateFlags, Mode, OFlags, fallocate, statvfs};
 use std::collections::BTreeMap;
@@ -31,6 +32,17 @@ pub struct Shared {
     pub reported: std::sync::Mutex<primacy_core::Conditions>,
 }
 
+/// What a volume holds.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Contents {
+    /// The data directory or the WAL, or a tablespace beside files of the agent or etcd.
+    Database,
+    /// Only tablespaces.
+    Tablespaces,
+    /// Only files of the agent or etcd.
+    Agent,
+}
+
 #[derive(Default)]
 struct Volume {
     gauge: Gauge,
@@ -46,11 +58,13 @@ pub fn run(ctx: &Context, shared: &Shared) {
         let (reserve, dirs) = (ctx.settings().postgres.disk_reserve, directories(ctx));
         volumes.retain(|device, _| dirs.contains_key(device));
         let (mut levels, mut spaces) = (Vec::new(), Vec::new());
-        for (device, (dir, has_database)) in &dirs {
+        for (device, (dir, contents)) in &dirs {
             let volume = volumes.entry(*device).or_default();
             let Some((free, capacity)) = measure(dir) else { continue };
             let level = volume.gauge.observe(now(), free + volume.occupied(), capacity, reserve);
-            levels.extend(has_database.then(|| (level, dir.clone(), volume.gauge.needed())));
+            levels.extend(
+                (*contents == Contents::Database).then(|| (level, dir.clone(), volume.gauge.needed())),
+            );
             spaces.push((volume.gauge.headroom(), capacity));
         }
         let wal = ctx.data_dir.join("pg_wal").metadata().ok().and_then(|found| volumes.get(&found.dev()));
@@ -61,8 +75,14 @@ pub fn run(ctx: &Context, shared: &Shared) {
         // An open file would keep an operator from unmounting the volume.
         let is_unused = ctx.with_node(|node| node.is_paused() && !node.instance().is_running()) == Some(true);
         let is_recloning = shared.is_recloning.load(Ordering::Relaxed);
-        for (volume, (dir, _)) in volumes.values_mut().zip(dirs.values()) {
-            let wanted = if is_unused { 0 } else { volume.gauge.allocation(volume.allocated, is_recloning) };
+        let is_primary =
+            ctx.with_node(|node| matches!(node.instance(), Instance::Primary { .. })) == Some(true);
+        for (volume, (dir, contents)) in volumes.values_mut().zip(dirs.values()) {
+            let wanted = match contents {
+                _ if is_unused => 0,
+                Contents::Tablespaces => volume.gauge.tablespace_allocation(volume.allocated, is_primary),
+                _ => volume.gauge.allocation(volume.allocated, is_recloning),
+            };
             if let Err(error) = volume.resize(dir, wanted)
                 && reserve > 0
                 && !std::mem::replace(&mut volume.has_warned, true)
@@ -79,18 +99,26 @@ pub fn run(ctx: &Context, shared: &Shared) {
     }
 }
 
-/// A directory on each volume, by device, and whether the volume holds a part of the database.
-fn directories(ctx: &Context) -> BTreeMap<u64, (PathBuf, bool)> {
+/// A directory on each volume, by device, and what the volume holds.
+fn directories(ctx: &Context) -> BTreeMap<u64, (PathBuf, Contents)> {
     let settings = ctx.settings();
-    let mut dirs = vec![(ctx.data_dir.clone(), true), (ctx.data_dir.join("pg_wal"), true)];
+    let mut dirs =
+        vec![(ctx.data_dir.clone(), Contents::Database), (ctx.data_dir.join("pg_wal"), Contents::Database)];
     if settings.postgres.disk_reserve > 0 {
         let tablespaces = ctx.data_dir.join("pg_tblspc").read_dir().into_iter().flatten().flatten();
-        dirs.extend(tablespaces.map(|link| (link.path(), true)));
+        dirs.extend(tablespaces.map(|link| (link.path(), Contents::Tablespaces)));
     }
-    dirs.push((ctx.run_dir.clone(), false));
-    dirs.extend(settings.store.managed.as_ref().map(|etcd| (etcd.data_dir.clone(), false)));
-    // Reversed, so that the first directory of a volume replaces the later ones.
-    dirs.into_iter().rev().filter_map(|dir| Some((dir.0.metadata().ok()?.dev(), dir))).collect()
+    dirs.push((ctx.run_dir.clone(), Contents::Agent));
+    dirs.extend(settings.store.managed.as_ref().map(|etcd| (etcd.data_dir.clone(), Contents::Agent)));
+    let mut volumes = BTreeMap::new();
+    for (dir, contents) in dirs {
+        let Ok(found) = dir.metadata() else { continue };
+        let (_, first) = volumes.entry(found.dev()).or_insert((dir, contents));
+        if *first != contents {
+            *first = Contents::Database;
+        }
+    }
+    volumes
 }
 
 /// The free bytes and the capacity of a volume, for unprivileged users.

@@ -7,10 +7,10 @@ use crate::instance::timing::probe_deadline;
 use crate::status::disk::{DiskLimit, LEVEL_FIELD, published_level};
 use crate::telemetry::rate_limit::LogRateLimiter;
 use crate::telemetry::standing;
-use primacy_core::instance::Op;
+use primacy_core::instance::{Instance, Op};
 use primacy_core::policy::disk_space::{self, Level, Restriction};
 use primacy_core::{Conditions, Message, Name, Node, Span, Time};
-use primacy_postgres::Error;
+use primacy_postgres::{Error, TableLocks};
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, PoisonError};
@@ -74,7 +74,8 @@ fn other_levels(ctx: &Context) -> BTreeMap<Name, Level> {
 async fn restrict(check: SpaceCheck) {
     let SpaceCheck { ctx, shared } = check.clone();
     let applied = (!ctx.postgres.has_write_limit()).then_some(Restriction::None);
-    let mut limit = Limit { applied, terminated: Restriction::None, checkpointed: now() };
+    let mut limit =
+        Limit { applied, terminated: Restriction::None, checkpointed: now(), locks: TableLocks::default() };
     let topic = ctx.status.disk_limit.claim();
     let (warnings, mut logged) = (LogRateLimiter::default(), None);
     loop {
@@ -121,18 +122,25 @@ struct Limit {
     /// The restriction for which sessions were terminated. That happens once, so that an operator can delete data.
     terminated: Restriction,
     checkpointed: Time,
+    locks: TableLocks,
 }
 
 impl Limit {
     async fn apply(&mut self, ctx: &Context, wanted: Restriction) -> Result<(), Error> {
         let is_up = |node: &Node| node.instance().is_running() && !node.is_restarting();
         let (postgres, is_running) = (&ctx.postgres, ctx.with_node(is_up) == Some(true));
+        let is_limited = is_running && matches!(wanted, Restriction::ReadOnly | Restriction::NoClients);
+        let is_writable =
+            ctx.with_node(|node| matches!(node.instance(), Instance::Primary { .. })) == Some(true);
+        if !is_limited || !is_writable {
+            self.locks = TableLocks::default();
+        }
         if self.applied != Some(wanted) {
             (self.applied, self.checkpointed) = (None, now());
             postgres.limit_writes(wanted >= Restriction::ReadOnly, wanted >= Restriction::NoClients).await?;
             self.applied = Some(wanted);
         }
-        if is_running && matches!(wanted, Restriction::ReadOnly | Restriction::NoClients) {
+        if is_limited {
             if wanted > self.terminated {
                 postgres.terminate_writers(probe_deadline()).await?;
                 self.terminated = wanted;
@@ -149,6 +157,9 @@ impl Limit {
             }
         }
         self.terminated = self.terminated.min(wanted);
+        if is_limited && is_writable {
+            postgres.block_writers(&mut self.locks, probe_deadline()).await?;
+        }
         Ok(())
     }
 }

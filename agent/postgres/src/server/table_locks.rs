@@ -1,0 +1,142 @@
+//! Stops the writers of a primary with `SHARE` locks on its tables, which need no WAL and do not affect readers.
+//!
+//! `default_transaction_read_only` is no alternative, because PostgreSQL reports it to clients. libpq then refuses to connect with
+//! `target_session_attrs=read-write`, and PgBouncer 1.26 keeps setting the value after it has been withdrawn.
+
+use super::write_limit::USES_SPACE;
+use crate::error::Error;
+use crate::handle::Postgres;
+use crate::sql::session::{Libraries, Repeat, Session, session_config};
+use std::collections::BTreeMap;
+use std::time::Duration;
+use tokio::time::{Instant, timeout_at};
+use tokio_postgres::SimpleQueryMessage;
+
+const WHAT: &str = "stop the writers";
+
+/// The interval at which new databases and tables, and tables that were in use, are locked.
+const RELOCK_INTERVAL: Duration = Duration::from_secs(1);
+
+/// Whether a row of `pg_stat_activity` is the superuser on the Unix socket, which includes the agent.
+const IS_OPERATOR: &str = "(client_port = -1 AND usename = session_user)";
+
+/// The sessions that hold the locks, by database. Dropping this value releases the locks.
+#[derive(Debug, Default)]
+pub struct TableLocks {
+    holders: BTreeMap<String, Holder>,
+    locked_at: Option<Instant>,
+}
+
+#[derive(Debug)]
+struct Holder {
+    session: Session,
+    pid: String,
+}
+
+impl Postgres {
+    /// Runs one round, which the caller repeats several times per second while writes must stop. It cancels the statements that
+    /// wait for `locks`, terminates the sessions that use space in spite of them, and takes missing locks. The superuser on the
+    /// Unix socket may take any lock but that for writing rows, and so can drop, truncate and vacuum tables.
+    ///
+    /// # Errors
+    /// If the server does not answer, or the tables of a database cannot be locked.
+    pub async fn block_writers(&self, locks: &mut TableLocks, deadline: Instant) -> Result<(), Error> {
+        let pids: Vec<_> = locks.holders.values().map(|holder| holder.pid.as_str()).collect();
+        let row = self.sql.row(WHAT, &interrupt_query(&pids.join(",")), deadline).await?;
+        let awaited = row.into_iter().next().flatten().unwrap_or_default();
+        let before = locks.holders.len();
+        locks.holders.retain(|_, it| !it.session.is_closed() && !awaited.split(',').any(|pid| pid == it.pid));
+        if locks.holders.len() == before && locks.locked_at.is_some_and(|at| at.elapsed() < RELOCK_INTERVAL) {
+            return Ok(());
+        }
+        locks.locked_at = Some(Instant::now());
+        let names = self.sql.value(WHAT, &databases_query(locks.holders.len()), deadline).await?;
+        let names: Vec<String> = serde_json::from_str(&names).map_err(|why| Error::io(WHAT)(why.into()))?;
+        locks.holders.retain(|name, _| names.contains(name));
+        let (script, mut result) = (lock_script(names.len()), Ok(()));
+        for name in names {
+            let lock = self.lock_tables(&name, locks.holders.remove(&name), &script, deadline);
+            match timeout_at(deadline, lock).await.unwrap_or(Err(Error::TimedOut(WHAT))) {
+                Ok(holder) => drop(locks.holders.insert(name, holder)),
+                Err(error) => result = Err(error),
+            }
+        }
+        result
+    }
+
+    async fn lock_tables(
+        &self,
+        database: &str,
+        holder: Option<Holder>,
+        script: &str,
+        deadline: Instant,
+    ) -> Result<Holder, Error> {
+        let (session, script) = match holder {
+            Some(holder) => (holder.session, script.to_owned()),
+            None => {
+                let config = session_config(&self.setup(), database, Libraries::Skip);
+                (
+                    Session::connect(&config).await.map_err(|error| error.during(WHAT))?,
+                    format!("BEGIN; {script}"),
+                )
+            }
+        };
+        let messages = session.run(&script, Repeat::Harmless, deadline).await.transpose();
+        let messages = messages.map_err(|error| error.during(WHAT))?.unwrap_or_default();
+        let pid = messages.iter().find_map(|message| match message {
+            SimpleQueryMessage::Row(row) => row.get(0).map(str::to_owned),
+            _ => None,
+        });
+        let closed = || Error::Sql { what: WHAT, why: "the connection was closed".to_owned(), state: None };
+        Ok(Holder { session, pid: pid.ok_or_else(closed)? })
+    }
+}
+
+/// Interrupts the writers, and returns the processes for which the operator waits. A session that waits for synchronous standbys
+/// has committed, and its termination would show the commit to others before it is replicated.
+fn interrupt_query(holders: &str) -> String {
+    format!(
+        "WITH clients AS (SELECT *, {IS_OPERATOR} AS is_operator FROM pg_stat_activity WHERE backend_type = 'client backend'), \
+         waiters AS (SELECT pid, is_operator AND mode <> 'RowExclusiveLock' AS may_pass FROM clients JOIN pg_locks USING (pid) \
+           WHERE CASE WHEN NOT granted THEN pg_blocking_pids(pid) && '{{{holders}}}' END) \
+         SELECT (SELECT string_agg(array_to_string(pg_blocking_pids(pid), ','), ',') FROM waiters WHERE may_pass), \
+           (SELECT count(pg_cancel_backend(pid)) FROM waiters WHERE NOT may_pass), \
+           (SELECT count(pg_terminate_backend(pid)) FROM clients \
+             WHERE NOT is_operator AND wait_event IS DISTINCT FROM 'SyncRep' AND ({USES_SPACE}))"
+    )
+}
+
+/// Selects the eight databases with the most writes. Only the first holder may take a connection that is reserved for superusers.
+fn databases_query(holders: usize) -> String {
+    format!(
+        "SELECT coalesce(json_agg(datname), '[]') FROM (SELECT datname FROM pg_database JOIN pg_stat_database USING (datname) \
+           WHERE datallowconn AND NOT datistemplate AND datconnlimit <> -2 \
+           ORDER BY tup_inserted + tup_updated + tup_deleted DESC, datname \
+           LIMIT least(8, greatest(1, {holders} + current_setting('max_connections')::int \
+             - current_setting('superuser_reserved_connections')::int \
+             - (SELECT count(*) FROM pg_stat_activity WHERE backend_type = 'client backend')))) AS busiest"
+    )
+}
+
+/// Locks the tables with the most writes, and returns the session's process. All holders together use at most a quarter of the
+/// shared lock table, which readers need too. A table that is in use is left for a later round, so that this one stays short.
+fn lock_script(databases: usize) -> String {
+    format!(
+        "SET lock_timeout = '20ms'; \
+         DO $$ DECLARE name text; failures int := 0; BEGIN \
+           FOR name IN SELECT oid::regclass FROM pg_class \
+             WHERE relkind = 'r' AND relpersistence <> 't' AND oid >= 16384 \
+             ORDER BY pg_stat_get_tuples_inserted(oid) + pg_stat_get_tuples_updated(oid) + pg_stat_get_tuples_deleted(oid) DESC, \
+               relpages DESC, oid \
+             LIMIT current_setting('max_locks_per_transaction')::bigint * current_setting('max_connections')::int / 4 / {databases} \
+           LOOP \
+             BEGIN EXECUTE 'LOCK TABLE ONLY ' || name || ' IN SHARE MODE'; \
+             EXCEPTION WHEN lock_not_available OR deadlock_detected OR undefined_table OR invalid_schema_name THEN \
+               failures := failures + 1; \
+             END; \
+             EXIT WHEN failures = 10; \
+           END LOOP; \
+         END $$; \
+         SELECT pg_backend_pid()"
+    )
+}
