@@ -10,6 +10,9 @@ use super::hosts::stop_with_etcd;
 use super::ledger::Rows;
 use crate::cases::harness::{Cluster, TIMEOUT, wait_until};
 
+/// A server that was stopped while it started leaves its lock file.
+const RESET: &str = "rm -f data/postmaster.pid; pg_resetwal -f data";
+
 /// The data directories become writable for the group, as Kubernetes makes them. One server restarts, and the other is rewound.
 pub fn changed_mode(cluster: &Cluster) -> Result<()> {
     let [a, b] = cluster.start()?;
@@ -39,7 +42,7 @@ pub fn reset_wal(cluster: &Cluster) -> Result<()> {
     a.wait_log("starting PostgreSQL as a standby")?;
     wait_until("it is a standby", TIMEOUT, || Ok(a.data().join("standby.signal").exists()))?;
     a.stop()?;
-    a.sh("pg_resetwal -f data")?;
+    a.sh(RESET)?;
     a.start()?;
     wait_status(&a, "start_error", "pg_resetwal")?;
     let status = a.get("/patroni")?.body;
@@ -53,7 +56,7 @@ pub fn reset_wal(cluster: &Cluster) -> Result<()> {
 
     println!("  the WAL of a standby is reset while the primary has the data");
     b.stop()?;
-    b.sh("pg_resetwal -f data")?;
+    b.sh(RESET)?;
     for _ in 0..3 {
         a.sql("INSERT INTO kept VALUES (2); SELECT pg_switch_wal()")?;
     }
