@@ -1,7 +1,5 @@
 //! Applies a new configuration to a running node. The safe order for lease timings is explained in [`crate::query::timing`].
 
-use super::output::Output;
-use crate::protocol::notice::Notice;
 use crate::query::{lease, timing};
 use crate::state::State;
 use crate::state::settings::Adjustments;
@@ -11,22 +9,13 @@ pub(crate) fn apply(state: &mut State, now: Time, config: &Config) {
     adjust(state, now, Adjustments { configured: config.clone(), ..state.settings.adjustments() });
 }
 
-pub(crate) fn on_unreplicated(state: &mut State, out: &mut Output, has_unreplicated: bool) {
-    let before = state.settings.adjustments();
-    let has_early_failover = before.configured.acks > 0 && before.configured.suspect_after > Span::ZERO;
-    if has_unreplicated && !before.has_unreplicated && has_early_failover {
-        out.report(Notice::EarlyFailoverSuspended);
-    }
-    adjust(state, out.now, Adjustments { has_unreplicated, ..before });
-}
-
 pub(crate) fn on_absence(state: &mut State, now: Time, absence: Option<Span>) {
     adjust(state, now, Adjustments { absence, ..state.settings.adjustments() });
 }
 
 /// Applies all settings except the lease timings, which become pending.
 fn adjust(state: &mut State, now: Time, adjustments: Adjustments) {
-    let config = timing::adjusted(&adjustments);
+    let config = adjustments.configured.clone().for_absence(adjustments.absence);
     state.settings.set_adjustments(adjustments);
     let old = state.config().clone();
     let new = Config { me: old.me.clone(), machine: old.machine, paused: old.paused, ..config };

@@ -38,7 +38,6 @@ pub(crate) fn step(state: &mut State, now: Time, message: Message) -> Vec<Action
     match message {
         Message::Answer(id, answer) => on_answer(state, &mut out, id, answer),
         Message::ReplayBacklog(bytes) => state.peers.set_backlog(bytes),
-        Message::Unreplicated(exists) => reconfigure::on_unreplicated(state, &mut out, exists),
         Message::Absence(duration) => reconfigure::on_absence(state, now, duration),
         Message::SlotCopyAwaitsRestart => restart::on_slot_copy(state, &mut out),
         Message::LimitsTooLow => restart::on_limits_too_low(state, &mut out),

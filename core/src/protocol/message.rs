@@ -28,9 +28,6 @@ pub enum Message {
     /// The bytes of WAL that the standby has received but not replayed. Changes below
     /// [`BACKLOG_MARGIN`](crate::successor::BACKLOG_MARGIN) need not be reported.
     ReplayBacklog(u64),
-    /// Whether the primary has commits that do not wait for a standby, or a slot without a copy. A synchronous leader then suspends
-    /// early failover.
-    Unreplicated(bool),
     /// For how long no agent will renew the lease, as during a live upgrade; `None` once that is over. The node extends the lease.
     Absence(Option<Span>),
     /// The standby must restart to load the copy of a logical slot. The node does that unless commits depend on this member. It

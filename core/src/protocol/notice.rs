@@ -17,8 +17,6 @@ pub enum Notice {
     CrashRecovery { reason: RecoveryReason },
     /// The primary hangs, and is kept because the `live_standbys` cannot elect a successor.
     NoSuccessor { live_standbys: Vec<Name> },
-    /// The lease no longer permits an early failover, because that could lose commits or a slot.
-    EarlyFailoverSuspended,
     /// The leader has chosen another synchronous standby, so that this one can restart.
     LeftSync,
     /// The standby restarts to load the copies of logical slots, or does not, because commits depend on it.
@@ -61,7 +59,6 @@ impl Notice {
             Notice::CrashFailover { .. } => "crash_failover",
             Notice::CrashRecovery { .. } => "crash_recovery",
             Notice::NoSuccessor { .. } => "no_successor",
-            Notice::EarlyFailoverSuspended => "early_failover_suspended",
             Notice::LeftSync => "left_sync",
             Notice::SlotRestart { .. } => "slot_restart",
             Notice::LimitsRestart => "limits_restart",
@@ -85,9 +82,6 @@ impl fmt::Display for Notice {
                  storage, or start the missing standbys. If neither helps, `primacy failover --accept-loss` promotes a \
                  standby that may lack commits",
             ),
-            Notice::EarlyFailoverSuspended => {
-                f.write_str("early failover is suspended while a failover could lose commits or a replication slot")
-            }
             Notice::AwaitsStandby { standby, timeout } => write!(
                 f,
                 "waiting up to {timeout} for {standby} to receive the WAL before shutting down; after that, it can lack \

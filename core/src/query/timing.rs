@@ -10,21 +10,7 @@
 use super::lease;
 use crate::protocol::records::LeaseRecord;
 use crate::state::State;
-use crate::state::settings::Adjustments;
 use crate::types::{Config, FOREVER, Span, Time};
-
-/// The settings to use under these conditions.
-pub(crate) fn adjusted(adjustments: &Adjustments) -> Config {
-    let mut config = adjustments.configured.clone();
-    // An early failover and a short health timeout replace a primary that may only be stalled, so they must cost nothing.
-    if adjustments.has_unreplicated && config.acks > 0 {
-        config.suspect_after = Span::ZERO;
-        if config.health_age == config.default_health_age() {
-            config.health_age = Config { acks: 0, ..config.clone() }.default_health_age();
-        }
-    }
-    config.for_absence(adjustments.absence)
-}
 
 /// The early failover timeout to publish with a lease of this TTL. A lease that never expires has none.
 pub(crate) fn suspect_after(config: &Config, ttl: Span) -> Span {

@@ -24,8 +24,6 @@ pub(crate) struct Settings {
 pub(crate) struct Adjustments {
     /// The configuration as it was given.
     pub configured: Config,
-    /// A failover would lose commits or a slot.
-    pub has_unreplicated: bool,
     /// For how long no agent will renew the lease.
     pub absence: Option<Span>,
 }
@@ -78,13 +76,12 @@ impl Settings {
     pub fn adjustments(&self) -> Adjustments {
         self.adjustments.as_deref().cloned().unwrap_or_else(|| {
             let configured = self.pending().unwrap_or(&self.config).clone();
-            Adjustments { configured, has_unreplicated: false, absence: None }
+            Adjustments { configured, absence: None }
         })
     }
 
     pub fn set_adjustments(&mut self, adjustments: Adjustments) {
-        let applies = adjustments.has_unreplicated || adjustments.absence.is_some();
-        self.adjustments = applies.then(|| Box::new(adjustments));
+        self.adjustments = adjustments.absence.is_some().then(|| Box::new(adjustments));
     }
 
     pub fn pending(&self) -> Option<&Config> {

@@ -1,4 +1,4 @@
-//! I44: a leader that has been told of unreplicated data or of its agent's absence publishes a lease that is safe for that. One that
+//! I44: a leader that has been told of its agent's absence publishes a lease that is safe for that. One that
 //! has been told of running standbys gives them time to connect before it exits.
 
 use crate::rng::Rng;
@@ -11,10 +11,9 @@ use primacy_core::{Config, Incarnation, Message, Name, Role, Span, Time};
 #[derive(Clone, Default)]
 pub(crate) struct Told {
     boot: Incarnation,
-    has_unreplicated: bool,
     absence: Option<Span>,
-    /// Those two conditions before the last report.
-    previous: (bool, Option<Span>),
+    /// The absence before the last report.
+    previous: Option<Span>,
     /// When the agent was last seen before its exit, once it has reported all members as running.
     expects_standbys: Option<Time>,
 }
@@ -32,7 +31,7 @@ impl Told {
         if self.boot != machine.boot {
             *self = Told { boot: machine.boot, ..Told::default() };
         }
-        self.previous = (self.has_unreplicated, self.absence);
+        self.previous = self.absence;
         let may_report = machine.running().is_some_and(|node| !node.is_exiting());
         if may_report
             && (self.expects_standbys.is_some() || !is_calm && rng.permille(20))
@@ -43,12 +42,7 @@ impl Told {
                 world.setup.configs.iter().map(|it| it.me.clone()).collect(),
             ));
         }
-        // The agent learns of unreplicated data by queries, which a hung server does not answer.
-        let changes = if is_calm { self.has_unreplicated } else { rng.permille(6) };
-        if changes && !machine.postgres.hangs() {
-            self.has_unreplicated = !self.has_unreplicated;
-            Some(Message::Unreplicated(self.has_unreplicated))
-        } else if self.absence.is_some() && (is_calm || rng.permille(20)) {
+        if self.absence.is_some() && (is_calm || rng.permille(20)) {
             self.absence = None;
             Some(Message::Absence(None))
         } else if !is_calm && rng.permille(3) {
@@ -63,23 +57,12 @@ impl Told {
 
     /// What the node knows while the last report is still on its way.
     pub(crate) fn without_last(&self) -> Told {
-        Told { has_unreplicated: self.previous.0, absence: self.previous.1, ..self.clone() }
-    }
-
-    fn is_adjusted(&self, boot: Incarnation) -> bool {
-        self.boot == boot && (self.has_unreplicated || self.absence.is_some())
+        Told { absence: self.previous, ..self.clone() }
     }
 
     /// The settings that the node of the agent `boot` should derive from its configuration file.
     pub(crate) fn expected(&self, boot: Incarnation, file: &Config) -> Config {
-        let mut config = file.clone();
-        if self.boot == boot && self.has_unreplicated && file.acks > 0 {
-            config.suspect_after = Span::ZERO;
-            if file.health_age == file.default_health_age() {
-                config.health_age = Config { acks: 0, ..config.clone() }.default_health_age();
-            }
-        }
-        config.for_absence(self.absence.filter(|_| self.boot == boot))
+        file.clone().for_absence(self.absence.filter(|_| self.boot == boot))
     }
 
     /// Checks a node that has just left the primary's role without reporting a reason.
@@ -97,15 +80,16 @@ impl Told {
     /// Checks the stored lease of a leader that has put its settings into effect.
     pub(crate) fn check(&self, world: &World, host: HostId) -> Result<(), String> {
         let machine = &world.hosts[usize::from(host)];
-        let Some(node) = machine.running().filter(|_| self.is_adjusted(machine.boot)) else { return Ok(()) };
+        let absence = self.absence.filter(|_| self.boot == machine.boot);
+        let Some((node, absence)) = machine.running().zip(absence) else { return Ok(()) };
         let Some(lease) = node.view().reign.as_ref().filter(|_| node.is_primary(world.local(host))) else {
             return Ok(());
         };
         if node.status(world.local(host)).is_config_pending {
             Ok(())
-        } else if lease.suspect_after > Span::ZERO && (self.absence.is_some() || node.config().acks > 0) {
+        } else if lease.suspect_after > Span::ZERO {
             Err(format!("{} permits an early failover", lease.holder))
-        } else if let Some(absence) = self.absence.filter(|absence| lease.ttl <= *absence + Span::secs(1)) {
+        } else if lease.ttl <= absence + Span::secs(1) {
             Err(format!("the lease of {} ends during an absence of {absence}", lease.holder))
         } else {
             Ok(())

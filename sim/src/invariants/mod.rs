@@ -32,7 +32,7 @@
 //! | I38, I39 | `policies` | A proxy routes no session to a deposed primary, and keeps serving the current one. |
 //! | I41 | `crash_failover` | A failover that replaces crash recovery loses nothing, and is shorter. |
 //! | I42 | `full_standby` | A standby that has used up its disk reserve is stopped. |
-//! | I44 | `adjusted_lease` | Unreplicated data suspends early failover, and a live upgrade extends the lease. |
+//! | I44 | `adjusted_lease` | A live upgrade extends the lease, and an exit waits for a standby. |
 
 pub(crate) mod adjusted_lease;
 pub(crate) mod crash_failover;

@@ -21,7 +21,7 @@ const CONFIG_LABEL: &str = "configuration";
 pub(crate) fn message_label(message: &NodeMessage) -> &'static str {
     match message {
         NodeMessage::Input(input) => input_label(input),
-        NodeMessage::Configure(..) | NodeMessage::Unreplicated(_) | NodeMessage::Absence(_) => CONFIG_LABEL,
+        NodeMessage::Configure(..) | NodeMessage::Absence(_) => CONFIG_LABEL,
         NodeMessage::SlotCopyAwaitsRestart | NodeMessage::RunningMembers(_) => "operator command",
         NodeMessage::Answer(_, Answer::Unknown) => "no answer",
         NodeMessage::Answer(_, Answer::ReplayBytes(_) | Answer::Inventory(_)) => "crash examined",

@@ -19,7 +19,6 @@ pub const CASES: &[Case] = &[
     Case::full("crash-keeps-messages", crash_keeps_messages),
     Case::full("crash-keeps-retained-wal", crash_keeps_retained_wal),
     Case::full("rolling-restart-keeps-slots", rolling_restart_keeps_slots),
-    Case::full("stall-keeps-slots", stall_keeps_slots),
     Case::full("unreplicated-is-reported", unreplicated_is_reported),
 ];
 
@@ -265,7 +264,6 @@ fn crash_keeps_retained_wal(cluster: &Cluster) -> Result<()> {
     wait_recovered(cluster, &primary, "h2 has no ready copy of slot barman", 1)?;
     primary.sql("SELECT pg_replication_slot_advance('barman', pg_current_wal_flush_lsn())")?;
     prepare_crash(cluster, &nodes)?;
-    wait_early_failover(cluster, true)?;
     primary.signal(&[Target::Postmaster], Signal::Kill)?;
     primary.wait_log("failing over to a synchronous standby")
 }
@@ -297,29 +295,11 @@ fn rolling_restart_keeps_slots(cluster: &Cluster) -> Result<()> {
     successor.wait_sql(slots, "cdc")
 }
 
-/// A stall that a synchronous cluster would answer with a failover is waited out while that would lose a slot.
-fn stall_keeps_slots(cluster: &Cluster) -> Result<()> {
-    cluster.mode("quorum");
-    cluster.parameters(json!({ "wal_level": "logical" }));
-    let [primary, b, c] = cluster.start()?;
-    cluster.wait_electable(&[&b, &c])?;
-    primary.sql("SELECT pg_create_logical_replication_slot('own', 'pgoutput')")?;
-    wait_early_failover(cluster, false)?;
-    primary.signal(&Target::POSTGRES, Signal::Stop)?;
-    std::thread::sleep(std::time::Duration::from_secs(6));
-    primary.signal(&Target::POSTGRES, Signal::Continue)?;
-    ensure!(cluster.wait_healthy()? == primary, "the stall has caused a failover");
-    Ok(())
-}
-
-fn wait_early_failover(cluster: &Cluster, enabled: bool) -> Result<()> {
-    wait_until(&format!("early failover is enabled: {enabled}"), TIMEOUT, || {
+fn wait_early_failover(cluster: &Cluster) -> Result<()> {
+    wait_until("early failover is enabled", TIMEOUT, || {
         let lease = cluster.etcdctl(&["get", "--print-value-only", "/service/lab/primacy/reign"])?;
         let lease: Value = serde_json::from_str(&lease)?;
-        ensure!(
-            lease["suspect_after"].as_u64().is_some_and(|after| after > 0) == enabled,
-            "the lease is {lease}"
-        );
+        ensure!(lease["suspect_after"].as_u64().is_some_and(|after| after > 0), "the lease is {lease}");
         Ok(true)
     })
 }
@@ -334,19 +314,18 @@ fn wait_status(node: &Node, expected: Value) -> Result<()> {
     })
 }
 
-/// The log, the status and `doctor` name each exception with its remedy, and early failover is suspended meanwhile.
+/// The log, the status and `doctor` name each exception with its remedy, and early failover stays enabled.
 fn unreplicated_is_reported(cluster: &Cluster) -> Result<()> {
     cluster.mode("on");
     cluster.parameters(json!({ "wal_level": "logical" }));
     let [primary, standby] = cluster.start()?;
     cluster.wait_electable(&[&standby])?;
-    wait_early_failover(cluster, true)?;
+    wait_early_failover(cluster)?;
     primary.sql_in(
         "postgres",
         &["CREATE DATABASE app", "SELECT pg_create_logical_replication_slot('own', 'pgoutput')"],
     )?;
     wait_status(&primary, json!([null, ["own"], null]))?;
-    wait_early_failover(cluster, false)?;
     let changes = [
         "CREATE UNLOGGED TABLE cache ()",
         "CREATE SUBSCRIPTION s CONNECTION '' PUBLICATION p WITH (connect = false, slot_name = NONE)",
@@ -365,6 +344,7 @@ fn unreplicated_is_reported(cluster: &Cluster) -> Result<()> {
         "function public.clause in database app: off",
     ];
     wait_status(&primary, json!([overrides, ["own"], { "app": 1 }]))?;
+    wait_early_failover(cluster)?;
     let (doctor, log) = (primary.cli(&["doctor"])?.text, primary.log());
     for remedy in
         ["ALTER SUBSCRIPTION", "ALTER SYSTEM", "from the function", "SET LOGGED", "add them to slots"]
@@ -379,6 +359,5 @@ fn unreplicated_is_reported(cluster: &Cluster) -> Result<()> {
     ];
     primary.sql_in("dbname=app", &repairs)?;
     primary.sql("SELECT pg_drop_replication_slot('own')")?;
-    wait_status(&primary, json!([null, null, null]))?;
-    wait_early_failover(cluster, true)
+    wait_status(&primary, json!([null, null, null]))
 }

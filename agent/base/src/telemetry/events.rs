@@ -25,7 +25,6 @@ pub fn log_notice(notice: &Notice) {
         if is_json() { serde_json::to_string(notice).unwrap_or_default() } else { notice.name().to_owned() };
     match notice {
         Notice::CrashRecovery { .. }
-        | Notice::EarlyFailoverSuspended
         | Notice::AwaitsStandby { .. }
         | Notice::LeftSync
         | Notice::SlotRestart { postponed: false } => tracing::info!(event = name, "{notice}"),

@@ -34,14 +34,11 @@ struct Findings {
     knows_slots: bool,
     /// The settings and all databases have been examined.
     knows_commits: bool,
-    /// A slot, which may be a permanent one, lacks a ready copy on an electable standby.
-    lacks_copies: bool,
 }
 
 /// Runs until the agent exits. A check that fails leaves its last result in place, as does a restart of the server.
 pub async fn run(ctx: Context) {
     let (topic, mut found) = (ctx.status.unreplicated.claim(), Findings::default());
-    let mut was_at_risk = false;
     loop {
         tick(IDLE_TICK).await;
         let role = ctx
@@ -59,10 +56,6 @@ pub async fn run(ctx: Context) {
             }
             Some((true, _)) if !ctx.is_standby_cluster() => continue,
             _ => found = Findings::default(),
-        }
-        let is_at_risk = found.lacks_copies || !found.losses.opted_out.is_empty();
-        if std::mem::replace(&mut was_at_risk, is_at_risk) != is_at_risk {
-            ctx.status.tell(primacy_core::Message::Unreplicated(is_at_risk));
         }
         topic.set((found.knows_slots && found.knows_commits).then(|| found.losses.clone()));
     }
@@ -82,7 +75,6 @@ async fn check_slots(ctx: &Context, found: &mut Findings) -> Result<(), Error> {
         }
     }
     let (known, settings) = (inventory(ctx, &slots, &standbys), ctx.settings());
-    found.lacks_copies = slots.iter().any(|slot| known.standby_without(&slot.name, &quorum).is_some());
     // A standby that is down is no reason to change a slot, and no sign that it has got a copy.
     quorum.members.retain(|name, _| standbys.contains_key(name));
     let is_reported = |name: &String| {
