@@ -6,11 +6,12 @@ use super::failure::Failure;
 use super::survey::{self, NO_ANSWER, Survey};
 use super::terminal::{self, cell, check_write, print, printable, tsv, yaml};
 use super::tree;
-use crate::config::{Address, Section, pause};
+use crate::config::{Address, Section, Settings, pause};
 use crate::patroni;
 use crate::status::advice::Available;
 use crate::status::progress::ProgressReport;
 use crate::store::snapshot::Snapshot;
+use crate::store::split;
 use crate::store::switchover::ScheduledSwitchover;
 use comfy_table::CellAlignment;
 use serde::Deserialize;
@@ -43,7 +44,9 @@ pub async fn list(args: &ListArgs, order: Order) -> Result<(), Failure> {
 async fn render(args: &ListArgs, order: Order) -> Result<String, Failure> {
     let shown = &args.shown;
     let settings = settings(&shown.cluster)?;
-    let Survey { snapshot, from_agents } = survey::read(&settings, &args.fallback.agents).await?;
+    let Survey { snapshot, from_agents } = survey::read(&settings, &args.fallback.agents)
+        .await
+        .map_err(|Failure(code, why)| Failure(code, why + &split_footer(&settings, None)))?;
     let mut rows = rows(&settings.scope, &snapshot, order);
     if from_agents {
         rows.iter_mut().for_each(|row| use_own_answer(row, &snapshot));
@@ -60,7 +63,8 @@ async fn render(args: &ListArgs, order: Order) -> Result<String, Failure> {
             let scheduled = snapshot.contents.switchover.as_ref().map(switchover_footer).unwrap_or_default();
             let paused = snapshot.contents.section().map(pause_footer).unwrap_or_default();
             let source = if from_agents { FROM_AGENTS } else { "" };
-            table(&settings.scope, &rows, order) + source + &problems(&rows) + &paused + &scheduled
+            let split = split_footer(&settings, Some(&snapshot));
+            table(&settings.scope, &rows, order) + source + &split + &problems(&rows) + &paused + &scheduled
         }
         Output::Json => Value::Array(rows).to_string(),
         Output::Yaml => yaml(&rows)?,
@@ -265,6 +269,14 @@ fn problems(rows: &[Value]) -> String {
         );
     }
     lines.iter().map(|line| format!("\n {}", printable(&available.limit(line)))).collect()
+}
+
+/// The lines about the members that have run in a second cluster.
+fn split_footer(settings: &Settings, snapshot: Option<&Snapshot>) -> String {
+    let line = |name: &String| {
+        format!("\n {} needs an operator: {}; {}", printable(name), split::FINDING, split::HINT)
+    };
+    split::members(settings, snapshot.map(|it| &it.contents.notes)).iter().map(line).collect()
 }
 
 /// patronictl's line about maintenance mode, extended by its end time and reason.

@@ -21,6 +21,8 @@ pub struct Facts {
     pub config: Fact<ClusterConfig>,
     /// All known members that run PostgreSQL.
     pub members: Vec<Member>,
+    /// The members that have run in a second cluster after a recovery of etcd.
+    pub split: Vec<String>,
     /// The hosts of those members, and this host if it is a witness.
     pub hosts: Vec<Host>,
     /// The number of standing errors of each witness.

@@ -1,7 +1,7 @@
 //! The records of joining and leaving hosts: claimed names, removed databases, and the generation of join tokens.
 
 use super::backend::{Backend, StoreError, Write};
-use super::records;
+use super::{records, split};
 use crate::status::Notes;
 use primacy_core::store::View;
 use primacy_postgres::format;
@@ -9,7 +9,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::time::Duration;
 
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The record of a host that has joined, or has begun to.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -66,17 +66,21 @@ pub async fn mark_removed(store: &impl Backend, name: &str) -> Result<(), StoreE
     loop {
         let (_, revision) = read::<Removal>(store, key.clone()).await?;
         if write(store, key.clone(), &Removal { name: name.to_owned() }, revision).await? {
-            return Ok(());
+            return delete(store, split::key(store, name)).await;
         }
     }
 }
 
-/// Deletes the [removal](mark_removed) of a member that has returned.
+/// Deletes the [removal](mark_removed) and the [split] note of a member that has returned.
 ///
 /// # Errors
 /// If the store did not confirm the write.
 pub async fn clear_removal(store: &impl Backend, name: &str) -> Result<(), StoreError> {
-    let key = removal_key(store, name);
+    delete(store, removal_key(store, name)).await?;
+    delete(store, split::key(store, name)).await
+}
+
+async fn delete(store: &impl Backend, key: String) -> Result<(), StoreError> {
     if store.get(key.clone(), REQUEST_TIMEOUT).await?.is_some() {
         store.compare_and_swap(Vec::new(), vec![Write::Delete(key)], REQUEST_TIMEOUT).await?;
     }

@@ -25,6 +25,7 @@ pub mod records;
 pub mod restore_intent;
 pub mod slot_status;
 pub mod snapshot;
+pub mod split;
 mod status_key;
 pub mod switchover;
 mod transaction;

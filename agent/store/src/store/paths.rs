@@ -80,7 +80,7 @@ impl Paths {
             Some(("members", name)) => Some(Key::Member(Name::from(name))),
             Some((
                 "addresses" | "bootstrap" | "elections" | "generations" | "hosts" | "losses" | "removed"
-                | "volumes",
+                | "split" | "volumes",
                 _,
             )) => {
                 return Meaning::Note(relative.to_owned());

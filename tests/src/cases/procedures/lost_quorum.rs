@@ -53,6 +53,27 @@ pub fn hosts_return(cluster: &Cluster) -> Result<()> {
     site.check(&[&a, &b, &c], &left_out)
 }
 
+/// The lost hosts boot after the recovery, and reach each other as soon as the recovered host.
+pub fn hosts_boot_before_network(cluster: &Cluster) -> Result<()> {
+    let (site, [a, b, c]) = start(cluster)?;
+    wait_replicated(&site, &c)?;
+    stop_with_etcd(&[&c, &b, &a])?;
+    cluster.lab().set_rules([Rule::isolate(a.host), Rule::isolate(b.host)].concat())?;
+    c.cli(RECOVER)?.checked()?;
+    lead(&c)?;
+    site.ledger.write(&c)?;
+    for node in [&a, &b] {
+        node.start()?;
+    }
+    for node in [&a, &b] {
+        wait_until("etcd runs without a quorum", TIMEOUT, || Ok(node.processes()?.etcd.is_some()))?;
+    }
+    cluster.lab().set_rules(Vec::new())?;
+    [&a, &b].iter().try_for_each(|node| node.wait_log("joining the new one"))?;
+    ensure!(cluster.wait_healthy()? == c && !c.log().contains("recovered on this host stops"));
+    site.check_members(&[&a, &b, &c], &Rows::new())
+}
+
 /// The operator chooses a member that is behind, twice.
 pub fn wrong_host(cluster: &Cluster) -> Result<()> {
     let (site, [a, b, c]) = start(cluster)?;
@@ -194,6 +215,14 @@ pub fn keep_recovered(cluster: &Cluster) -> Result<()> {
     let given_up = site.ledger.write(&a)?;
     cluster.lab().set_rules(Vec::new())?;
     c.wait_log("the etcd cluster that was recovered on this host stays stopped")?;
+    for (node, command) in [(&a, "list"), (&a, "doctor"), (&c, "list"), (&c, "doctor")] {
+        wait_until(&format!("{command} on {node:?} reports both sides"), TIMEOUT, || {
+            let text = node.cli(&[command])?.text;
+            let removes = text.contains("forget h3") || text.contains("etcd remove h3");
+            ensure!(text.contains("Both sides have accepted writes") && !removes, "{text}");
+            Ok(true)
+        })?;
+    }
     c.stop()?;
     refused(c.cli(RECOVER)?, "is running")?;
     stop_with_etcd(&[&b, &a])?;

@@ -79,6 +79,7 @@ pub const CASES: &[Case] = &[
     Case::full("full-disks-tablespace", full_disks::tablespace),
     // managed-etcd.md, members.md, and etcd in runbook.md
     Case::full("procedure-lost-quorum", lost_quorum::hosts_return),
+    Case::full("procedure-recover-hosts-boot", lost_quorum::hosts_boot_before_network),
     Case::full("procedure-lost-quorum-wrong-host", lost_quorum::wrong_host),
     Case::full("procedure-lost-quorum-survives", lost_quorum::quorum_survives),
     Case::full("procedure-lost-quorum-no-keys", lost_quorum::without_keys),

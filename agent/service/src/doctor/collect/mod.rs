@@ -15,7 +15,7 @@ use crate::config::{Section, Settings, Source, pause};
 use crate::host::clock::duration;
 use crate::store::backend::Backend as _;
 use crate::store::snapshot::Snapshot;
-use crate::store::{StoreClient, hosts, timeout_limit};
+use crate::store::{StoreClient, hosts, split, timeout_limit};
 use futures_util::future::join_all;
 use std::time::{Duration, Instant};
 use tokio::time::timeout;
@@ -48,10 +48,11 @@ pub async fn facts(source: &Source, settings: &Settings) -> Facts {
         };
         let (members, witnesses, latency) =
             tokio::join!(members, members::witnesses(settings, snapshot.as_ref().ok()), latency);
+        let split = split::members(settings, snapshot.as_ref().ok().map(|it| &it.contents.notes));
         let leader = snapshot.map(|snapshot| snapshot.contents.leader.map(|(name, _)| name));
-        (leader, dynamic, members, witnesses, latency)
+        (leader, dynamic, members, split, witnesses, latency)
     };
-    let ((leader, dynamic, (members, hosts), mut witnesses, read_latency), etcd_members) =
+    let ((leader, dynamic, (members, hosts), split, mut witnesses, read_latency), etcd_members) =
         tokio::join!(cluster, etcd::members(settings));
     // The record of a host outlasts its removal from etcd.
     witnesses.retain(|(name, _)| {
@@ -64,6 +65,7 @@ pub async fn facts(source: &Source, settings: &Settings) -> Facts {
         leader,
         config: dynamic.and_then(|dynamic| cluster_config(source, dynamic)),
         members,
+        split,
         hosts,
         witnesses,
         etcd: Etcd {

@@ -4,6 +4,7 @@ use super::subjects::{NO_MEMBER, answering, same_version};
 use crate::config::tags;
 use crate::doctor::facts::{Facts, Member, MemberStatus};
 use crate::doctor::outcome::Outcome;
+use crate::store::split;
 use primacy_postgres::Postgres;
 
 const START_REMEDY: &str =
@@ -79,7 +80,15 @@ fn no_primary(facts: &Facts) -> Outcome {
 }
 
 pub(super) fn members(facts: &Facts) -> Vec<Outcome> {
-    let outcomes = facts.members.iter().map(|it| member(it).about(&it.name));
+    let split = facts.split.iter().map(|name| {
+        Outcome::critical(
+            split::FINDING,
+            format!("keep its data until you have chosen a side; {}", split::HINT),
+        )
+        .about(name)
+    });
+    let others = facts.members.iter().filter(|it| !facts.split.contains(&it.name));
+    let outcomes = split.chain(others.map(|it| member(it).about(&it.name)));
     let incomplete = facts.leader.as_ref().err().map(Outcome::unknown);
     outcomes.chain(incomplete).collect()
 }

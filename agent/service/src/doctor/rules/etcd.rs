@@ -4,6 +4,7 @@ use super::subjects::{each_etcd, period, same_version};
 use crate::doctor::facts::{EtcdMember, Facts};
 use crate::doctor::outcome::Outcome;
 use crate::store::managed::DAMAGE_HINT;
+use crate::store::split;
 use primacy_core::Span;
 use primacy_core::policy::etcd::timing::Timeouts;
 use primacy_core::policy::etcd::version::{self, Version};
@@ -46,6 +47,9 @@ pub(super) fn members(facts: &Facts) -> Vec<Outcome> {
         }
     };
     let judge = |member: &EtcdMember| match &member.status {
+        Err(reason) if facts.split.contains(&member.name) => {
+            Outcome::warning(format!("this etcd member is down: {reason}"), split::HINT)
+        }
         Err(reason) if is_managed => Outcome::warning(
             format!("this etcd member is down: {reason}"),
             format!(

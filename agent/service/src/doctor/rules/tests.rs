@@ -71,6 +71,7 @@ fn healthy() -> Facts {
     let timing = |ttl_seconds, ms| Timing { ttl_seconds, request_timeout: Duration::from_millis(ms) };
     let (timing, longer_timings) = (timing(5, 350), vec![timing(10, 1_150), timing(15, 1_950)]);
     Facts {
+        split: Vec::new(),
         now: NOW,
         version: "1.0".to_owned(),
         leader: Ok(Some("a".to_owned())),

@@ -20,7 +20,7 @@ use primacy_core::policy::etcd::damage::Exits;
 use primacy_core::policy::etcd::membership::Membership;
 use primacy_core::policy::etcd::timing::{Timeouts, Tuner};
 use primacy_etcd::{Admin, Instant};
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 use std::time::Duration;
 use tokio::sync::{oneshot, watch};
 
@@ -172,7 +172,7 @@ async fn supervise(local: &LocalEtcd, mut outputs: Outputs) {
         has_old_address: false,
         exits: Exits::default(),
         has_passed_trial: false,
-        quorum_seen_at: None,
+        activity: &Cell::default(),
         is_roster_unsaved: false,
         change_failures: LogRateLimiter::default(),
         problems: LogRateLimiter::default(),

@@ -5,16 +5,18 @@ use super::local::{BOOTSTRAP, LEFT, create_dir, remove_tree};
 use super::observer::{Answer, Observation, TIMEOUT};
 use super::process::{Lifetime, Process};
 use super::program::Program;
-use super::supervisor::{INTERVAL, SHORT_INTERVAL, Supervisor, TWO_CLUSTERS_HINT};
+use super::supervisor::{INTERVAL, SHORT_INTERVAL, Supervisor};
 use super::versions::{checked_program, must_shorten_log};
 use super::{rivals, trial};
 use crate::host::clock::{duration, now};
 use crate::host::random;
 use crate::store::etcd::{last_used_cluster_id, roster};
+use crate::store::split::HINT as TWO_CLUSTERS_HINT;
+use crate::telemetry::rate_limit;
 use anyhow::bail;
 use primacy_core::policy::etcd::damage::Exits;
 use primacy_core::policy::etcd::membership::{Change, Identity, Local, Obstacle, Start};
-use primacy_core::policy::etcd::recovery::{Relation, Verdict};
+use primacy_core::policy::etcd::recovery::{Activity, Relation, Verdict};
 use std::ops::ControlFlow::{self, Break, Continue};
 use std::time::Duration;
 use tokio::time::sleep;
@@ -38,7 +40,7 @@ impl Supervisor<'_> {
         tracing::info!(pid = process.pid.as_raw_nonzero(), "etcd is already running");
         self.running = Some(running.timeouts());
         self.has_old_address = running.peer_url() != wanted.peer_url();
-        self.quorum_seen_at = Some(now());
+        self.activity.set(Activity::working(now()));
         Ok(Some(process))
     }
 
@@ -90,7 +92,7 @@ impl Supervisor<'_> {
         // A host that returns must not miss a recovery that has happened meanwhile.
         let brief = if self.outputs.ready.is_some() { brief.max(TIMEOUT / 2) } else { brief };
         let timeout = if has_data && is_hurried { brief } else { TIMEOUT };
-        let rival = rivals::find(self.local, self.roster(), timeout);
+        let rival = rivals::find(self.local, self.roster(), false, timeout);
         let (seen, rival) = tokio::join!(self.observe(timeout), rival);
         if self.roster().is_some() {
             if let Some(pause) = self.give_way(&seen, rival).await? {
@@ -131,14 +133,21 @@ impl Supervisor<'_> {
         let successor = seen.replacement().await.map(|answer| (Relation::Successor, answer.clone()));
         let rival = self.recovered().and_then(|recovered| recovered.rival);
         if let Some((relation, other)) = successor.or(found) {
-            match self.meet(relation, &other) {
+            match self.meet(relation, &other).await {
                 Verdict::Join => {
                     self.switch_cluster(&other).inspect_err(|_| {
                         self.outputs.is_replaced.send_replace(true);
                     })?;
                     return Ok(Some(Duration::ZERO));
                 }
-                Verdict::Suspend if rival.is_none() => return self.suspend(&other).map(|()| Some(INTERVAL)),
+                Verdict::Suspend if rival.is_some() => {
+                    if rate_limit::is_due("etcd split") {
+                        self.note_split(&other.admin.endpoint().to_string(), self.local.name()).await;
+                    }
+                }
+                Verdict::Suspend if rivals::has_primary(self.local, &other, INTERVAL).await => {
+                    return self.suspend(&other).map(|()| Some(Duration::ZERO));
+                }
                 _ => {}
             }
         }
@@ -165,7 +174,7 @@ impl Supervisor<'_> {
                     self.local.set_data_aside()?;
                     return Ok(Continue(Duration::ZERO));
                 }
-                if self.recovered().is_some_and(|recovered| !recovered.has_started) {
+                if self.is_unused() {
                     self.update_recovered(|recovered| recovered.has_started = true)?;
                 }
                 return self.spawn(&program, Origin::Existing).map(Break);

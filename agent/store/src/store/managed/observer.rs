@@ -4,10 +4,12 @@ use super::local::LocalEtcd;
 use crate::store::etcd::EtcdClient;
 use crate::store::etcd::health::{alarms, client_endpoint};
 use crate::store::etcd::roster::{Roster, RosterEntry, database_hosts, remembered_endpoints};
+use crate::store::paths::Paths;
 use anyhow::Context;
 use futures_util::future::join_all;
 use primacy_core::policy::etcd::membership::Change;
 use primacy_core::policy::etcd::view::{self, MemberId, View};
+use primacy_core::store::Key;
 use primacy_etcd::{Admin, Client, Endpoint, Instant, Keys, Status};
 use std::time::Duration;
 
@@ -25,8 +27,8 @@ pub(super) struct Observer {
     local: Endpoint,
     peer_url: String,
     configured: Vec<Endpoint>,
-    /// Patroni's `leader` key, which names the PostgreSQL primary.
-    leader_key: String,
+    /// The prefix of the PostgreSQL cluster's keys.
+    prefix: String,
     connections: Vec<Admin>,
     /// Whether to ask the configured endpoints too, which may have left the cluster long ago.
     is_lost: bool,
@@ -45,6 +47,13 @@ impl Answer {
         let read = self.admin.range(Keys::one(replacement_key(id)), Instant::now() + timeout).await;
         Some(!read.ok()?.entries.is_empty())
     }
+
+    /// The revision of the heartbeat of the PostgreSQL cluster at `prefix`; `None` unless this member's cluster has a quorum.
+    pub async fn heartbeat(&self, prefix: &str, timeout: Duration) -> Option<u64> {
+        let key = Paths { prefix: prefix.to_owned() }.of(&Key::Beat);
+        let read = self.admin.range(Keys::one(key), Instant::now() + timeout).await.ok()?;
+        Some(read.entries.first().map_or(0, |entry| entry.mod_revision.unsigned_abs()))
+    }
 }
 
 /// The cluster at one time.
@@ -56,6 +65,8 @@ pub(super) struct Observation {
     pub members: Vec<RosterEntry>,
     /// The name of the PostgreSQL primary.
     pub primary: Option<String>,
+    /// The revision of its heartbeat; `None` without a quorum.
+    pub heartbeat: Option<u64>,
     /// The answers from this cluster.
     pub answers: Vec<Answer>,
     /// The answers from other clusters.
@@ -80,7 +91,7 @@ impl Observer {
             local: local.endpoint()?,
             peer_url: local.peer_url(),
             configured,
-            leader_key: format!("{}leader", local.settings.prefix),
+            prefix: local.settings.prefix.clone(),
             connections: Vec::new(),
             is_lost: false,
         })
@@ -172,9 +183,11 @@ impl Observer {
         let voters =
             answers.iter().filter(|answer| !answer.status.is_learner && answer.status.leader_id.is_some());
         let is_leader = |status: &Status| status.leader_id == Some(status.header.member_id);
-        let Answer { admin, status } =
-            voters.max_by_key(|it| (it.status.raft_term, is_leader(&it.status)))?;
-        let read = admin.range(Keys::one(self.leader_key.clone()), Instant::now() + timeout).await.ok()?;
+        let answer = voters.max_by_key(|it| (it.status.raft_term, is_leader(&it.status)))?;
+        let (Answer { admin, status }, leader_key) = (answer, format!("{}leader", self.prefix));
+        let read = admin.range(Keys::one(leader_key), Instant::now() + timeout);
+        let (read, heartbeat) = tokio::join!(read, answer.heartbeat(&self.prefix, timeout));
+        let read = read.ok()?;
         let members = admin.members(Instant::now() + timeout).await.ok()?;
         // In a later term, the leader in `status` may be wrong.
         (read.header.raft_term == status.raft_term).then_some(())?;
@@ -194,6 +207,7 @@ impl Observer {
         seen.members.sort_by_key(|member| member.id);
         seen.primary = read.entries.first().map(|key| String::from_utf8_lossy(&key.value).into_owned());
         (seen.view.leader, seen.view.term) = (status.leader_id, status.raft_term);
+        seen.heartbeat = heartbeat;
         seen.view.revision = read.header.revision.unsigned_abs();
         Some(())
     }

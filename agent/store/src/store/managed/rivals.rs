@@ -1,24 +1,39 @@
-//! Looks for the cluster that a recovery on this host has assumed to be lost, and for other recoveries from it.
+//! Looks for a recovery from this host's cluster, for the cluster that a recovery on this host has assumed to be lost, and for other
+//! recoveries from that.
 
 use super::local::LocalEtcd;
 use super::observer::{Answer, TIMEOUT};
-use super::supervisor::INTERVAL;
+use crate::host::clock::now;
 use crate::store::etcd::EtcdClient;
-use crate::store::etcd::roster::Roster;
-use futures_util::future::join_all;
-use primacy_core::policy::etcd::recovery::Relation;
+use crate::store::etcd::roster::{Roster, database_hosts};
+use futures_util::StreamExt;
+use futures_util::stream::{self, FuturesUnordered};
+use primacy_core::policy::etcd::recovery::{self, Activity, Relation, RivalHeartbeats, Verdict};
 use primacy_etcd::Instant;
+use std::cell::Cell;
+use std::collections::BTreeSet;
+use std::future::ready;
+use std::pin::pin;
 use std::time::Duration;
 use tokio::sync::watch;
+use tokio::time::sleep;
 
-/// Asks the former members once. Returns one that is part of the quorum of a related cluster.
+/// The time between two searches. They overlap, so that a host which returns is found before it can elect a primary.
+const SEARCH_INTERVAL: Duration = Duration::from_secs(1);
+
+/// The time between two reads of a rival's heartbeat.
+const READ_INTERVAL: Duration = Duration::from_millis(250);
+
+/// Asks the former members once, and with `all_hosts` the present ones too. Returns one that is part of the quorum of a related cluster.
 pub(super) async fn find(
     local: &LocalEtcd,
     roster: Option<Roster>,
+    all_hosts: bool,
     timeout: Duration,
 ) -> Option<(Relation, Answer)> {
     let Roster { cluster_id, members, recovered, .. } = roster?;
-    let (recovered, client) = (recovered?, EtcdClient::for_command(&local.settings).ok()?.etcd);
+    let recovered = recovered.or(all_hosts.then(Default::default))?;
+    let client = EtcdClient::for_command(&local.settings).ok()?.etcd;
     let ask = async |endpoint: &String| {
         let admin = client.admin(&endpoint.parse().ok()?);
         let answer = Answer { status: admin.status(Instant::now() + timeout).await.ok()?, admin };
@@ -33,21 +48,49 @@ pub(super) async fn find(
         }
         None
     };
-    let is_absent =
-        |endpoint: &&String| members.iter().all(|member| member.endpoint.as_ref() != Some(*endpoint));
-    join_all(recovered.former.keys().filter(is_absent).map(ask)).await.into_iter().flatten().next()
+    let present: BTreeSet<_> = members.into_iter().filter_map(|member| member.endpoint).collect();
+    let mut endpoints: BTreeSet<_> =
+        recovered.former.keys().filter(|it| !present.contains(*it)).cloned().collect();
+    if all_hosts {
+        endpoints.extend(present.into_iter().chain(database_hosts(&local.settings).into_keys()));
+    }
+    endpoints.iter().map(ask).collect::<FuturesUnordered<_>>().filter_map(ready).next().await
 }
 
-/// Completes once a rival is found, to which a running cluster always gives way. This is separate from the observations, which lost hosts would slow down for good.
-pub(super) async fn watch(local: &LocalEtcd, roster: watch::Receiver<Option<Roster>>) -> Answer {
-    loop {
-        let Some(current) = roster.borrow().clone().filter(|roster| roster.recovered.is_some()) else {
-            break;
-        };
-        if let Some((Relation::Rival, answer)) = find(local, Some(current), TIMEOUT).await {
-            return answer;
+/// Whether the cluster of `rival` has a primary. The answer is no once it loses its quorum, or after `patience` without a heartbeat.
+pub(super) async fn has_primary(local: &LocalEtcd, rival: &Answer, patience: Duration) -> bool {
+    let (mut heartbeats, began) = (RivalHeartbeats::default(), Instant::now());
+    while let Some(revision) = rival.heartbeat(&local.settings.prefix, TIMEOUT).await {
+        if heartbeats.observe(now(), revision) {
+            return true;
         }
-        tokio::time::sleep(INTERVAL).await;
+        if began.elapsed() >= patience.saturating_mul(if heartbeats.has_changed() { 4 } else { 1 }) {
+            break;
+        }
+        sleep(READ_INTERVAL).await;
     }
-    std::future::pending().await
+    false
+}
+
+/// Completes once a cluster is found to which the running one gives way. This is separate from the observations, which lost hosts
+/// slow down.
+pub(super) async fn watch(
+    local: &LocalEtcd,
+    roster: watch::Receiver<Option<Roster>>,
+    activity: &Cell<Activity>,
+) -> (Relation, Answer) {
+    let yields =
+        || recovery::meet(Relation::Successor, activity.get().since_quorum(now()), false) == Verdict::Join;
+    let search = async |()| {
+        let current = roster.borrow().clone();
+        match find(local, current, yields(), TIMEOUT).await? {
+            (Relation::Rival, rival) => {
+                has_primary(local, &rival, TIMEOUT * 10).await.then_some((Relation::Rival, rival))
+            }
+            successor => yields().then_some(successor),
+        }
+    };
+    let ticks = stream::repeat(()).then(|()| sleep(SEARCH_INTERVAL));
+    let searches = ticks.map(search).buffer_unordered(8).filter_map(ready);
+    pin!(searches).next().await.expect("the ticks do not end")
 }

@@ -1,19 +1,21 @@
 //! The supervisor's state, and the steps that it takes whether or not etcd is running.
 
 use super::local::LocalEtcd;
-use super::observer::{Answer, Observation, Observer};
+use super::observer::{Answer, Observation, Observer, TIMEOUT, replacement_key};
 use super::snapshots;
 use crate::host::clock::{duration, now};
 use crate::status::etcd::EtcdReport;
-use crate::store::etcd::last_used_cluster_id;
 use crate::store::etcd::roster::{Recovered, Roster, RosterEntry};
-use crate::telemetry::rate_limit::LogRateLimiter;
-use primacy_core::Time;
+use crate::store::etcd::{EtcdClient, last_used_cluster_id};
+use crate::store::split::{self, HINT as TWO_CLUSTERS_HINT};
+use crate::telemetry::rate_limit::{self, LogRateLimiter};
+use anyhow::Context as _;
 use primacy_core::policy::etcd::damage::Exits;
 use primacy_core::policy::etcd::membership::{self, Change, Membership};
-use primacy_core::policy::etcd::recovery::{self, Relation, Verdict};
+use primacy_core::policy::etcd::recovery::{self, Activity, Relation, Verdict};
 use primacy_core::policy::etcd::timing::{Timeouts, Tuner};
-use std::cell::RefCell;
+use primacy_etcd::{Instant, Keys};
+use std::cell::{Cell, RefCell};
 use std::time::Duration;
 use tokio::sync::{oneshot, watch};
 
@@ -22,10 +24,6 @@ pub(super) const INTERVAL: Duration = Duration::from_secs(2);
 
 /// The time between two observations while a member is joining or starting.
 pub(super) const SHORT_INTERVAL: Duration = Duration::from_millis(300);
-
-/// The end of a message about two clusters that have met.
-pub(super) const TWO_CLUSTERS_HINT: &str =
-    "see \"Two clusters after a recovery\" in docs/operations/managed-etcd.md";
 
 /// The channels from the supervisor to the agent.
 #[derive(Default)]
@@ -53,8 +51,7 @@ pub(super) struct Supervisor<'a> {
     pub exits: Exits,
     /// Whether etcd has run on an empty directory since the last start of the member.
     pub has_passed_trial: bool,
-    /// When the cluster was last seen, or assumed, to have a quorum.
-    pub quorum_seen_at: Option<Time>,
+    pub activity: &'a Cell<Activity>,
     /// Whether the roster differs from its file, because a write has failed.
     pub is_roster_unsaved: bool,
     pub change_failures: LogRateLimiter,
@@ -83,7 +80,9 @@ impl Supervisor<'_> {
     /// Observes the cluster, and publishes the result.
     pub async fn observe(&mut self, timeout: Duration) -> Observation {
         let seen = self.observer.observe(self.roster().as_ref(), timeout).await;
-        self.quorum_seen_at = seen.view.leader.map(|_| now()).or(self.quorum_seen_at);
+        let mut activity = self.activity.get();
+        activity.observe(now(), seen.heartbeat);
+        self.activity.set(activity);
         let me = self.outputs.roster.borrow().as_ref().and_then(|roster| roster.member_id);
         let (view, tuner) = (&seen.view, self.tuner.borrow());
         let member = seen.local_id.or(me).and_then(|id| view.member(id));
@@ -158,24 +157,49 @@ impl Supervisor<'_> {
     }
 
     /// Decides what to do about the cluster of `other`, and reports a refusal.
-    pub fn meet(&self, relation: Relation, other: &Answer) -> Verdict {
-        let is_unused = self.recovered().is_some_and(|recovered| !recovered.has_started);
-        let verdict = recovery::meet(relation, self.quorum_seen_at.map(|at| now().since(at)), is_unused);
-        if verdict == Verdict::Refuse {
-            self.report_problem(&format!(
-                "refusing to join the etcd cluster that `primacy etcd recover` has created at {}, because this cluster \
-                 has a quorum; {TWO_CLUSTERS_HINT}",
-                other.admin.endpoint()
-            ));
+    pub async fn meet(&self, relation: Relation, other: &Answer) -> Verdict {
+        let verdict = recovery::meet(relation, self.activity.get().since_quorum(now()), self.is_unused());
+        let endpoint = other.admin.endpoint();
+        if verdict == Verdict::Refuse && rate_limit::is_due("etcd refusal") {
+            tracing::error!(
+                "refusing to join the etcd cluster that `primacy etcd recover` has created at {endpoint}, because this \
+                 cluster has a quorum and has had a primary; {TWO_CLUSTERS_HINT}"
+            );
+            self.note_split(&endpoint.to_string(), self.local.name()).await;
+            let key = Keys::one(replacement_key(self.roster().unwrap_or_default().cluster_id));
+            let recovered_by = other.admin.range(key, Instant::now() + TIMEOUT).await;
+            for entry in recovered_by.map(|read| read.entries).unwrap_or_default() {
+                self.note_split(
+                    &self.local.config.client.to_string(),
+                    &String::from_utf8_lossy(&entry.value),
+                )
+                .await;
+            }
         }
         verdict
+    }
+
+    /// Whether this host has recovered its cluster, and has not started it yet.
+    pub fn is_unused(&self) -> bool {
+        self.recovered().is_some_and(|recovered| !recovered.has_started)
+    }
+
+    /// Tells the cluster at `endpoint` that member `name` has run in another one.
+    pub async fn note_split(&self, endpoint: &str, name: &str) {
+        let write = async {
+            let crate::config::Endpoint { address, .. } = endpoint.parse().ok().context("invalid address")?;
+            anyhow::Ok(split::note(&EtcdClient::for_endpoint(&self.local.settings, &address)?, name).await?)
+        };
+        if let Err(error) = write.await {
+            tracing::warn!(endpoint, %error, "could not record in etcd that two clusters have run");
+        }
     }
 
     /// Keeps the local etcd stopped from now on, and restarts the agent, which stops PostgreSQL. etcd must be stopped.
     pub fn suspend(&mut self, rival: &Answer) -> anyhow::Result<()> {
         tracing::error!(
             endpoint = %rival.admin.endpoint(),
-            "another etcd cluster of these hosts has a quorum, so the one that was recovered on this host stops; \
+            "another etcd cluster of these hosts has a primary, so the one that was recovered on this host stops; \
              {TWO_CLUSTERS_HINT}"
         );
         let saved = self.update_recovered(|recovered| recovered.rival = Some(rival.status.header.cluster_id));
@@ -186,7 +210,7 @@ impl Supervisor<'_> {
     /// Abandons the local data for the cluster of `replacement`. etcd must be stopped.
     pub fn switch_cluster(&mut self, replacement: &Answer) -> anyhow::Result<()> {
         let (header, endpoint) = (replacement.status.header, replacement.admin.endpoint().to_string());
-        if self.recovered().is_some_and(|recovered| !recovered.has_started) {
+        if self.is_unused() {
             tracing::warn!(%endpoint, "another etcd cluster of these hosts has a quorum; joining it instead of starting the recovered one");
         } else {
             tracing::warn!(%endpoint, "primacy etcd recover has replaced this member's etcd cluster; joining the new one");

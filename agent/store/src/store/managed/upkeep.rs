@@ -71,10 +71,14 @@ impl<'a> Upkeep<'a> {
         loop {
             let process = self.supervisor.launch(delay > RESTART_DELAY.0).await?;
             let started = Instant::now();
-            let rival = rivals::watch(self.supervisor.local, self.supervisor.outputs.roster.subscribe());
+            let Supervisor { local, activity, .. } = self.supervisor;
+            let other = rivals::watch(local, self.supervisor.outputs.roster.subscribe(), activity);
             let ended = tokio::select! {
                 exit = process.exited() => Err(exit),
-                rival = rival => Ok(Stop::Suspended(Box::new(rival))),
+                (relation, other) = other => Ok(match relation {
+                    Relation::Successor => Stop::Replaced(Box::new(other)),
+                    _ => Stop::Suspended(Box::new(other)),
+                }),
                 () = super::restart::requested(process.pid) => Ok(Stop::Restart),
                 stop = self.tend() => Ok(stop),
             };
@@ -137,7 +141,7 @@ impl<'a> Upkeep<'a> {
             }
             let seen = self.supervisor.observe(TIMEOUT).await;
             if let Some(replacement) = seen.replacement().await
-                && self.supervisor.meet(Relation::Successor, replacement) == Verdict::Join
+                && self.supervisor.meet(Relation::Successor, replacement).await == Verdict::Join
             {
                 return Stop::Replaced(Box::new(replacement.clone()));
             }

@@ -1,0 +1,40 @@
+//! The members that have run in another etcd cluster beside this one, after `primacy etcd recover`.
+//!
+//! Both sides may have accepted writes, so such a member can hold the only copy of some commits. Its note lasts until its agent
+//! registers in this cluster, or until `primacy forget`.
+
+use super::backend::{Backend, StoreError, Write};
+use super::etcd::roster::Roster;
+use super::hosts::REQUEST_TIMEOUT;
+use crate::config::Settings;
+use crate::status::Notes;
+use primacy_postgres::format;
+use serde_json::json;
+
+/// The end of a message about two clusters that have met.
+pub const HINT: &str = "see \"Two clusters after a recovery\" in docs/operations/managed-etcd.md";
+
+/// What is known of such a member.
+pub const FINDING: &str = "it has run in a second cluster since `primacy etcd recover`. Both sides have accepted writes, so \
+                           its data directory may hold the only copy of some commits";
+
+pub(super) fn key(store: &impl Backend, name: &str) -> String {
+    store.paths().note(&format!("split/{name}"))
+}
+
+pub(super) async fn note(store: &impl Backend, name: &str) -> Result<(), StoreError> {
+    let value = format::encode(&json!({ "name": name })).expect("the note is a JSON object");
+    store
+        .compare_and_swap(Vec::new(), vec![Write::Put(key(store, name), value)], REQUEST_TIMEOUT)
+        .await
+        .map(drop)
+}
+
+/// The members that `notes` name, and this one if its recovered cluster has been stopped.
+pub fn members(settings: &Settings, notes: Option<&Notes>) -> Vec<String> {
+    let noted = notes.into_iter().flat_map(Notes::keys).filter_map(|key| key.strip_prefix("split/"));
+    let is_stopped =
+        Roster::last_known(settings).is_some_and(|it| it.recovered.is_some_and(|it| it.rival.is_some()));
+    let own = is_stopped.then(|| settings.name.as_str());
+    noted.filter(|name| Some(*name) != own).chain(own).map(str::to_owned).collect()
+}
