@@ -16,6 +16,10 @@ pub(crate) fn begin(state: &mut State, out: &mut Output, reason: DemotionReason)
         state.election.note_promotion_failed(out.now, state.settings.config());
     }
     let is_planned = matches!(reason, DemotionReason::HandOver(_) | DemotionReason::Exit);
+    if is_planned && state.local.is_writable() {
+        // A failed checkpoint must not delay the shutdown. The server could count as hung by then, and be killed.
+        state.operations.end_delay(out.now);
+    }
     state.role.begin_demotion(reason, is_planned && !state.lease.is_standby());
     stop_postgres(state, out);
 }

@@ -96,6 +96,10 @@ impl OperationRunner {
         self.retry_at = time;
     }
 
+    pub fn end_delay(&mut self, now: Time) {
+        self.retry_at = self.retry_at.min(now);
+    }
+
     pub fn note_success(&mut self, op: &Op) {
         self.failing.take_if(|failing| failing.op == *op);
     }

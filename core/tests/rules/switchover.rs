@@ -340,9 +340,7 @@ fn failed_checkpoint_does_not_abort_switchover() {
     a.fail(&checkpoint, Failure::TimedOut);
     assert_eq!(a.role(), "leaving");
     assert!(a.take_events().contains(&Event::HandsOver { to: Some("b".into()) }));
-    assert_eq!(a.op(), None, "the retry delay applies");
-    a.pass_retry_delay();
-    assert_eq!(a.op(), Some(&Op::Stop));
+    assert_eq!(a.op(), Some(&Op::Stop), "no retry delay applies");
 }
 
 #[test]
