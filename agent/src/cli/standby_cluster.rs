@@ -12,6 +12,7 @@ use crate::control::stopped_demotion::{self, Request};
 use crate::instance::offline;
 use crate::instance::other_site::{self, OtherSite, Server};
 use crate::peer::contact::{Contact, Contacts};
+use crate::store::directory::{ARCHIVER_TIMEOUT, Member};
 use crate::store::snapshot::Snapshot;
 use primacy_core::instance::Data;
 use primacy_core::policy::standby_cluster::{has_written, is_standby_cluster};
@@ -44,6 +45,12 @@ pub async fn promote(args: &PromoteArgs) -> Result<(), Failure> {
     }
     store(args, &settings, Value::Null).await?;
     let (leader, end) = wait_for_leader(&settings, false, args).await?;
+    let deadline = Instant::now() + ARCHIVER_TIMEOUT;
+    let is_held =
+        |snapshot: Snapshot| snapshot.contents.members.get(&leader).is_some_and(Member::awaits_archiver);
+    while Instant::now() < deadline && read_cluster(&settings).await.is_ok_and(is_held) {
+        sleep(POLL_INTERVAL).await;
+    }
     print_line(&format!("the cluster is promoted: {leader} is the primary{end}"))?;
     print_line(
         "the other site is not fenced: unless it is demoted or stays stopped, both sites accept writes",

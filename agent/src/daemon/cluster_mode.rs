@@ -29,6 +29,8 @@ pub(super) fn options(
     // The directory has the configuration once the node has a lease record.
     options.awaits_configuration =
         status.demotion_pending || node.is_none_or(|node| node.view().reign.is_none());
+    // `demote-cluster` is the request that this site waits for.
+    options.awaits_configuration |= status.promoted_site.is_some() && !options.standby_cluster;
     options.archived_timeline = status.archived_timeline;
     options
 }

@@ -92,6 +92,15 @@ impl History {
         (*timeline > number && standby_cluster::is_promotion(fork.epoch, *timeline)).then_some(*timeline)
     }
 
+    /// The last timeline that the promotion of a standby cluster has begun. Repeated rebuilds skip as many numbers, so a promotion can
+    /// be recognized only after the last one.
+    fn last_promotion(&self) -> Option<Epoch> {
+        let is_promoted = |(timeline, fork): &&(Epoch, Position)| {
+            *timeline > self.rebuilt && standby_cluster::is_promotion(fork.epoch.max(self.rebuilt), *timeline)
+        };
+        self.steps.iter().rfind(is_promoted).map(|(timeline, _)| *timeline)
+    }
+
     /// Whether `timeline` is part of this history, and no promotion of a standby cluster has followed it.
     pub fn has_since_promotion(&self, timeline: Epoch) -> bool {
         let mut later = self.steps.iter().filter(|(epoch, _)| *epoch > timeline);
@@ -158,7 +167,7 @@ impl Ledger {
         // The first timeline has no history file.
         merged.accepted = Some(timeline).filter(|timeline| *timeline == Epoch(1));
         // The ledgers usually name the same timeline.
-        let (mut last, mut highest) = (None, None);
+        let (mut last, mut highest, promoted) = (None, None, history.last_promotion());
         // A timeline that this history has left out proves nothing, because its leader has checked only the ancestors of that branch.
         let carried = |accepted: Epoch| {
             if accepted > timeline || history.begin(accepted).is_some() { accepted } else { Epoch(1) }
@@ -182,7 +191,9 @@ impl Ledger {
                 merged.segments.insert(range.start..range.end.min(shared));
             }
             merged.histories = merged.histories.max(ledger.histories.min(timeline));
-            merged.since = merged.since.into_iter().chain(ledger.since).min();
+            // The other site has archived the WAL between this cluster's demotion and its next promotion.
+            let since = ledger.since.filter(|_| Some(common) >= promoted);
+            merged.since = merged.since.into_iter().chain(since).min();
         }
         // A restored or rebuilt store may not know a ledger's timeline. That must neither raise doubts about it nor end those about
         // later ones. The record is carried on, because a member with that timeline may still be elected.
@@ -221,6 +232,12 @@ impl Ledger {
     /// `latest` then finds it.
     pub fn may_open(&self, timeline: Epoch) -> bool {
         self.histories.0.max(1).saturating_add(1) >= timeline.0
+    }
+
+    /// Whether PostgreSQL may start archiving although the placeholders of a promoted standby cluster are pending. They can take minutes,
+    /// just after the loss of a site. Until then `latest` ends before the promotion, as it would if the WAL were not archived at all.
+    pub fn may_open_early(&self, history: &History) -> bool {
+        history.last_promotion() > Some(self.histories) && self.is_accepted(history.timeline)
     }
 
     /// The segments before the last archived one that are neither archived nor `held` by a member.

@@ -13,3 +13,4 @@ pub mod reservation;
 pub mod retry;
 pub mod signals;
 pub mod standby_cluster;
+mod startup;

@@ -13,6 +13,7 @@ use crate::types::{DataDirId, Epoch, Name, Nonce, Position};
 use alloc::collections::btree_map::Range;
 use alloc::vec::Vec;
 
+pub use super::startup::Startup;
 pub use crate::protocol::operation::REMOTE;
 
 /// Whether the store describes a standby cluster.

@@ -128,6 +128,8 @@ impl Member {
             true
         } else if self.ledger.may_open(history.timeline()) {
             self.run_archiver(data, history, repository)
+        } else if self.ledger.may_open_early(history) && self.archive_segment(history, repository) {
+            true
         } else {
             self.archive_history(node.view(), history, repository);
             true
@@ -151,6 +153,11 @@ impl Member {
             self.ledger.histories = timeline;
             return true;
         }
+        self.archive_segment(history, repository)
+    }
+
+    fn archive_segment(&mut self, history: &History, repository: &mut Repository) -> bool {
+        let timeline = history.timeline();
         let Some(file) = self.unarchived(history).find(|file| file.timeline.epoch == timeline) else {
             return false;
         };

@@ -12,6 +12,7 @@ use crate::world::event::{HostId, Site};
 use member::Member;
 use primacy_core::archive::{History, Ledger, RESERVATION};
 use primacy_core::event::NeedsOperator;
+use primacy_core::policy::standby_cluster::is_promotion;
 use primacy_core::store::View;
 use primacy_core::{Epoch, Node};
 use repository::{File, Repository, SEGMENT, history_file};
@@ -183,6 +184,16 @@ impl Archive {
         progress | member.archive_pending(node, &history, &others, &mut self.repository)
     }
 
+    /// Whether the newest WAL follows the promotion of a standby cluster that `latest` does not reach yet. [`Archive::restore`] checks
+    /// that it does in the end.
+    fn awaits_placeholders(&self, world: &World) -> bool {
+        let (latest, newest) = (self.repository.latest(), self.repository.newest_wal());
+        let parents = self.repository.history(newest).unwrap_or_default().iter().map(|fork| fork.epoch);
+        let mut steps = parents.clone().zip(parents.skip(1).chain([newest]));
+        world.setup.remote_site().is_some()
+            && steps.any(|(parent, child)| latest < child && is_promotion(parent, child))
+    }
+
     /// Checks that a restore's default target is a real timeline, no older than any archived WAL, and that no WAL has joined a
     /// restore drill's.
     fn check_target(&self, world: &World) -> Result<(), String> {
@@ -194,7 +205,10 @@ impl Archive {
                 "segment {} of timeline {} is archived, although the archive has a restore drill's timeline {drill}",
                 file.segment, file.timeline.epoch
             ))
-        } else if latest < newest && self.repository.vacated != Some(latest.next()) {
+        } else if latest < newest
+            && self.repository.vacated != Some(latest.next())
+            && !self.awaits_placeholders(world)
+        {
             Err(format!("a restore ends on timeline {latest}, but commits of timeline {newest} are archived"))
         } else if !world.record.promotions.contains_key(&latest) && !self.repository.is_foreign(latest) {
             Err(format!("a restore targets timeline {latest}, which is a placeholder"))

@@ -6,6 +6,7 @@ use anyhow::{Result, ensure};
 use serde_json::json;
 
 use super::harness::{Case, Cluster, Node, Signal, TIMEOUT, Target, wait_until};
+use super::procedures::{sites, upgrade};
 use crate::analysis;
 use crate::client::Clients;
 use crate::network::CLIENT;
@@ -17,7 +18,10 @@ pub const CASES: &[Case] = &[
     Case::full("upgrade-rolling", rolling),
     Case::full("upgrade-paused", |cluster| paused(cluster, released::FIRST)),
     Case::full("upgrade-paused-127d6a4e", |cluster| paused(cluster, released::SECOND)),
-    Case::full("upgrade-live-127d6a4e", super::procedures::upgrade::from_second_release),
+    Case::full("upgrade-paused-86845c0c", |cluster| paused(cluster, released::THIRD)),
+    Case::full("upgrade-live-127d6a4e", |cluster| upgrade::from_release(cluster, released::SECOND)),
+    Case::full("upgrade-live-86845c0c", |cluster| upgrade::from_release(cluster, released::THIRD)),
+    Case::full("upgrade-sites-86845c0c", sites::upgrade),
 ];
 
 /// The lease duration in seconds.
@@ -82,7 +86,11 @@ fn paused(cluster: &Cluster, release: Release) -> Result<()> {
         assert_eq!(cluster.wait_healthy()?, *leader);
         assert_eq!(postmasters()?, before);
         let explained = leader.cli(&["explain"])?.checked()?;
-        assert!(explained.contains("primary") && !explained.contains("unreadable"), "{explained}");
+        // An older `explain` skips the journal entries that it does not know.
+        assert!(
+            explained.contains("primary") && !(upgrade && explained.contains("unreadable")),
+            "{explained}"
+        );
         cluster.switchover(leader, standby)?;
         cluster.wait_healthy()?;
     }

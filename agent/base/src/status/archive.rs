@@ -2,7 +2,23 @@
 
 use crate::host::clock::unix_seconds;
 use primacy_core::archive::{Ledger, Segments};
+use primacy_core::{Epoch, Position};
 use serde::{Deserialize, Serialize};
+
+/// The field of a new primary's member key that is set while its `archive_command` is still empty.
+pub const HELD_FIELD: &str = "archiver_held";
+
+/// The field of a primary's member key with the [`PromotedSite`] to which it is about to give way.
+pub const PROMOTED_SITE_FIELD: &str = "promoted_site";
+
+/// Another site's promotion, as the archive shows it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct PromotedSite {
+    /// The timeline that it has begun.
+    pub timeline: Epoch,
+    /// The switch point.
+    pub fork: Position,
+}
 
 /// The field `archive` of the member key.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]

@@ -121,6 +121,10 @@ topics! {
     archive: Option<ArchiveStatus>,
     /// Archiver: the highest timeline that this member has found in the archive.
     archived_timeline: Epoch,
+    /// Archiver: the last timeline for which it has enabled PostgreSQL's archiver.
+    archiver_opened: Epoch,
+    /// Archiver: the site that was promoted while this one was down. This member stays out of elections.
+    promoted_site: Option<archive::PromotedSite>,
     /// PostgreSQL reloader: its last query for parameters that need a restart; `None` before the first one.
     pending: Option<PendingRestart>,
     /// Restart scheduler: the scheduled restart, until it starts.

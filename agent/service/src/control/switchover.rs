@@ -60,7 +60,12 @@ pub async fn execute(
         return Answer::new(StatusCode::PRECONDITION_FAILED, "leader name does not match");
     }
     match status.command(Command::Switchover { to: candidate.map(Name::from) }).await {
-        Some(reply) => answer(&reply, leader, candidate, requested),
+        Some(reply) => {
+            if let Reply::SwitchedTo(name) = &reply {
+                directory.wait_for_archiver(name.as_str()).await;
+            }
+            answer(&reply, leader, candidate, requested)
+        }
         None => Answer::unavailable(Outcome::Failed, "the agent is about to exit"),
     }
 }

@@ -5,6 +5,7 @@ use super::fields::Fields;
 use super::sync_role;
 use crate::config::Settings;
 use crate::host::secret;
+use crate::status::archive::{HELD_FIELD, PROMOTED_SITE_FIELD};
 use crate::status::wait_reason::wait_reason;
 use crate::status::{Overview, SOURCE_ADDRESSES_FIELD};
 use crate::store::directory::{Member, WAITS_WITH_DATA_FIELD};
@@ -72,6 +73,10 @@ pub fn member(snapshot: &Overview, settings: &Settings, now: Time) -> Member {
     more.optional("waits", snapshot.local_wait());
     more.unless_empty("logical_slots", &snapshot.logical_slots);
     more.optional("archive", snapshot.archive.as_ref());
+    if let Some(node) = snapshot.node.as_ref().filter(|node| node.is_primary(now)) {
+        more.flag(HELD_FIELD, snapshot.archiver_opened != node.view().epoch());
+        more.optional(PROMOTED_SITE_FIELD, snapshot.promoted_site);
+    }
     upstream(&mut more, snapshot);
     let data = snapshot
         .node

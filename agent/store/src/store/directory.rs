@@ -7,6 +7,7 @@ use super::paths::{Meaning, Paths};
 use super::slot_status::SlotStatus;
 use super::switchover::ScheduledSwitchover;
 use crate::config::{Address, Endpoint, Section, StandbyCluster, pause, tags};
+use crate::status::archive::HELD_FIELD;
 use crate::status::routing::MemberUrls;
 use crate::status::upstream::{DELAYED_FIELD, ERROR_FIELD, Following, UPSTREAM_FIELD};
 use crate::status::{Notes, Shared};
@@ -19,10 +20,14 @@ use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::time::Duration;
 use tokio::sync::{Notify, watch};
 
 /// The flag in the key of a member that has a database and needs an operator.
 pub(crate) const WAITS_WITH_DATA_FIELD: &str = "waits_with_data";
+
+/// How long a command that has changed the primary waits for it to enable archiving.
+pub const ARCHIVER_TIMEOUT: Duration = Duration::from_secs(8);
 
 /// A shared handle to the cache, which the store's watch keeps current.
 #[derive(Clone, Debug, Default)]
@@ -109,6 +114,13 @@ impl Member {
         self.more.get(field).and_then(Value::as_str)
     }
 
+    /// Whether this new leader is about to enable archiving. Backup tools refuse a server whose `archive_command` is still empty.
+    pub fn awaits_archiver(&self) -> bool {
+        let is_failing = self.more.get("archive").is_some_and(|archive| archive["error"].is_string());
+        !["primary", "standby_leader"].contains(&self.role.as_str())
+            || self.more.contains_key(HELD_FIELD) && !is_failing
+    }
+
     /// The member's place in the replication tree.
     pub fn as_report(&self) -> Report {
         let tag = |name: &str| self.more.get("tags").map_or(&Value::Null, |tags| &tags[name]);
@@ -159,6 +171,16 @@ impl Directory {
         if before.switchover != after.switchover {
             self.switchover_changed.notify_one();
         }
+    }
+
+    /// Waits, for a few seconds at most, until a backup of the new leader `name` can start.
+    pub async fn wait_for_archiver(&self, name: &str) {
+        let ready = async {
+            while self.get().members.get(name).is_some_and(Member::awaits_archiver) {
+                tokio::time::sleep(Duration::from_millis(20)).await;
+            }
+        };
+        tokio::time::timeout(ARCHIVER_TIMEOUT, ready).await.unwrap_or_default();
     }
 
     /// Records that the store has answered.

@@ -5,7 +5,6 @@
 //! and a timeline without that record counts as doubtful.
 
 use super::{History, Ledger};
-use crate::policy::standby_cluster::is_promotion;
 use crate::types::Epoch;
 use alloc::vec::Vec;
 
@@ -83,12 +82,8 @@ impl Ledger {
         let steps = history.steps.iter().map(|(timeline, fork)| (*timeline, fork.lsn.0));
         let doubtful =
             steps.filter(|step| self.accepted.is_some() && !self.is_accepted(step.0) && is_read(*step));
-        // Timelines before the promotion of a standby cluster are the other site's. Repeated rebuilds skip as many numbers, so a
-        // promotion can be recognized only after the last one.
-        let promoted = history.steps.iter().rfind(|(timeline, fork)| {
-            *timeline > history.rebuilt && is_promotion(fork.epoch.max(history.rebuilt), *timeline)
-        });
-        let first = promoted.map_or(Epoch(0), |(timeline, _)| *timeline);
+        // Timelines before the promotion of a standby cluster are the other site's.
+        let first = history.last_promotion().unwrap_or_default();
         let archived = self.segments.last().map(|last| history.owner(last, size));
         doubtful.map(|(timeline, _)| timeline).filter(|it| *it >= first && Some(*it) > archived).collect()
     }

@@ -124,3 +124,38 @@ fn a_timeline_that_an_older_agent_has_archived_is_not_doubted() {
     ledger.segments.insert(0..7);
     assert_eq!(ledger.unconfirmed(&history, SIZE), [Epoch(60)]);
 }
+
+/// A cluster that wrote timeline 1, was demoted, and is promoted from the other site's timeline 150 to 300.
+fn promoted_again() -> (View, History) {
+    let mut view = View::default();
+    for (epoch, fork) in [(1, at(0, 0)), (150, at(1, 50)), (300, at(150, 90))] {
+        let (epoch, holder, nonce) = (Epoch(epoch), "a".into(), Nonce(epoch.into()));
+        let record = EpochRecord { epoch, holder, nonce, fork: Some(fork), checkpointed: true };
+        view.put(Record::Epoch(record), Revision(1));
+    }
+    let history = History::of(&view, Epoch(300)).unwrap();
+    (view, history)
+}
+
+#[test]
+fn a_promoted_site_archives_wal_before_its_placeholders() {
+    for ((view, history), is_promoted) in [(promoted_again(), true), (cluster(), false)] {
+        let mut ledger = Ledger::merged(&view, &history, SIZE, []);
+        assert!(!ledger.may_open_early(&history), "its own history file comes first");
+        ledger.accept(&history, SIZE, history.timeline());
+        assert_eq!(ledger.may_open_early(&history), is_promoted);
+    }
+}
+
+#[test]
+fn the_wal_of_the_other_site_is_no_gap() {
+    let (view, history) = promoted_again();
+    let first = History::of(&view, Epoch(1)).unwrap();
+    let mut old = Ledger::merged(&view, &first, SIZE, []);
+    old.record(&first, SIZE, Epoch(1), 4, &BTreeSet::new());
+    let mut ledger = Ledger::merged(&view, &history, SIZE, [&old]);
+    ledger.record(&history, SIZE, Epoch(300), 12, &BTreeSet::from([10]));
+    let ledger = Ledger::merged(&view, &history, SIZE, [&old, &ledger]);
+    let gaps = ledger.gaps(&Segments::default());
+    assert_eq!(gaps.ranges().flatten().collect::<Vec<_>>(), [10]);
+}

@@ -71,7 +71,7 @@ pub fn hosts_boot_before_network(cluster: &Cluster) -> Result<()> {
     cluster.lab().set_rules(Vec::new())?;
     [&a, &b].iter().try_for_each(|node| node.wait_log("joining the new one"))?;
     ensure!(cluster.wait_healthy()? == c && !c.log().contains("recovered on this host stops"));
-    site.check_members(&[&a, &b, &c], &Rows::new())
+    site.check_members(&[&a, &b, &c], &Rows::new()).map(drop)
 }
 
 /// The operator chooses a member that is behind, twice.

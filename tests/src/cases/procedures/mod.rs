@@ -17,7 +17,7 @@ mod no_leader;
 mod recreate;
 mod repairs;
 mod rotation;
-mod sites;
+pub(super) mod sites;
 pub(super) mod upgrade;
 
 use super::harness::Case;
@@ -40,8 +40,9 @@ pub const CASES: &[Case] = &[
     Case::full("procedure-switch-sites-archive-only", sites::switch_through_archive),
     Case::full("procedure-site-loss", |cluster| sites::loss(cluster, true)),
     Case::full("procedure-site-loss-no-archive", |cluster| sites::loss(cluster, false)),
-    Case::full("procedure-site-returns-as-primary", |cluster| sites::late_demotion(cluster, false)),
-    Case::full("procedure-site-keeps-running", |cluster| sites::late_demotion(cluster, true)),
+    Case::full("procedure-site-returns-as-primary", |cluster| sites::boots(cluster, true)),
+    Case::full("procedure-site-boots", |cluster| sites::boots(cluster, false)),
+    Case::full("procedure-site-keeps-running", sites::late_demotion),
     Case::full("procedure-site-failback", sites::hasty_failback),
     Case::full("procedure-site-old-snapshot", sites::old_snapshot),
     Case::full("procedure-site-upstream-restored", sites::upstream_restored),

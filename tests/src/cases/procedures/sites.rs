@@ -10,6 +10,7 @@ use super::deployment::{self, Deployment, refused};
 use super::hosts::{erase, stop_with_etcd};
 use super::ledger::{self, Rows};
 use crate::cases::harness::{Cluster, Node, Output, TIMEOUT, wait_for, wait_until};
+use crate::system::released;
 
 /// Two sites that `primacy init` has created.
 struct Sites {
@@ -105,6 +106,12 @@ impl Sites {
     }
 }
 
+fn wait_placeholders(promoted: &Node) -> Result<()> {
+    wait_until("the placeholders are archived", TIMEOUT, || {
+        Ok(promoted.get("/patroni")?.body["archive"]["pending_files"] == 0)
+    })
+}
+
 /// Gives west the passwords of east, and lets each site trust the other's CA.
 fn share_credentials(east: &[Node], west: &Node) -> Result<()> {
     let authority = |node: &Node| fs::read_to_string(node.home().join("tls/ca.crt"));
@@ -168,6 +175,7 @@ pub fn switch(cluster: &Cluster, archives: bool) -> Result<()> {
     Sites::demote(b, &[west])?.checked()?;
     refused(Sites::demote(b, &[west])?, "a standby cluster already")?;
     cli(west, &["promote-cluster", "--force"])?;
+    ensure!(!archives || !west.sql("SHOW archive_command")?.is_empty(), "a backup would fail");
     refused(west.cli(&["promote-cluster", "--force"])?, "not a standby cluster")?;
     drop(client);
     sites.check(&Rows::new())?;
@@ -175,7 +183,11 @@ pub fn switch(cluster: &Cluster, archives: bool) -> Result<()> {
     Sites::demote(west, &[a, b])?.checked()?;
     cli(a, &["promote-cluster", "--force"])?;
     sites.check(&Rows::new())?;
+    let (from, to) = if a.is_ok("/primary") { (a, b) } else { (b, a) };
+    cli(from, &["switchover", "--force"])?;
+    ensure!(!to.sql("SHOW archive_command")?.is_empty(), "a backup would fail");
     for node in [a, b, west] {
+        ensure!(!node.log().contains("is not known to be archived"), "{node:?} has reported a gap");
         ensure!(!node.sh("ls")?.contains("data.aside-"), "{node:?} was re-cloned");
     }
     Ok(())
@@ -259,20 +271,60 @@ pub fn archive_gap(cluster: &Cluster) -> Result<()> {
     sites.deployment.check(&[west], &Rows::new())
 }
 
-/// East is not demoted in time: it `keeps_running`, or returns as a primary. It then changes its primary twice and accepts commits.
-pub fn late_demotion(cluster: &Cluster, keeps_running: bool) -> Result<()> {
+/// East boots after the promotion of west, without a demotion. If it `learns_late`, its archive is unreadable at first.
+pub fn boots(cluster: &Cluster, learns_late: bool) -> Result<()> {
+    let sites = Sites::start(cluster, true)?;
+    let ([a, b], west, archive) = (&sites.east, &sites.west, &sites.deployment.archive);
+    let set_restore = |command: &str| {
+        let setting = format!("postgresql.recovery_conf.restore_command={command}");
+        cli(a, &["edit-config", "--force", "-s", &setting])
+    };
+    if learns_late {
+        set_restore("exit 1")?;
+    }
+    west.wait_sql("SELECT pg_last_wal_replay_lsn() = pg_last_wal_receive_lsn()", "t")?;
+    [b, a].into_iter().try_for_each(Node::crash)?;
+    cli(west, &["promote-cluster", "--accept-loss"])?;
+    sites.deployment.ledger.write(west)?;
+    wait_placeholders(west)?;
+    [a, b].into_iter().try_for_each(Node::start)?;
+    if learns_late {
+        let primary = sites.east_with("/primary")?;
+        set_restore(&archive.restore_command())?;
+        primary.wait_log("stopping the primary and the agent")?;
+        primary.stop()?;
+        primary.start()?;
+    }
+    for node in [a, b] {
+        wait_until(&format!("{node:?} reports the other site"), TIMEOUT, || {
+            Ok(node.get("/patroni")?.text.contains("stays read-only: another site was promoted"))
+        })?;
+    }
+    // An election would have begun within this time.
+    std::thread::sleep(std::time::Duration::from_secs(8));
+    let promotions = |node: &&Node| node.postgres_log().matches("selected new timeline").count();
+    ensure!([a, b].iter().map(promotions).sum::<usize>() == usize::from(learns_late), "east was promoted");
+    ensure!(!a.is_ok("/primary") && !b.is_ok("/primary"), "east is writable");
+    Sites::demote(a, &[west])?.checked()?;
+    for node in [a, b] {
+        wait_until("the archive error ends", TIMEOUT, || {
+            Ok(node.get("/patroni")?.body["archive"]["error"].is_null())
+        })?;
+    }
+    if learns_late { Ok(()) } else { sites.check(&Rows::new()) }
+}
+
+/// East keeps running beside the promoted site. It then changes its primary twice and accepts commits.
+pub fn late_demotion(cluster: &Cluster) -> Result<()> {
     let sites = Sites::start(cluster, true)?;
     let ([a, b], west) = (&sites.east, &sites.west);
-    if !keeps_running {
-        [b, a].into_iter().try_for_each(Node::crash)?;
-    }
     let said = cli(west, &["promote-cluster", "--accept-loss"])?;
-    ensure!(said.contains("is still a writable primary") == keeps_running, "{said}");
+    ensure!(said.contains("is still a writable primary"), "{said}");
     sites.deployment.ledger.write(west)?;
     sites.deployment.archive.flush(west, TIMEOUT)?;
+    wait_placeholders(west)?;
     let archived = sites.deployment.archive.files();
 
-    [a, b].into_iter().try_for_each(Node::start)?;
     for _ in 0..2 {
         let primary = sites.east_with("/primary")?;
         let standby = if primary == *a { b } else { a };
@@ -296,6 +348,24 @@ pub fn late_demotion(cluster: &Cluster, keeps_running: bool) -> Result<()> {
     let files = &sites.deployment.archive.files() - &archived;
     ensure!(files.iter().find(is_foreign).is_none(), "east has archived its own timelines: {files:?}");
     Ok(())
+}
+
+/// The third release switches the sites. They are then upgraded, and switch back.
+pub fn upgrade(cluster: &Cluster) -> Result<()> {
+    let old = released::THIRD.agent()?;
+    cluster.nodes::<3>().iter().try_for_each(|node| node.install_agent(&old))?;
+    let sites = Sites::start(cluster, true)?;
+    let ([a, b], west) = (&sites.east, &sites.west);
+    Sites::demote(a, &[west])?.checked()?;
+    cli(west, &["promote-cluster", "--force"])?;
+    sites.check(&Rows::new())?;
+    [a, b, west].into_iter().try_for_each(|node| super::upgrade::replace_agent(node, None))?;
+    west.stop()?;
+    west.start()?;
+    sites.check(&Rows::new())?;
+    Sites::demote(west, &[a, b])?.checked()?;
+    cli(a, &["promote-cluster", "--force"])?;
+    sites.check(&Rows::new())
 }
 
 /// After "Switching sites", east's two hosts recover etcd from a snapshot that is older than the demotion.

@@ -1,4 +1,4 @@
-//! Upgrades a cluster that the second released agent has created with `init`.
+//! Upgrades a cluster that a released agent has created with `init`.
 
 use anyhow::{Result, ensure};
 use serde_json::json;
@@ -6,14 +6,14 @@ use serde_json::json;
 use super::deployment::{self, Deployment};
 use super::ledger::Rows;
 use crate::cases::harness::{Cluster, Node, TIMEOUT, wait_until};
-use crate::system::released;
+use crate::system::released::Release;
 
 const SLOT_RECORD: &str = "SELECT setting FROM pg_db_role_setting, unnest(setconfig) setting WHERE setting LIKE 'primacy.logical_slots=%'";
 
 /// Managed etcd, the CA, a token, a logical slot, the archive and the journals stay in use through live upgrades, role
 /// changes in a mixed cluster, and a downgrade.
-pub fn from_second_release(cluster: &Cluster) -> Result<()> {
-    let old = released::SECOND.agent()?;
+pub fn from_release(cluster: &Cluster, release: Release) -> Result<()> {
+    let old = release.agent()?;
     let [_, _, c] = cluster.nodes();
     cluster.nodes::<2>().iter().try_for_each(|node| node.install_agent(&old))?;
     let (site, [a, b]) = Deployment::start(cluster)?;
@@ -60,7 +60,7 @@ pub fn from_second_release(cluster: &Cluster) -> Result<()> {
 }
 
 /// A live upgrade to the tested agent, or a live downgrade to `executable`.
-fn replace_agent(node: &Node, executable: Option<&std::path::Path>) -> Result<()> {
+pub(super) fn replace_agent(node: &Node, executable: Option<&std::path::Path>) -> Result<()> {
     let before = node.processes()?;
     executable.map_or_else(|| node.install_tested_agent(), |it| node.install_agent(it))?;
     let output = node.cli(&["upgrade"])?.checked()?;

@@ -31,7 +31,7 @@ pub const SECOND: Release =
     Release { commit: "127d6a4e", variable: "PRIMACY_LAB_RELEASED_127D6A4E", newest_postgres: 18 };
 
 /// The first release with `Node::step` and PostgreSQL 19.
-pub(crate) const THIRD: Release =
+pub const THIRD: Release =
     Release { commit: "86845c0c", variable: "PRIMACY_LAB_RELEASED_86845C0C", newest_postgres: 19 };
 
 /// The agent of [`FIRST`].

@@ -4,7 +4,7 @@ use super::state::State;
 use super::survey::{self, Survey};
 use crate::host::clock::tick;
 use crate::instance::context::Context;
-use crate::status::archive::ArchiveStatus;
+use crate::status::archive::{ArchiveStatus, PromotedSite};
 use crate::status::{Shared, StatusHandle};
 use crate::store::directory::Directory;
 use primacy_core::{Epoch, Name};
@@ -35,6 +35,9 @@ pub struct Archiver {
     pub(super) directory: Directory,
     pub(super) published: Shared<Option<ArchiveStatus>>,
     pub(super) archived_timeline: Shared<Epoch>,
+    /// The last timeline for which PostgreSQL's archiver was enabled.
+    opened: Shared<Epoch>,
+    pub(super) promoted_site: Shared<Option<PromotedSite>>,
     state: Arc<Mutex<State>>,
     /// Notified after each survey. There are none while archiving is off.
     pub(super) surveyed: Arc<Notify>,
@@ -51,6 +54,8 @@ impl Archiver {
             me: ctx.settings().name.clone(),
             published: status.archive.claim(),
             archived_timeline: status.archived_timeline.claim(),
+            opened: status.archiver_opened.claim(),
+            promoted_site: status.promoted_site.claim(),
             postgres,
             status,
             directory,
@@ -67,7 +72,13 @@ impl Archiver {
         let may_open = self.state().may_open(timeline);
         self.state().hold = (!may_open).then(|| (timeline, Instant::now()));
         self.held.notify_one();
-        if may_open { self.postgres.enable_archiving(by).await } else { Ok(()) }
+        if may_open { self.enable(timeline, by).await } else { Ok(()) }
+    }
+
+    pub(super) async fn enable(&self, timeline: Epoch, by: Instant) -> Result<(), Error> {
+        self.postgres.enable_archiving(by).await?;
+        self.opened.set(timeline);
+        Ok(())
     }
 
     /// Locks the shared state. Never hold the lock across an await.

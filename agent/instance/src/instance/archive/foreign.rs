@@ -129,6 +129,7 @@ impl Archiver {
             if survey.leads || !self.node_has(|node| node.is_leader_current(now())) {
                 self.search(&survey.archive, survey.history.timeline()).await;
                 self.check_own_segments(&survey).await;
+                self.check_gap(&survey).await;
                 sleep(SEARCH).await;
             }
         }
@@ -216,6 +217,7 @@ impl Archiver {
     /// Looks for timelines above `timeline`. Returns the one that the next election must exceed, if any.
     async fn search(&self, archive: &Archive, timeline: Epoch) -> Option<Epoch> {
         let (used, site) = newest(archive, timeline).await;
+        self.on_search(site);
         let leads = self.leads(timeline);
         let above = (used > timeline).then_some(Foreign::Above(used));
         self.state().foreign = site.or(above).filter(|_| leads).map(|foreign| (timeline, foreign));

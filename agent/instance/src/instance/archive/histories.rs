@@ -248,8 +248,7 @@ impl Archiver {
     /// enabled it.
     async fn end_hold(&self, timeline: Epoch) -> bool {
         let held = self.state().hold.is_some_and(|(held, _)| held == timeline);
-        let opened =
-            held && self.leads(timeline) && self.postgres.enable_archiving(query_deadline()).await.is_ok();
+        let opened = held && self.leads(timeline) && self.enable(timeline, query_deadline()).await.is_ok();
         if opened {
             self.state().hold.take_if(|(held, _)| *held == timeline);
         }

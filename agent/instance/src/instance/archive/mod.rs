@@ -11,6 +11,7 @@ mod foreign_use;
 mod histories;
 mod promotion;
 mod retention;
+mod site;
 mod state;
 mod status;
 mod survey;
@@ -35,5 +36,6 @@ pub(super) fn start(ctx: &Context) -> Archiver {
     tokio::spawn(archiver.clone().watch_timelines());
     tokio::spawn(archiver.clone().watch_archiver());
     tokio::spawn(archiver.clone().maintain_standby_cluster());
+    tokio::spawn(archiver.clone().yield_to_promoted_site());
     archiver
 }

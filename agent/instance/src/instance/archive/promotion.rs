@@ -11,10 +11,29 @@ use primacy_postgres::archive::Lookup;
 const CONSECUTIVE: u64 = 32;
 
 impl Archiver {
+    /// On the leader: looks for the last segments of a gap in the archive itself, because a server may have archived them without
+    /// telling any ledger.
+    pub(super) async fn check_gap(&self, survey: &Survey) {
+        let gap = self.state().persistent.gap.filter(|_| survey.leads && survey.archive.is_readable());
+        let Some((last, _)) = gap else { return };
+        for number in (0..=last).rev().take(CONSECUTIVE as usize) {
+            let name = survey
+                .archive
+                .segment_name(survey.history.owner(number, survey.archive.segment_size()).0, number);
+            let is_listed = self.state().persistent.ledger.segments.contains(number);
+            if is_listed || !survey.archive.look_up(&name, lookup_deadline()).await.exists() {
+                return;
+            }
+            self.state().persistent.ledger.segments.insert(number..number + 1);
+        }
+    }
+
     /// Makes the ledger account for the segment before its first one, if the archive lacks that but has an earlier one. Returns
     /// whether the check is complete.
     pub(super) async fn check_inherited_wal(&self, survey: &Survey) -> bool {
-        let first = self.state().persistent.ledger.segments.ranges().next().map(|range| range.start);
+        let ledger = self.state().persistent.ledger.clone();
+        let first =
+            ledger.segments.ranges().find(|range| Some(range.end) > ledger.since).map(|range| range.start);
         let Some(first) = first.filter(|_| survey.pending.is_empty()) else { return false };
         let (archive, size) = (&survey.archive, survey.archive.segment_size());
         let Some(last) = first.checked_sub(1) else { return true };

@@ -4,7 +4,7 @@ use super::foreign_use::Foreign;
 use super::survey::{Survey, is_done, number};
 use primacy_core::archive::Ledger;
 use primacy_core::instance::{Data, PersistentState};
-use primacy_core::policy::standby_cluster::is_standby_cluster;
+use primacy_core::policy::standby_cluster::{Startup, is_standby_cluster};
 use primacy_core::{DataDirId, Epoch, Position};
 use primacy_postgres::archive::{ArchiverStats, Lookup, history_name};
 use primacy_postgres::{Error, Instant, Postgres, files, format};
@@ -93,6 +93,7 @@ pub(super) struct State {
     pub cleared: Option<Epoch>,
     /// The configuration was read, and either archives nothing or gives no way to read the archive.
     pub without_lookups: bool,
+    pub startup: Startup,
     /// This agent has started a standby before.
     pub has_started: bool,
     timeouts: u32,
@@ -105,7 +106,9 @@ impl State {
     }
 
     pub fn may_open(&self, timeline: Epoch) -> bool {
-        self.is_cleared(timeline) && (self.without_command || self.persistent.ledger.may_open(timeline))
+        let (ledger, history) = (&self.persistent.ledger, self.survey.as_ref().map(|survey| &survey.history));
+        let is_early = history.is_some_and(|it| it.timeline() == timeline && ledger.may_open_early(it));
+        self.is_cleared(timeline) && (self.without_command || ledger.may_open(timeline) || is_early)
     }
 
     /// Whether the leader of `timeline` need not check any more that its number is unused in the archive.

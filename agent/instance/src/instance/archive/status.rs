@@ -4,6 +4,7 @@ use super::archiver::Archiver;
 use super::foreign_use::Foreign;
 use super::state::State;
 use super::survey::{Survey, is_done, number};
+use crate::instance::convert::wal_position;
 use crate::status::archive::ArchiveStatus;
 use primacy_core::archive::Segments;
 use std::time::{SystemTime, UNIX_EPOCH};
@@ -25,9 +26,16 @@ impl Archiver {
     pub(super) fn publish(&self) {
         let current = self.current().is_some();
         let survey = self.state().survey.clone();
-        let status = survey.as_ref().map(|survey| status(survey, &mut self.state(), current));
+        let mut status = survey.as_ref().map(|survey| {
+            let leads = survey.leads && self.leads(survey.history.timeline());
+            status(survey, &mut self.state(), current, leads)
+        });
         if let Some((survey, status)) = survey.zip(status.as_ref()).filter(|(it, _)| current && it.leads) {
             self.note_refusal(&survey, &status.ledger, status.error.is_some());
+        }
+        if let Some((status, site)) = status.as_mut().zip(*self.promoted_site.get()) {
+            let found = Foreign::Site(site.timeline, wal_position(site.fork));
+            status.error = Some(format!("this site was down, and stays read-only: {found}"));
         }
         let error = status.as_ref().and_then(|status| status.error.clone());
         let is_unreadable = |status: &Option<ArchiveStatus>| status.as_ref().is_some_and(|it| it.unreadable);
@@ -46,9 +54,10 @@ impl Archiver {
     }
 }
 
-fn status(survey: &Survey, state: &mut State, current: bool) -> ArchiveStatus {
+/// The survey may be from before this member has ceased to lead.
+fn status(survey: &Survey, state: &mut State, current: bool, leads: bool) -> ArchiveStatus {
     let ledger = state.persistent.ledger.clone();
-    let histories = if survey.leads { ledger.timeline.0.saturating_sub(ledger.histories.0) } else { 0 };
+    let histories = if leads { ledger.timeline.0.saturating_sub(ledger.histories.0) } else { 0 };
     let segments = survey.pending.iter().filter_map(number);
     let mut status = ArchiveStatus {
         pending_files: survey.pending.len() as u64 + u64::from(histories),
@@ -63,7 +72,7 @@ fn status(survey: &Survey, state: &mut State, current: bool) -> ArchiveStatus {
         unreadable: !survey.archive.is_readable(),
     };
     status.uploads = current && status.error.is_none() && state.can_upload(survey);
-    if survey.leads {
+    if leads {
         let timeline = survey.history.timeline();
         let above = state.foreign.filter(|(own, _)| *own == timeline).map(|(_, foreign)| foreign);
         let foreign = state.conflict_of(timeline).or(above).map(|foreign| foreign.to_string());

@@ -7,6 +7,7 @@ use crate::instance::fencing::environment;
 use crate::status::archive::ArchiveStatus;
 use crate::telemetry::rate_limit::LogRateLimiter;
 use primacy_core::archive::{History, Ledger};
+use primacy_core::policy::standby_cluster::is_standby_cluster;
 use primacy_core::{Name, lineage};
 use primacy_postgres::Instant;
 use primacy_postgres::archive::{Archive, Marker};
@@ -96,6 +97,11 @@ impl Archiver {
 
     /// Returns false if archiving is known to be off.
     async fn survey(&self, config: &mut Option<(Archive, Instant)>) -> anyhow::Result<bool> {
+        if self.status.node_is(|node| is_standby_cluster(node.view())) {
+            // The errors and the pending files of the last primary have ended with the demotion.
+            self.state().survey = None;
+            return Ok(true);
+        }
         let node = self.status.idle_node().filter(|node| is_usable(node));
         let Some((history, node)) = node.and_then(|node| Some((History::elected(node.view())?, node))) else {
             return Ok(true);

@@ -1,0 +1,82 @@
+//! Keeps a site that has been down read-only if the archive shows that another one was promoted meanwhile, as [`Startup`] decides.
+//!
+//! Each member stays out of elections once it has found the promotion. A primary that finds it later tells the others in its member
+//! key, and restarts its agent.
+//!
+//! [`Startup`]: primacy_core::policy::standby_cluster::Startup
+
+use super::archiver::{Archiver, lookup_deadline, query_deadline};
+use super::foreign_use::Foreign;
+use crate::host::clock::{IDLE_TICK, now, tick};
+use crate::instance::fencing::environment;
+use crate::status::archive::{PROMOTED_SITE_FIELD, PromotedSite};
+use primacy_core::policy::standby_cluster::is_standby_cluster;
+use primacy_core::{Command, Epoch, Lsn, Node, Position};
+use serde::Deserialize as _;
+use std::time::Duration;
+use tokio::time::sleep;
+
+/// The interval at which the promotion is looked up again. A primary gives its standbys as long to learn of it.
+const INTERVAL: Duration = Duration::from_secs(3);
+
+impl Archiver {
+    /// Judges what a search of the archive has found.
+    pub(super) fn on_search(&self, found: Option<Foreign>) {
+        let (Some(Foreign::Site(timeline, fork)), Some(node)) = (found, self.status.node()) else { return };
+        let site =
+            PromotedSite { timeline, fork: Position { epoch: Epoch(fork.timeline), lsn: Lsn(fork.lsn) } };
+        self.state().startup.observe(node.view(), node.lease().is_some());
+        if is_other(&node, site) && self.state().startup.yields_to(site.fork) {
+            self.promoted_site.set(Some(site));
+        }
+    }
+
+    pub(super) async fn yield_to_promoted_site(self) {
+        let mut reported = None;
+        loop {
+            tick(IDLE_TICK).await;
+            let Some(node) = self.status.node() else { continue };
+            self.state().startup.observe(node.view(), node.lease().is_some());
+            reported = self.reported_site().or(reported);
+            let Some(site) = reported.or(*self.promoted_site.get()) else { continue };
+            let applies =
+                is_other(&node, site) && (reported.is_some() || self.state().startup.yields_to(site.fork));
+            self.promoted_site.set(applies.then_some(site));
+            if !applies || self.is_gone(site).await {
+                reported = None;
+                self.promoted_site.set(None);
+                continue;
+            }
+            let was_primary = node.is_primary(now());
+            sleep(INTERVAL).await;
+            if was_primary && self.status.node_is(|node| node.is_primary(now()) && !node.is_paused()) {
+                tracing::error!(
+                    timeline = site.timeline.0,
+                    "another site was promoted while this one was down; stopping the primary and the agent. When the agent \
+                     starts again, PostgreSQL is read-only"
+                );
+                self.status.send(Command::Shutdown);
+            }
+        }
+    }
+
+    /// The site that another member has found as the primary.
+    fn reported_site(&self) -> Option<PromotedSite> {
+        let contents = self.directory.get();
+        let mut others = contents.members.iter().filter(|(name, _)| *name != self.me.as_str());
+        others.find_map(|(_, member)| PromotedSite::deserialize(member.more.get(PROMOTED_SITE_FIELD)?).ok())
+    }
+
+    /// Whether the archive, as it is configured now, is known not to show `site`.
+    async fn is_gone(&self, site: PromotedSite) -> bool {
+        let Ok(archive) = self.postgres.archive(environment(), query_deadline()).await else { return false };
+        !archive.is_enabled()
+            || !archive.is_readable()
+            || matches!(archive.history(site.timeline.0, lookup_deadline()).await, Ok(None))
+    }
+}
+
+/// A member that has missed the promotion of its own cluster finds that in the archive too.
+fn is_other(node: &Node, site: PromotedSite) -> bool {
+    node.view().epoch() < site.timeline && !is_standby_cluster(node.view())
+}

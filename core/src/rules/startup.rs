@@ -1,0 +1,62 @@
+//! Whether a site that has been down gives way to another one that was promoted meanwhile.
+//!
+//! The archive shows such a promotion. A site that has kept running only reports it, because it may be a drill.
+
+use crate::protocol::view::View;
+use crate::types::{Epoch, Position, Revision};
+
+/// What an agent has seen of its cluster since it started.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Startup {
+    /// The first heartbeat that it has read.
+    first: Option<(Epoch, Revision)>,
+    /// The leader of that heartbeat has sent another one, or is this member.
+    was_running: bool,
+}
+
+impl Startup {
+    /// Records the present heartbeat, and whether this member `leads`.
+    pub fn observe(&mut self, view: &View, leads: bool) {
+        let Some((epoch, revision)) = view.beat.as_ref().map(|beat| (beat.epoch, beat.revision)) else {
+            return;
+        };
+        let (first, before) = *self.first.get_or_insert((epoch, revision));
+        self.was_running |= epoch == first && (leads || revision != before);
+    }
+
+    /// Whether no member may be writable, because another site was promoted at `fork` while this one was down.
+    pub fn yields_to(&self, fork: Position) -> bool {
+        // The promotion of a site that has followed a later leader of this cluster has happened beside that leader.
+        !self.was_running && self.first.is_none_or(|(epoch, _)| fork.epoch <= epoch)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::store::{Heartbeat, Record};
+    use crate::types::{Lsn, Nonce};
+
+    /// Whether a member that has seen heartbeats of these epochs yields to a promotion from `timeline`.
+    fn yields(epochs: &[u32], timeline: u32) -> bool {
+        let (mut view, mut startup) = (View::default(), Startup::default());
+        for (epoch, revision) in epochs.iter().zip(1..) {
+            let beat = Heartbeat { epoch: Epoch(*epoch), end: Lsn(1), mark: Nonce(1) };
+            view.put(Record::Beat(beat), Revision(revision));
+            startup.observe(&view, false);
+            startup.observe(&view, false);
+        }
+        startup.yields_to(Position { epoch: Epoch(timeline), lsn: Lsn(1) })
+    }
+
+    #[test]
+    fn only_a_site_that_was_down_yields() {
+        assert!(yields(&[], 3) && yields(&[3], 3) && yields(&[3], 2), "before its first election");
+        assert!(yields(&[3, 4, 4], 3), "it learns of the promotion after an election");
+        assert!(
+            !yields(&[3, 3], 3) && !yields(&[3, 3, 4], 3),
+            "the member has restarted in a running cluster"
+        );
+        assert!(!yields(&[3, 4, 4], 4), "the promotion has followed the start");
+    }
+}
