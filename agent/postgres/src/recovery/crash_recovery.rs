@@ -11,6 +11,23 @@ use std::path::Path;
 use tokio::time::Instant;
 
 impl Postgres {
+    /// Runs the server once without recovery if its WAL was reset with `pg_resetwal`, after which it can start as a standby. No other
+    /// copy of the data may exist, because the reset WAL position would outrank it in an election.
+    ///
+    /// # Errors
+    /// If the server fails, or the control file cannot be read.
+    pub async fn accept_reset_wal(&self, deadline: Instant) -> Result<(), Error> {
+        if !self.setup().control(deadline).await?.is_minimal {
+            return Ok(());
+        }
+        tracing::warn!(
+            "the WAL of the only member was reset; starting it anyway. Check the data, and take a new base backup"
+        );
+        files::remove(&self.setup().data_dir.join(STANDBY_SIGNAL))?;
+        self.write_config().await?;
+        self.recover(deadline).await
+    }
+
     /// Recovers to the end of the local WAL and shuts down cleanly.
     pub(crate) async fn recover(&self, deadline: Instant) -> Result<(), Error> {
         let (settings, dir) = (&self.setup(), &self.setup().data_dir);

@@ -33,7 +33,15 @@ pub fn changed_mode(cluster: &Cluster) -> Result<()> {
 
 /// "WAL was reset": the last copy has lost its WAL, and the operator runs the command that the agent names.
 pub fn reset_wal(cluster: &Cluster) -> Result<()> {
-    let [a, b] = cluster.start()?;
+    let [a] = cluster.start()?;
+    println!("  the only member leads again by itself");
+    a.stop()?;
+    a.sh(RESET)?;
+    a.start()?;
+    a.wait_ok("/primary")?;
+
+    println!("  with a second member, an operator decides");
+    let [_, b] = cluster.start()?;
     b.stop()?;
     a.sql("CREATE TABLE kept AS SELECT 1")?;
     a.stop()?;

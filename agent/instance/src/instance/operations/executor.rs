@@ -167,6 +167,12 @@ impl Executor {
                 self.archiver.requeue_histories().await.map_err(failure)?;
                 self.delay_restart().await;
                 self.slots.before_standby_start().await;
+                let is_alone = ctx.with_node(|node| {
+                    node.view().members.keys().eq([&node.config().me]) && !ctx.is_standby_cluster()
+                });
+                if is_alone == Some(true) {
+                    postgres.accept_reset_wal(by).await.map_err(failure)?;
+                }
                 let history = ctx.history_of(&operation.saved);
                 postgres.start_standby_in(&history, &runner, by).await.map_err(failure)
             }
