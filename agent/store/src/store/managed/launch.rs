@@ -140,12 +140,12 @@ impl Supervisor<'_> {
                     })?;
                     return Ok(Some(Duration::ZERO));
                 }
-                Verdict::Suspend if rival.is_some() => {
-                    if rate_limit::is_due("etcd split") {
-                        self.note_split(&other.admin.endpoint().to_string(), self.local.name()).await;
-                    }
+                Verdict::Suspend if rival.is_some() && rate_limit::is_due("etcd split") => {
+                    self.note_split(&other.admin.endpoint().to_string(), self.local.name()).await;
                 }
-                Verdict::Suspend if rivals::has_primary(self.local, &other, INTERVAL).await => {
+                Verdict::Suspend
+                    if rival.is_none() && rivals::has_primary(self.local, &other, INTERVAL).await =>
+                {
                     return self.suspend(&other).map(|()| Some(Duration::ZERO));
                 }
                 _ => {}
