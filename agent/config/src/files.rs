@@ -14,7 +14,11 @@ pub fn text_at(path: &Path) -> Result<String, String> {
     let text_of = |path: &Path| {
         fs::read_to_string(path).map_err(|error| {
             let is_denied = error.kind() == io::ErrorKind::PermissionDenied;
-            let remedy = if is_denied { "; run the command with sudo, or as the agent's user" } else { "" };
+            let remedy = if is_denied {
+                "; run the command with sudo, or as the agent's user, who must be able to read the file"
+            } else {
+                ""
+            };
             format!("could not read {}: {error}{remedy}", path.display())
         })
     };

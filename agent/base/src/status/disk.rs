@@ -24,6 +24,8 @@ pub struct DiskStatus {
     pub space: Option<(u64, u64)>,
     /// The state of the volume of `pg_wal`.
     pub wal: Gauge,
+    /// The OIDs of the databases whose default tablespace is low, on a volume with only tablespaces.
+    pub low_databases: Vec<u32>,
 }
 
 /// The effect of full disks on PostgreSQL.

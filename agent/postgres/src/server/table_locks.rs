@@ -20,6 +20,10 @@ const RELOCK_INTERVAL: Duration = Duration::from_secs(1);
 /// Whether a row of `pg_stat_activity` is the superuser on the Unix socket, which includes the agent.
 const IS_OPERATOR: &str = "(client_port = -1 AND usename = session_user)";
 
+/// Whether a session keeps a table from being locked, although it has written nothing.
+const BLOCKS_LOCK: &str = "state = 'idle in transaction' AND pid IN (\
+    SELECT pid FROM pg_locks WHERE mode = 'RowExclusiveLock' AND relation >= 16384)";
+
 /// The sessions that hold the locks, by database. Dropping this value releases the locks.
 #[derive(Debug, Default)]
 pub struct TableLocks {
@@ -36,13 +40,21 @@ struct Holder {
 impl Postgres {
     /// Runs one round, which the caller repeats several times per second while writes must stop. It cancels the statements that
     /// wait for `locks`, terminates the sessions that use space in spite of them, and takes missing locks. The superuser on the
-    /// Unix socket may take any lock but that for writing rows, and so can drop, truncate and vacuum tables.
+    /// Unix socket may take any lock, but write rows only in a statement that drops or truncates something.
+    ///
+    /// This applies to the `databases` with these OIDs, or else to all.
     ///
     /// # Errors
     /// If the server does not answer, or the tables of a database cannot be locked.
-    pub async fn block_writers(&self, locks: &mut TableLocks, deadline: Instant) -> Result<(), Error> {
+    pub async fn block_writers(
+        &self,
+        locks: &mut TableLocks,
+        databases: Option<&[u32]>,
+        deadline: Instant,
+    ) -> Result<(), Error> {
+        let scope = databases.map_or("true".to_owned(), |oids| format!("datid = ANY (ARRAY{oids:?}::oid[])"));
         let pids: Vec<_> = locks.holders.values().map(|holder| holder.pid.as_str()).collect();
-        let row = self.sql.row(WHAT, &interrupt_query(&pids.join(",")), deadline).await?;
+        let row = self.sql.row(WHAT, &interrupt_query(&pids.join(","), &scope), deadline).await?;
         let awaited = row.into_iter().next().flatten().unwrap_or_default();
         let before = locks.holders.len();
         locks.holders.retain(|_, it| !it.session.is_closed() && !awaited.split(',').any(|pid| pid == it.pid));
@@ -50,11 +62,12 @@ impl Postgres {
             return Ok(());
         }
         locks.locked_at = Some(Instant::now());
-        let names = self.sql.value(WHAT, &databases_query(locks.holders.len()), deadline).await?;
+        let names = self.sql.value(WHAT, &databases_query(locks.holders.len(), &scope), deadline).await?;
         let names: Vec<String> = serde_json::from_str(&names).map_err(|why| Error::io(WHAT)(why.into()))?;
         locks.holders.retain(|name, _| names.contains(name));
-        let (script, mut result) = (lock_script(names.len()), Ok(()));
-        for name in names {
+        let (count, mut result) = (names.len(), Ok(()));
+        for (index, name) in names.into_iter().enumerate() {
+            let script = lock_script(count - index - 1, count);
             let lock = self.lock_tables(&name, locks.holders.remove(&name), &script, deadline);
             match timeout_at(deadline, lock).await.unwrap_or(Err(Error::TimedOut(WHAT))) {
                 Ok(holder) => drop(locks.holders.insert(name, holder)),
@@ -94,23 +107,24 @@ impl Postgres {
 
 /// Interrupts the writers, and returns the processes for which the operator waits. A session that waits for synchronous standbys
 /// has committed, and its termination would show the commit to others before it is replicated.
-fn interrupt_query(holders: &str) -> String {
+fn interrupt_query(holders: &str, scope: &str) -> String {
     format!(
-        "WITH clients AS (SELECT *, {IS_OPERATOR} AS is_operator FROM pg_stat_activity WHERE backend_type = 'client backend'), \
-         waiters AS (SELECT pid, is_operator AND mode <> 'RowExclusiveLock' AS may_pass FROM clients JOIN pg_locks USING (pid) \
+        "WITH clients AS (SELECT *, {IS_OPERATOR} AS is_operator FROM pg_stat_activity WHERE backend_type = 'client backend' AND {scope}), \
+         waiters AS (SELECT pid, is_operator AND (mode <> 'RowExclusiveLock' OR query ~* '[[:<:]](drop|truncate)') AS may_pass \
+           FROM clients JOIN pg_locks USING (pid) \
            WHERE CASE WHEN NOT granted THEN pg_blocking_pids(pid) && '{{{holders}}}' END) \
          SELECT (SELECT string_agg(array_to_string(pg_blocking_pids(pid), ','), ',') FROM waiters WHERE may_pass), \
            (SELECT count(pg_cancel_backend(pid)) FROM waiters WHERE NOT may_pass), \
            (SELECT count(pg_terminate_backend(pid)) FROM clients \
-             WHERE NOT is_operator AND wait_event IS DISTINCT FROM 'SyncRep' AND ({USES_SPACE}))"
+             WHERE NOT is_operator AND wait_event IS DISTINCT FROM 'SyncRep' AND ({USES_SPACE} OR {BLOCKS_LOCK}))"
     )
 }
 
 /// Selects the eight databases with the most writes. Only the first holder may take a connection that is reserved for superusers.
-fn databases_query(holders: usize) -> String {
+fn databases_query(holders: usize, scope: &str) -> String {
     format!(
         "SELECT coalesce(json_agg(datname), '[]') FROM (SELECT datname FROM pg_database JOIN pg_stat_database USING (datname) \
-           WHERE datallowconn AND NOT datistemplate AND datconnlimit <> -2 \
+           WHERE datallowconn AND NOT datistemplate AND datconnlimit <> -2 AND {scope} \
            ORDER BY tup_inserted + tup_updated + tup_deleted DESC, datname \
            LIMIT least(8, greatest(1, {holders} + current_setting('max_connections')::int \
              - current_setting('superuser_reserved_connections')::int \
@@ -118,17 +132,21 @@ fn databases_query(holders: usize) -> String {
     )
 }
 
-/// Locks the tables with the most writes, and returns the session's process. All holders together use at most a quarter of the
-/// shared lock table, which readers need too. A table that is in use is left for a later round, so that this one stays short.
-fn lock_script(databases: usize) -> String {
+/// Locks the partitioned tables, which covers the rows routed to their partitions, and then the tables with the most writes. Returns
+/// the session's process. All holders together use about a quarter of the shared lock table, which readers need too. Each of the `later`
+/// databases is left half of an equal share. A table that is in use is left for a later round, so that this one stays short.
+fn lock_script(later: usize, databases: usize) -> String {
     format!(
         "SET lock_timeout = '20ms'; \
-         DO $$ DECLARE name text; failures int := 0; BEGIN \
+         DO $$ DECLARE name text; failures int := 0; \
+           budget bigint := current_setting('max_locks_per_transaction')::bigint * current_setting('max_connections')::int / 4; \
+         BEGIN \
            FOR name IN SELECT oid::regclass FROM pg_class \
-             WHERE relkind = 'r' AND relpersistence <> 't' AND oid >= 16384 \
-             ORDER BY pg_stat_get_tuples_inserted(oid) + pg_stat_get_tuples_updated(oid) + pg_stat_get_tuples_deleted(oid) DESC, \
+             WHERE relkind IN ('r', 'p') AND relpersistence <> 't' AND oid >= 16384 \
+             ORDER BY relkind, pg_stat_get_tuples_inserted(oid) + pg_stat_get_tuples_updated(oid) + pg_stat_get_tuples_deleted(oid) DESC, \
                relpages DESC, oid \
-             LIMIT current_setting('max_locks_per_transaction')::bigint * current_setting('max_connections')::int / 4 / {databases} \
+             LIMIT greatest(budget / 2 / {databases}, budget - budget * {later} / 2 / {databases} \
+               - (SELECT count(*) FROM pg_locks WHERE mode = 'ShareLock' AND relation > 0 AND pid <> pg_backend_pid())) \
            LOOP \
              BEGIN EXECUTE 'LOCK TABLE ONLY ' || name || ' IN SHARE MODE'; \
              EXCEPTION WHEN lock_not_available OR deadlock_detected OR undefined_table OR invalid_schema_name THEN \

@@ -292,13 +292,17 @@ pub fn clients(cluster: &Cluster) -> Result<()> {
         "other",
         &["CREATE TABLE t (n int) PARTITION BY LIST (n); CREATE TABLE \"P 1\" PARTITION OF t DEFAULT"],
     )?;
+    let direct = |database: &str| {
+        format!("host={} dbname={database} target_session_attrs=read-write", a.host.address())
+    };
+    let idle =
+        ["BEGIN", "DELETE FROM t WHERE false", "\\! touch idle; until test -e resumed; do sleep 0.1; done"];
+    let _idle = client.spawn_sql(&direct("postgres"), &idle)?;
+    wait_until("a session is idle in a transaction", TIMEOUT, || Ok(client.home().join("idle").exists()))?;
     for node in [&b, &a] {
         leave_free(node, "volume", 40)?;
         node.wait_log("is full")?;
     }
-    let direct = |database: &str| {
-        format!("host={} dbname={database} target_session_attrs=read-write", a.host.address())
-    };
     let attempt = |conninfo: &str, statement: &str| client.spawn_sql(conninfo, &[statement])?.wait(TIMEOUT);
     let conninfos = [direct("postgres"), direct("other"), pooler.conninfo("postgres")];
     for conninfo in &conninfos {
@@ -311,7 +315,10 @@ pub fn clients(cluster: &Cluster) -> Result<()> {
         attempt(&conninfos[0], "CREATE TABLE new AS SELECT 1 FROM pg_sleep(600)")?,
         "terminating connection",
     )?;
-    a.sql_in("postgres", &["DROP TABLE old", "BEGIN; LOCK t; DELETE FROM t; COMMIT", "VACUUM t"])?;
+    a.sql_in(
+        "postgres",
+        &["DELETE FROM t WHERE false; DROP TABLE old", "BEGIN; LOCK t; DELETE FROM t; COMMIT", "VACUUM t"],
+    )?;
     wait_until("writes fail again", TIMEOUT, || {
         refused(attempt(&conninfos[0], WRITE)?, CANCELED).map(|()| true)
     })?;
@@ -366,5 +373,20 @@ pub fn tablespace(cluster: &Cluster) -> Result<()> {
     b.wait_sql("SELECT count(*) FROM big", "2000")?;
     ensure!(!b.postgres_log().contains("No space left"), "the standby could not replay a write");
     ensure!(a.is_ok("/primary") && !a.log().contains("is full"), "the whole server was restricted");
-    Ok(())
+
+    println!("  the writers of a database stop before its default tablespace has no space for connections");
+    a.sql("CREATE DATABASE app TABLESPACE cold")?;
+    let app = conninfo.replace("dbname=postgres", "dbname=app");
+    client.sql_in(&app, &["CREATE TABLE t (n int)"])?;
+    leave_free(&a, "cold", 5)?;
+    wait_until("its writes fail", TIMEOUT, || {
+        refused(client.spawn_sql(&app, &["INSERT INTO t VALUES (1)"])?.wait(TIMEOUT)?, CANCELED)
+            .map(|()| true)
+    })?;
+    client.sql_in(&app, &["TABLE t"])?;
+    client.sql_in(&conninfo, &["INSERT INTO t VALUES (2)", "CREATE TABLE u AS SELECT 1 FROM pg_sleep(3)"])?;
+    a.sh("rm cold/ballast")?;
+    wait_until("its writes work", TIMEOUT, || {
+        client.sql_in(&app, &["INSERT INTO t VALUES (1)"]).map(|_| true)
+    })
 }

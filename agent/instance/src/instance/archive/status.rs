@@ -75,7 +75,9 @@ fn status(survey: &Survey, state: &mut State, current: bool, leads: bool) -> Arc
     if leads {
         let timeline = survey.history.timeline();
         let above = state.foreign.filter(|(own, _)| *own == timeline).map(|(_, foreign)| foreign);
-        let foreign = state.conflict_of(timeline).or(above).map(|foreign| foreign.to_string());
+        // The placeholders of a promoted site are also the cause of any conflict.
+        let site = above.filter(|foreign| matches!(foreign, Foreign::Site(..)));
+        let foreign = site.or(state.conflict_of(timeline)).or(above).map(|foreign| foreign.to_string());
         let stalled = (status.lag_seconds() >= STALLED)
             .then(|| format!("WAL has been pending for over {STALLED} s; check whether archive_command hangs or is too slow"));
         status.error = foreign.or(status.error).or(gap(survey, state, &status.held)).or(stalled);

@@ -7,7 +7,7 @@ use crate::instance::context::Context;
 use crate::status::disk::DiskStatus;
 use primacy_core::Span;
 use primacy_core::instance::Instance;
-use primacy_core::policy::disk_space::Gauge;
+use primacy_core::policy::disk_space::{Gauge, Level};
 use rustix::fs::{FallocateFlags, Mode, OFlags, fallocate, statvfs};
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -57,7 +57,7 @@ pub fn run(ctx: &Context, shared: &Shared) {
     loop {
         let (reserve, dirs) = (ctx.settings().postgres.disk_reserve, directories(ctx));
         volumes.retain(|device, _| dirs.contains_key(device));
-        let (mut levels, mut spaces) = (Vec::new(), Vec::new());
+        let (mut levels, mut spaces, mut low_databases) = (Vec::new(), Vec::new(), Vec::new());
         for (device, (dir, contents)) in &dirs {
             let volume = volumes.entry(*device).or_default();
             let Some((free, capacity)) = measure(dir) else { continue };
@@ -65,12 +65,15 @@ pub fn run(ctx: &Context, shared: &Shared) {
             levels.extend(
                 (*contents == Contents::Database).then(|| (level, dir.clone(), volume.gauge.needed())),
             );
+            if *contents == Contents::Tablespaces && level >= Level::Low {
+                low_databases.extend(databases_on(&ctx.data_dir, *device));
+            }
             spaces.push((volume.gauge.headroom(), capacity));
         }
         let wal = ctx.data_dir.join("pg_wal").metadata().ok().and_then(|found| volumes.get(&found.dev()));
         let wal = wal.map(|volume| volume.gauge.clone()).unwrap_or_default();
         let (level, path, needed) = levels.into_iter().max().unwrap_or_default();
-        topic.set(DiskStatus { level, path, needed, space: spaces.into_iter().min(), wal });
+        topic.set(DiskStatus { level, path, needed, space: spaces.into_iter().min(), wal, low_databases });
         shared.measured.notify_one();
         // An open file would keep an operator from unmounting the volume.
         let is_unused = ctx.with_node(|node| node.is_paused() && !node.instance().is_running()) == Some(true);
@@ -119,6 +122,15 @@ fn directories(ctx: &Context) -> BTreeMap<u64, (PathBuf, Contents)> {
         }
     }
     volumes
+}
+
+/// The databases whose default tablespace is on `device`. Even a connection to one of them can need space, for `pg_internal.init`.
+fn databases_on(data_dir: &Path, device: u64) -> Vec<u32> {
+    let entries = |dir: PathBuf| dir.read_dir().into_iter().flatten().flatten().map(|entry| entry.path());
+    let dirs = entries(data_dir.join("pg_tblspc")).flat_map(entries).flat_map(entries);
+    let has_catalogs =
+        |dir: &PathBuf| dir.join("pg_filenode.map").metadata().is_ok_and(|file| file.dev() == device);
+    dirs.filter(has_catalogs).filter_map(|dir| dir.file_name()?.to_str()?.parse().ok()).collect()
 }
 
 /// The free bytes and the capacity of a volume, for unprivileged users.

@@ -5,7 +5,7 @@ use crate::host::clock::{deadline, now};
 use crate::instance::context::Context;
 use crate::instance::timing::probe_deadline;
 use crate::status::disk::{DiskLimit, LEVEL_FIELD, published_level};
-use crate::telemetry::rate_limit::LogRateLimiter;
+use crate::telemetry::rate_limit::{self, LogRateLimiter};
 use crate::telemetry::standing;
 use primacy_core::instance::{Instance, Op};
 use primacy_core::policy::disk_space::{self, Level, Restriction};
@@ -132,7 +132,9 @@ impl Limit {
         let is_limited = is_running && matches!(wanted, Restriction::ReadOnly | Restriction::NoClients);
         let is_writable =
             ctx.with_node(|node| matches!(node.instance(), Instance::Primary { .. })) == Some(true);
-        if !is_limited || !is_writable {
+        let disk = ctx.status.disk.get();
+        let has_locks = is_running && is_writable && (is_limited || !disk.low_databases.is_empty());
+        if !has_locks {
             self.locks = TableLocks::default();
         }
         if self.applied != Some(wanted) {
@@ -148,17 +150,22 @@ impl Limit {
             if is_leader(ctx) {
                 postgres.interrupt_subscriptions(probe_deadline()).await?;
             }
-            if now().since(self.checkpointed) >= CHECKPOINT_INTERVAL
-                && ctx.status.disk.get().level < Level::Exhausted
-            {
+            if now().since(self.checkpointed) >= CHECKPOINT_INTERVAL && disk.level < Level::Exhausted {
                 self.checkpointed = now();
                 let postgres = postgres.clone();
                 tokio::spawn(async move { postgres.checkpoint(deadline(CHECKPOINT_INTERVAL)).await });
             }
         }
         self.terminated = self.terminated.min(wanted);
-        if is_limited && is_writable {
-            postgres.block_writers(&mut self.locks, probe_deadline()).await?;
+        if has_locks {
+            let databases = (!is_limited).then_some(&disk.low_databases[..]);
+            if databases.is_some() && rate_limit::is_due("full tablespace") {
+                tracing::warn!(
+                    database_oids = ?disk.low_databases,
+                    "the default tablespace of these databases is full, so their writes are canceled; enlarge it, or drop a table"
+                );
+            }
+            postgres.block_writers(&mut self.locks, databases, probe_deadline()).await?;
         }
         Ok(())
     }
