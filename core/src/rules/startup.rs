@@ -8,9 +8,10 @@ use crate::types::{Epoch, Position, Revision};
 /// What an agent has seen of its cluster since it started.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Startup {
-    /// The first heartbeat that it has read.
-    first: Option<(Epoch, Revision)>,
-    /// The leader of that heartbeat has sent another one, or is this member.
+    /// The epoch of the first heartbeat that it has read.
+    first: Option<Epoch>,
+    last: Option<(Epoch, Revision)>,
+    /// This member has followed a leader that sends heartbeats, or has continued to lead.
     was_running: bool,
 }
 
@@ -20,14 +21,15 @@ impl Startup {
         let Some((epoch, revision)) = view.beat.as_ref().map(|beat| (beat.epoch, beat.revision)) else {
             return;
         };
-        let (first, before) = *self.first.get_or_insert((epoch, revision));
-        self.was_running |= epoch == first && (leads || revision != before);
+        let (first, before) = (*self.first.get_or_insert(epoch), self.last.replace((epoch, revision)));
+        let is_renewed = before.is_some_and(|before| before.0 == epoch && before.1 != revision);
+        self.was_running |= if leads { epoch == first } else { is_renewed };
     }
 
     /// Whether no member may be writable, because another site was promoted at `fork` while this one was down.
     pub fn yields_to(&self, fork: Position) -> bool {
         // The promotion of a site that has followed a later leader of this cluster has happened beside that leader.
-        !self.was_running && self.first.is_none_or(|(epoch, _)| fork.epoch <= epoch)
+        !self.was_running && self.first.is_none_or(|epoch| fork.epoch <= epoch)
     }
 }
 
@@ -37,14 +39,14 @@ mod tests {
     use crate::store::{Heartbeat, Record};
     use crate::types::{Lsn, Nonce};
 
-    /// Whether a member that has seen heartbeats of these epochs yields to a promotion from `timeline`.
+    /// Whether a member that has seen heartbeats of these epochs yields to a promotion from `timeline`. It is the leader of epoch 4.
     fn yields(epochs: &[u32], timeline: u32) -> bool {
         let (mut view, mut startup) = (View::default(), Startup::default());
         for (epoch, revision) in epochs.iter().zip(1..) {
             let beat = Heartbeat { epoch: Epoch(*epoch), end: Lsn(1), mark: Nonce(1) };
             view.put(Record::Beat(beat), Revision(revision));
-            startup.observe(&view, false);
-            startup.observe(&view, false);
+            startup.observe(&view, *epoch == 4);
+            startup.observe(&view, *epoch == 4);
         }
         startup.yields_to(Position { epoch: Epoch(timeline), lsn: Lsn(1) })
     }
@@ -57,6 +59,8 @@ mod tests {
             !yields(&[3, 3], 3) && !yields(&[3, 3, 4], 3),
             "the member has restarted in a running cluster"
         );
+        assert!(!yields(&[3, 5, 5], 3), "the member has restarted during a failover");
+        assert!(!yields(&[4], 3), "the agent of the primary has restarted");
         assert!(!yields(&[3, 4, 4], 4), "the promotion has followed the start");
     }
 }

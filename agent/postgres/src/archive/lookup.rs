@@ -50,6 +50,14 @@ impl Archive {
         self.reader().is_some()
     }
 
+    /// The command or the directory through which the archive is read.
+    pub fn location(&self) -> Option<String> {
+        self.reader().map(|reader| match reader {
+            Reader::Command(command) => command,
+            Reader::Directory(path) => path.display().to_string(),
+        })
+    }
+
     /// Fetches a file from the archive and compares it with the one in the spool or in `pg_wal`.
     pub async fn look_up(&self, name: &str, deadline: Instant) -> Lookup {
         self.fetch(name, deadline).await.unwrap_or_else(|error| {

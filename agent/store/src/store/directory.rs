@@ -116,7 +116,10 @@ impl Member {
 
     /// Whether this new leader is about to enable archiving. Backup tools refuse a server whose `archive_command` is still empty.
     pub fn awaits_archiver(&self) -> bool {
-        let is_failing = self.more.get("archive").is_some_and(|archive| archive["error"].is_string());
+        let is_failing = self
+            .more
+            .get("archive")
+            .is_some_and(|archive| archive["error"].is_string() && archive["failures"] != 0);
         !["primary", "standby_leader"].contains(&self.role.as_str())
             || self.more.contains_key(HELD_FIELD) && !is_failing
     }

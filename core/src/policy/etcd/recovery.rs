@@ -25,12 +25,13 @@ pub struct Activity {
     heartbeat: Option<u64>,
     /// The cluster has had a primary since its quorum formed.
     has_led: bool,
+    is_renewed: bool,
 }
 
 impl Activity {
     /// The state for a cluster that was running before its observation began.
     pub fn working(now: Time) -> Activity {
-        Activity { has_observed: true, quorum_seen_at: Some(now), heartbeat: None, has_led: true }
+        Activity { has_observed: true, quorum_seen_at: Some(now), has_led: true, ..Activity::default() }
     }
 
     /// Records the revision of the primary's heartbeat, or `None` if the cluster has no quorum.
@@ -40,8 +41,14 @@ impl Activity {
         if self.quorum_seen_at.is_none_or(|at| now.since(at) >= QUORUM_GRACE) {
             (self.heartbeat, self.has_led) = (None, is_first);
         }
-        self.has_led |= self.heartbeat.is_some_and(|before| before != revision);
+        self.is_renewed = self.heartbeat.is_some_and(|before| before != revision);
+        self.has_led |= self.is_renewed;
         (self.quorum_seen_at, self.heartbeat) = (Some(now), heartbeat);
+    }
+
+    /// Whether a primary has sent a heartbeat between the last two observations.
+    pub fn has_primary(&self) -> bool {
+        self.is_renewed
     }
 
     /// The argument for [`meet`]: the time since a quorum that has had a primary was last seen.

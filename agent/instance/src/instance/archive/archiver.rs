@@ -49,13 +49,15 @@ impl Archiver {
     /// Loads the state from the run directory.
     pub(super) fn new(ctx: &Context) -> Archiver {
         let (postgres, status, directory) = (ctx.postgres.clone(), ctx.status.clone(), ctx.directory.clone());
-        let state = Arc::new(Mutex::new(State::load(&postgres)));
+        let (mut state, promoted_site) = (State::load(&postgres), status.promoted_site.claim());
+        promoted_site.set(state.persistent.promoted_site.take());
+        let state = Arc::new(Mutex::new(state));
         Archiver {
             me: ctx.settings().name.clone(),
             published: status.archive.claim(),
             archived_timeline: status.archived_timeline.claim(),
             opened: status.archiver_opened.claim(),
-            promoted_site: status.promoted_site.claim(),
+            promoted_site,
             postgres,
             status,
             directory,

@@ -32,7 +32,7 @@ impl Archiver {
     }
 
     pub(super) async fn yield_to_promoted_site(self) {
-        let mut reported = None;
+        let (mut reported, mut reader) = (None, None);
         loop {
             tick(IDLE_TICK).await;
             let Some(node) = self.status.node() else { continue };
@@ -42,8 +42,8 @@ impl Archiver {
             let applies =
                 is_other(&node, site) && (reported.is_some() || self.state().startup.yields_to(site.fork));
             self.promoted_site.set(applies.then_some(site));
-            if !applies || self.is_gone(site).await {
-                reported = None;
+            if !applies || self.is_gone(site, &mut reader).await {
+                (reported, reader) = (None, None);
                 self.promoted_site.set(None);
                 continue;
             }
@@ -55,6 +55,11 @@ impl Archiver {
                     "another site was promoted while this one was down; stopping the primary and the agent. When the agent \
                      starts again, PostgreSQL is read-only"
                 );
+                self.state().persistent.promoted_site = Some(site);
+                let persistent = self.state().persistent.clone();
+                if let Err(error) = persistent.store(&self.postgres).await {
+                    tracing::warn!(%error, "could not save the state of the archive");
+                }
                 self.status.send(Command::Shutdown);
             }
         }
@@ -67,12 +72,18 @@ impl Archiver {
         others.find_map(|(_, member)| PromotedSite::deserialize(member.more.get(PROMOTED_SITE_FIELD)?).ok())
     }
 
-    /// Whether the archive, as it is configured now, is known not to show `site`.
-    async fn is_gone(&self, site: PromotedSite) -> bool {
+    /// Whether the archive is known not to show `site`, or is no longer the one that `reader` has found it in. A new one may not be
+    /// readable until there is a primary.
+    async fn is_gone(&self, site: PromotedSite, reader: &mut Option<String>) -> bool {
         let Ok(archive) = self.postgres.archive(environment(), query_deadline()).await else { return false };
-        !archive.is_enabled()
-            || !archive.is_readable()
-            || matches!(archive.history(site.timeline.0, lookup_deadline()).await, Ok(None))
+        let Some(command) = archive.location().filter(|_| archive.is_enabled()) else { return true };
+        match archive.history(site.timeline.0, lookup_deadline()).await {
+            Ok(file) => {
+                *reader = Some(command);
+                file.is_none()
+            }
+            Err(_) => *reader.get_or_insert(command.clone()) != command,
+        }
     }
 }
 

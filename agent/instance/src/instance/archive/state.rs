@@ -2,6 +2,7 @@
 
 use super::foreign_use::Foreign;
 use super::survey::{Survey, is_done, number};
+use crate::status::archive::PromotedSite;
 use primacy_core::archive::Ledger;
 use primacy_core::instance::{Data, PersistentState};
 use primacy_core::policy::standby_cluster::{Startup, is_standby_cluster};
@@ -35,6 +36,9 @@ pub(super) struct Persistent {
     /// The last timeline whose history file this member has found missing in the archive, and so may have uploaded.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub uploading: Option<Epoch>,
+    /// The promoted site because of which the agent has exited. The next agent might otherwise be elected before it finds that again.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub promoted_site: Option<PromotedSite>,
 }
 
 impl Persistent {

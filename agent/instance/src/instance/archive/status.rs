@@ -98,7 +98,8 @@ fn archived(survey: &Survey, state: &State) -> Segments {
 }
 
 fn failure(survey: &Survey, state: &State) -> Option<String> {
-    if survey.leads && !state.can_upload(survey) {
+    // The statistics of a new leader may be from before its last restart.
+    if survey.leads && !state.can_upload(survey) && (state.hold.is_none() || !survey.archive.has_command()) {
         return Some(
             "nothing is archived: archive_command is empty on the leader, or archive_mode awaits a restart"
                 .to_owned(),

@@ -9,7 +9,7 @@ use anyhow::Context;
 use futures_util::future::join_all;
 use primacy_core::policy::etcd::membership::Change;
 use primacy_core::policy::etcd::view::{self, MemberId, View};
-use primacy_core::store::Key;
+use primacy_core::store::{Key, LeaseRecord};
 use primacy_etcd::{Admin, Client, Endpoint, Instant, Keys, Status};
 use std::time::Duration;
 
@@ -46,6 +46,14 @@ impl Answer {
     pub async fn replaces(&self, id: u64, timeout: Duration) -> Option<bool> {
         let read = self.admin.range(Keys::one(replacement_key(id)), Instant::now() + timeout).await;
         Some(!read.ok()?.entries.is_empty())
+    }
+
+    /// The duration of the leader's lease in the PostgreSQL cluster at `prefix`, unless it is released.
+    pub async fn ttl(&self, prefix: &str, timeout: Duration) -> Option<Duration> {
+        let key = Paths { prefix: prefix.to_owned() }.of(&Key::Reign);
+        let read = self.admin.range(Keys::one(key), Instant::now() + timeout).await.ok()?;
+        let lease: LeaseRecord = primacy_postgres::format::decode(&read.entries.first()?.value).ok()?;
+        lease.released.is_none().then(|| crate::host::clock::duration(lease.ttl))
     }
 
     /// The revision of the heartbeat of the PostgreSQL cluster at `prefix`; `None` unless this member's cluster has a quorum.

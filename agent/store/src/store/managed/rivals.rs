@@ -24,6 +24,9 @@ const SEARCH_INTERVAL: Duration = Duration::from_secs(1);
 /// The time between two reads of a rival's heartbeat.
 const READ_INTERVAL: Duration = Duration::from_millis(250);
 
+/// The longest wait for a rival's next heartbeat.
+const PATIENCE_MAX: Duration = Duration::from_secs(60);
+
 /// Asks the former members once, and with `all_hosts` the present ones too. Returns one that is part of the quorum of a related cluster.
 pub(super) async fn find(
     local: &LocalEtcd,
@@ -57,8 +60,11 @@ pub(super) async fn find(
     endpoints.iter().map(ask).collect::<FuturesUnordered<_>>().filter_map(ready).next().await
 }
 
-/// Whether the cluster of `rival` has a primary. The answer is no once it loses its quorum, or after `patience` without a heartbeat.
+/// Whether the cluster of `rival` has a primary. The answer is no once it loses its quorum, or after `patience` without a heartbeat. That
+/// is extended if its lease is so long that no heartbeat is due earlier.
 pub(super) async fn has_primary(local: &LocalEtcd, rival: &Answer, patience: Duration) -> bool {
+    let ttl = rival.ttl(&local.settings.prefix, TIMEOUT).await.unwrap_or_default();
+    let patience = patience.max((ttl / 3).min(PATIENCE_MAX));
     let (mut heartbeats, began) = (RivalHeartbeats::default(), Instant::now());
     while let Some(revision) = rival.heartbeat(&local.settings.prefix, TIMEOUT).await {
         if heartbeats.observe(now(), revision) {
@@ -85,7 +91,7 @@ pub(super) async fn watch(
         let current = roster.borrow().clone();
         match find(local, current, yields(), TIMEOUT).await? {
             (Relation::Rival, rival) => {
-                has_primary(local, &rival, TIMEOUT * 10).await.then_some((Relation::Rival, rival))
+                has_primary(local, &rival, PATIENCE_MAX).await.then_some((Relation::Rival, rival))
             }
             successor => yields().then_some(successor),
         }

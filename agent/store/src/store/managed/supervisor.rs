@@ -165,6 +165,9 @@ impl Supervisor<'_> {
                 "refusing to join the etcd cluster that `primacy etcd recover` has created at {endpoint}, because this \
                  cluster has a quorum and has had a primary; {TWO_CLUSTERS_HINT}"
             );
+        }
+        if verdict == Verdict::Refuse && self.activity.get().has_primary() && rate_limit::is_due("etcd split")
+        {
             self.note_split(&endpoint.to_string(), self.local.name()).await;
             let key = Keys::one(replacement_key(self.roster().unwrap_or_default().cluster_id));
             let recovered_by = other.admin.range(key, Instant::now() + TIMEOUT).await;
