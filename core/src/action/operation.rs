@@ -6,7 +6,7 @@ use crate::protocol::instance::PersistentState;
 use crate::protocol::operation::{Op, Operation};
 use crate::protocol::quorum::SyncStandbys;
 use crate::query::{health, lease, maintenance, rejoin, replication};
-use crate::rules::lineage;
+use crate::rules::{lineage, rebuild};
 use crate::state::State;
 use crate::types::{DataDirId, Epoch, Span, Time};
 
@@ -84,6 +84,8 @@ fn timeout(state: &State, op: &Op) -> Span {
 /// The persistent state of the data directory that `op` works on or creates. The lineage is extended first, so that it lists
 /// every epoch whose WAL the directory may hold.
 fn state_to_persist(state: &mut State, op: &Op) -> PersistentState {
+    // Another rebuild from this data directory must not skip to the same number, even if this member never follows the first one's leader.
+    state.local.note_epoch(rebuild::last_epoch(state.store.view()));
     let (epoch, highest) = (state.store.epoch(), state.local.highest_epoch());
     match op {
         Op::Initdb => {
