@@ -10,6 +10,7 @@ use crate::config::{Address, Section, Settings, pause};
 use crate::patroni;
 use crate::status::advice::Available;
 use crate::status::progress::ProgressReport;
+use crate::store::managed::split_members;
 use crate::store::snapshot::Snapshot;
 use crate::store::split;
 use crate::store::switchover::ScheduledSwitchover;
@@ -276,7 +277,7 @@ fn split_footer(settings: &Settings, snapshot: Option<&Snapshot>) -> String {
     let line = |name: &String| {
         format!("\n {} needs an operator: {}; {}", printable(name), split::FINDING, split::HINT)
     };
-    split::members(settings, snapshot.map(|it| &it.contents.notes)).iter().map(line).collect()
+    split_members(settings, snapshot.map(|it| &it.contents.notes)).iter().map(line).collect()
 }
 
 /// patronictl's line about maintenance mode, extended by its end time and reason.

@@ -4,12 +4,12 @@
 //! registers in this cluster, or until `primacy forget`.
 
 use super::backend::{Backend, StoreError, Write};
-use super::etcd::roster::Roster;
-use super::hosts::REQUEST_TIMEOUT;
-use crate::config::Settings;
 use crate::status::Notes;
 use primacy_postgres::format;
 use serde_json::json;
+use std::time::Duration;
+
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The end of a message about two clusters that have met.
 pub const HINT: &str = "see \"Two clusters after a recovery\" in docs/operations/managed-etcd.md";
@@ -30,11 +30,8 @@ pub(super) async fn note(store: &impl Backend, name: &str) -> Result<(), StoreEr
         .map(drop)
 }
 
-/// The members that `notes` name, and this one if its recovered cluster has been stopped.
-pub fn members(settings: &Settings, notes: Option<&Notes>) -> Vec<String> {
+/// The members that `notes` name, and the `stopped` one, whose recovered cluster has given way.
+pub(super) fn members(notes: Option<&Notes>, stopped: Option<&str>) -> Vec<String> {
     let noted = notes.into_iter().flat_map(Notes::keys).filter_map(|key| key.strip_prefix("split/"));
-    let is_stopped =
-        Roster::last_known(settings).is_some_and(|it| it.recovered.is_some_and(|it| it.rival.is_some()));
-    let own = is_stopped.then(|| settings.name.as_str());
-    noted.filter(|name| Some(*name) != own).chain(own).map(str::to_owned).collect()
+    noted.filter(|name| Some(*name) != stopped).chain(stopped).map(str::to_owned).collect()
 }

@@ -167,12 +167,7 @@ impl Executor {
                 self.archiver.requeue_histories().await.map_err(failure)?;
                 self.delay_restart().await;
                 self.slots.before_standby_start().await;
-                let is_alone = ctx.with_node(|node| {
-                    node.view().members.keys().eq([&node.config().me]) && !ctx.is_standby_cluster()
-                });
-                if is_alone == Some(true) {
-                    postgres.accept_reset_wal(by).await.map_err(failure)?;
-                }
+                accept_reset_wal(ctx, by).await?;
                 let history = ctx.history_of(&operation.saved);
                 postgres.start_standby_in(&history, &runner, by).await.map_err(failure)
             }
@@ -301,4 +296,13 @@ fn successors(ctx: &Context) -> Vec<(String, Upstream)> {
         .filter(|name| view.members.get(*name).is_some_and(|it| it.priority > 0))
         .filter_map(|name| Some((name.to_string(), ctx.upstream(name).ok()?)))
         .collect()
+}
+
+/// Lets the only member start after `pg_resetwal`. Beside another member, an operator has to decide.
+async fn accept_reset_wal(ctx: &Context, by: primacy_postgres::Instant) -> Result<(), Failure> {
+    let is_alone = ctx.with_node(|node| node.view().members.keys().eq([&node.config().me]));
+    if is_alone == Some(true) && !ctx.is_standby_cluster() {
+        ctx.postgres.accept_reset_wal(by).await.map_err(failure)?;
+    }
+    Ok(())
 }

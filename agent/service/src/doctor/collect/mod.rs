@@ -14,8 +14,9 @@ use super::facts::{ClusterConfig, Etcd, Fact, Facts, Timing};
 use crate::config::{Section, Settings, Source, pause};
 use crate::host::clock::duration;
 use crate::store::backend::Backend as _;
+use crate::store::managed::split_members;
 use crate::store::snapshot::Snapshot;
-use crate::store::{StoreClient, hosts, split, timeout_limit};
+use crate::store::{StoreClient, hosts, timeout_limit};
 use futures_util::future::join_all;
 use std::time::{Duration, Instant};
 use tokio::time::timeout;
@@ -48,7 +49,7 @@ pub async fn facts(source: &Source, settings: &Settings) -> Facts {
         };
         let (members, witnesses, latency) =
             tokio::join!(members, members::witnesses(settings, snapshot.as_ref().ok()), latency);
-        let split = split::members(settings, snapshot.as_ref().ok().map(|it| &it.contents.notes));
+        let split = split_members(settings, snapshot.as_ref().ok().map(|it| &it.contents.notes));
         let leader = snapshot.map(|snapshot| snapshot.contents.leader.map(|(name, _)| name));
         (leader, dynamic, members, split, witnesses, latency)
     };

@@ -41,3 +41,4 @@ pub use handle::Supervision;
 pub use program::Program;
 pub use recovery::Recovery;
 pub use restart::restart;
+pub use rivals::split_members;

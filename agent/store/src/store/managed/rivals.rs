@@ -3,9 +3,12 @@
 
 use super::local::LocalEtcd;
 use super::observer::{Answer, TIMEOUT};
+use crate::config::Settings;
 use crate::host::clock::now;
+use crate::status::Notes;
 use crate::store::etcd::EtcdClient;
 use crate::store::etcd::roster::{Roster, database_hosts};
+use crate::store::split;
 use futures_util::StreamExt;
 use futures_util::stream::{self, FuturesUnordered};
 use primacy_core::policy::etcd::recovery::{self, Activity, Relation, RivalHeartbeats, Verdict};
@@ -26,6 +29,12 @@ const READ_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The longest wait for a rival's next heartbeat.
 const PATIENCE_MAX: Duration = Duration::from_secs(60);
+
+/// The members that have run in a second cluster: those that `notes` name, and this one if its recovered cluster has been stopped.
+pub fn split_members(settings: &Settings, notes: Option<&Notes>) -> Vec<String> {
+    let rival = Roster::last_known(settings).and_then(|roster| roster.recovered?.rival);
+    split::members(notes, rival.map(|_| settings.name.as_str()))
+}
 
 /// Asks the former members once, and with `all_hosts` the present ones too. Returns one that is part of the quorum of a related cluster.
 pub(super) async fn find(
