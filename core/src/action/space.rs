@@ -38,9 +38,12 @@ pub(crate) fn keep_standby_stopped(state: &mut State, out: &mut Output) -> bool 
         let failure =
             Failure::Other("the disk is full, so this standby stays stopped; free space first".into());
         restart::on_start_result(state, out, Some(&failure));
-    } else if operation::can_start(state, out.now, &Op::Stop) {
+    } else if operation::can_start(state, out.now, &Op::Stop)
+        // These may hang, and the standby keeps using space meanwhile.
+        || matches!(state.operations.running(), Some(Op::Look | Op::Follow(_) | Op::CloseSources))
+    {
         out.report(Notice::StoppedForSpace);
-        operation::start(state, out, Op::Stop);
+        operation::preempt(state, out, Op::Stop);
     }
     true
 }

@@ -121,11 +121,12 @@ fn in_recovery(
     {
         return Some(role);
     }
-    if restarting {
-        restart::stop_standby(state, out);
+    // This precedes a restart, which may wait for the leader to choose another synchronous standby.
+    if space::keep_standby_stopped(state, out) {
         return None;
     }
-    if space::keep_standby_stopped(state, out) {
+    if restarting {
+        restart::stop_standby(state, out);
         return None;
     }
     if source.is_some_and(|(name, _)| name.as_str() == REMOTE) && !state.store.is_standby_cluster() {
