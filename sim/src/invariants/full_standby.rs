@@ -2,6 +2,7 @@
 
 use crate::world::World;
 use crate::world::event::HostId;
+use crate::world::postgres::Process;
 use primacy_core::instance::{Instance, Op};
 use primacy_core::policy::disk_space::Level;
 use primacy_core::{Conditions, Incarnation, Message, Role};
@@ -46,7 +47,10 @@ impl Space {
             && node.is_leader_current(world.local(host))
             && !node.is_paused();
         let op = machine.order.as_ref().map(|(_, operation)| &operation.op);
-        let runs = matches!(node.instance(), Instance::Standby { .. }) && op != Some(&Op::Stop);
+        // The server may have stopped although the result of that operation has not reached the node.
+        let runs = matches!(node.instance(), Instance::Standby { .. })
+            && matches!(machine.postgres.process, Process::Recovery(_))
+            && op != Some(&Op::Stop);
         self.running_for = if must_stop && runs { self.running_for + u8::from(op.is_none()) } else { 0 };
         if self.running_for > PATIENCE {
             return Err(format!("{} keeps running without a reserve", node.config().me));
