@@ -13,7 +13,9 @@ use crate::types::Epoch;
 pub(crate) fn needs_operator(state: &State) -> Option<NeedsOperator> {
     let promoted = state.local.is_manually_promoted().then_some(NeedsOperator::PromotedByHand);
     let leader_missing = state.maintenance.is_leader_missing().then_some(NeedsOperator::Deserted);
-    state.role.halted().or(state.store.reported_rollback()).or(promoted).or(leader_missing)
+    // A stale view can have a new leader's epoch record without its lease record.
+    let rollback = state.store.reported_rollback().filter(|_| !state.store.is_stale());
+    state.role.halted().or(rollback).or(promoted).or(leader_missing)
 }
 
 /// The reason for refusing a manual failover to this member, if there is one.

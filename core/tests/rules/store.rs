@@ -269,6 +269,14 @@ fn recorded_rollback_prevents_candidacy() {
 }
 
 #[test]
+fn epoch_record_before_the_first_read_is_not_a_rollback() {
+    let mut b =
+        Host::new(config("b"), persistent_state("b", &[1, 2]), store_led_by_a(2), stopped(at(2, 200)));
+    b.write_watched([Record::Epoch(epoch_record(2, "a", None))]);
+    assert_eq!(b.node.needs_operator(), None);
+}
+
+#[test]
 fn later_heartbeat_overrides_recorded_rollback() {
     let mut store = rolled_back_store();
     write(&mut store, [Record::Beat(Heartbeat { epoch: Epoch(2), end: Lsn(210), mark: nonce_of(2) })]);
