@@ -13,6 +13,17 @@ deprecated_aliases!(schedule);
 /// The entry of `wakes` for an agent with no timer queued.
 const NO_TIMER: (u64, u64) = (u64::MAX, u64::MAX);
 
+/// A period in which messages between agents, and to and from the store, take long.
+#[derive(Clone, Copy)]
+pub(crate) struct SlowPeriod {
+    /// The sender or receiver of the slow messages; `None` for all hosts.
+    pub host: Option<HostId>,
+    /// The end, in microseconds.
+    pub until: u64,
+    /// The shortest and the longest delay, in microseconds.
+    pub delay: (u64, u64),
+}
+
 /// Future events, ordered by their true time in microseconds.
 #[derive(Clone)]
 pub struct Schedule {
@@ -32,6 +43,7 @@ pub struct Schedule {
     /// Set when the fault phase ends. From then on no message is lost, no timer is late and no operation is
     /// slow.
     pub calm: bool,
+    pub(crate) slow: Option<SlowPeriod>,
 }
 
 impl Schedule {
@@ -46,6 +58,7 @@ impl Schedule {
             guard_arrivals: vec![[0; 2]; hosts],
             blackouts: vec![[(0, 0); 2]; hosts],
             calm: false,
+            slow: None,
         }
     }
 
@@ -155,6 +168,14 @@ impl Schedule {
         self.rng.between(200, if long { max.max(300) } else { (max / 4).max(300) })
     }
 
+    /// The delay of a message between `host` and the store or another agent.
+    fn message_delay(&mut self, host: HostId, now: u64) -> u64 {
+        match self.slow.filter(|period| now < period.until && period.host.is_none_or(|slow| slow == host)) {
+            Some(SlowPeriod { delay: (shortest, longest), .. }) => self.rng.between(shortest, longest),
+            None => self.delay(),
+        }
+    }
+
     fn schedule_timer(&mut self, world: &World, host: HostId) {
         let machine = &world.hosts[usize::from(host)];
         let Agent::Up(node) = &machine.agent else { return };
@@ -198,19 +219,24 @@ impl Schedule {
                     let at = now + self.rng.between(1_000, 8_000_000);
                     return self.at(at, if lost { Event::Lose(id) } else { Event::Deliver(id) });
                 }
-                let at = now + self.delay();
+                let at = now + self.message_delay(envelope.host, now);
                 self.at(at, Event::Deliver(id));
             }
             Message::News(_) | Message::Pause(_) => {
                 // A watch is a TCP stream: a blackout delays its events but loses none.
                 let heard = if self.calm { 0 } else { self.blackouts[host][1].1 };
-                let at = (now + self.delay()).max(self.watch_arrivals[host]).max(heard);
+                let at =
+                    (now + self.message_delay(envelope.host, now)).max(self.watch_arrivals[host]).max(heard);
                 self.watch_arrivals[host] = at;
                 self.at(at, Event::Deliver(id));
             }
             Message::Plea { .. } | Message::Promise(_) => {
                 let lost = !self.calm && self.rng.permille(self.knobs.loss_permille);
-                let late = if lost { self.rng.between(1_000, 8_000_000) } else { self.delay() };
+                let late = if lost {
+                    self.rng.between(1_000, 8_000_000)
+                } else {
+                    self.message_delay(envelope.host, now)
+                };
                 self.at(now + late, Event::Deliver(id));
             }
             Message::Arm(..) | Message::Guard(_) => {

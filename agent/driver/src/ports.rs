@@ -24,6 +24,11 @@ pub trait Clock {
     fn now(&self) -> Time;
     /// Completes at `time`, or immediately if `time` has passed.
     fn sleep_until(&self, time: Time) -> impl Future<Output = ()>;
+    /// Called when the node's timer for `due` has expired, before the node is woken. If that is late, the runtime can first deliver
+    /// the responses that have arrived meanwhile.
+    fn catch_up(&self, _due: Time) -> impl Future<Output = ()> {
+        ready(())
+    }
 }
 
 /// The distributed store that holds the cluster's records.

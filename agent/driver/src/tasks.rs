@@ -69,7 +69,11 @@ impl<'a, C: Clock, S: Store, P: Postgres, O: ExternalIo> Tasks<'a, C, S, P, O> {
     pub(crate) fn wake_at(&mut self, time: Option<Time>) {
         if self.wake.as_ref().map(|(current, _)| *current) != time {
             let clock = self.clock;
-            self.wake = time.map(|time| (time, Box::pin(clock.sleep_until(time)) as Pending<'a, ()>));
+            let wait = move |time| async move {
+                clock.sleep_until(time).await;
+                clock.catch_up(time).await;
+            };
+            self.wake = time.map(|time| (time, Box::pin(wait(time)) as Pending<'a, ()>));
         }
     }
 

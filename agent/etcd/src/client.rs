@@ -10,6 +10,8 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 use tonic::Status;
 
+mod overdue;
+
 use crate::connect::Resolver;
 use crate::connection::Connection;
 use crate::login::{Link, Login, Token};
@@ -184,7 +186,7 @@ impl Client {
     where
         F: Future<Output = Result<T, Status>>,
     {
-        let connection = self.current().connection.clone();
+        let connection = self.settled_connection(deadline).await;
         self.once_over(&connection, deadline, call).await
     }
 
@@ -219,10 +221,12 @@ impl Client {
             || self.timeouts().map_or(fixed, |timeouts| timeouts.request(Instant::now(), repeatable));
         let first_contact = self.timeouts().map_or(fixed, |timeouts| timeouts.long_handshake());
         let pinned = self.step(connection, end, first_contact, |end| self.pinned(end)).await?;
-        self.step(connection, end, handshake(), |end| self.check(connection, pinned, end)).await?;
+        let checked =
+            self.patient_step(connection, end, handshake(), |end| self.check(connection, pinned, end));
+        checked.await.map_err(|error| if error.may_be_applied() { error.into_not_sent() } else { error })?;
         let sent = Instant::now();
         let response = self
-            .step(connection, end, request(), |end| self.send_authenticated(connection, end, call))
+            .patient_step(connection, end, request(), |end| self.send_authenticated(connection, end, call))
             .await?;
         self.record_response(sent);
         Ok(response)
@@ -321,7 +325,7 @@ impl Client {
     {
         let mut tries = 0;
         loop {
-            let result = self.attempt(&self.connection(), deadline, true, &call).await;
+            let result = self.attempt(&self.settled_connection(deadline).await, deadline, true, &call).await;
             tries += 1;
             let pause = pause_after(tries, self.rotation().len());
             match result {
@@ -339,10 +343,16 @@ impl Client {
 
     /// Switches to the next endpoint, unless `connection` has already been retired.
     pub(crate) fn retire(&self, connection: &Arc<Connection>, reason: &str) {
+        self.leave(connection, None, reason);
+    }
+
+    /// Like [`retire`](Client::retire), but switches to `replacement` if there is one.
+    fn leave(&self, connection: &Arc<Connection>, replacement: Option<Current>, reason: &str) {
         let mut current = self.current();
         if Arc::ptr_eq(&current.connection, connection) {
-            current.index = (current.index + 1) % self.rotation().len();
-            current.connection = Arc::new(self.connection_to(current.index));
+            let index = (current.index + 1) % self.rotation().len();
+            *current = replacement
+                .unwrap_or_else(|| Current { index, connection: Arc::new(self.connection_to(index)) });
             tracing::debug!(from = %connection.endpoint(), to = %current.connection.endpoint(), reason, "switching to the next etcd endpoint");
         }
         drop(current);

@@ -29,6 +29,8 @@ pub(crate) struct Connection {
     once: Once,
     cluster: OnceCell<u64>,
     retired: watch::Sender<Option<String>>,
+    /// Whether the client looks for another member, because a response on this connection is overdue.
+    pub(crate) is_suspected: watch::Sender<bool>,
 }
 
 impl Connection {
@@ -45,7 +47,14 @@ impl Connection {
             .keep_alive_while_idle(false);
         let connector = Connector { once: once.clone(), resolver, tls };
         let channel = transport.connect_with_connector_lazy(connector);
-        Connection { endpoint, channel, once, cluster: OnceCell::new(), retired: watch::Sender::new(None) }
+        Connection {
+            endpoint,
+            channel,
+            once,
+            cluster: OnceCell::new(),
+            retired: watch::Sender::new(None),
+            is_suspected: watch::Sender::new(false),
+        }
     }
 
     pub(crate) fn endpoint(&self) -> &Endpoint {
@@ -91,6 +100,12 @@ impl Connection {
     /// Ends the watches of this connection.
     pub(crate) fn retire(&self, reason: String) {
         self.retired.send_replace(Some(reason));
+    }
+
+    /// Waits until the connection is retired.
+    pub(crate) async fn retired(&self) {
+        // The sender lives as long as `self`.
+        drop(self.retirement().wait_for(Option::is_some).await);
     }
 
     /// A receiver that gets the reason when the connection is retired.

@@ -5,7 +5,8 @@
 //! - **One attempt per call.** A call makes one attempt on the current endpoint, and returns at its deadline or after
 //!   [`Config::try_timeout`], whichever comes first, even if the member is frozen. Only [`Client::read`], which changes
 //!   nothing, retries until its deadline.
-//! - **Slow clusters.** A client created by [`Client::adaptive`] extends its timeouts while all members are slow.
+//! - **Slow clusters.** A client created by [`Client::adaptive`] extends its timeouts while all members are slow. With
+//!   [`Client::await_late_responses`] it also accepts a response after its timeout.
 //! - **Rotation.** An attempt without a definitive response retires the connection: its watches end immediately with
 //!   [`Notice::Lost`], and the next call uses the next endpoint. Otherwise the client keeps its endpoint.
 //! - **One cluster.** A client pins a cluster ID before its first request, and verifies every new connection against

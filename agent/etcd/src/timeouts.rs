@@ -20,6 +20,8 @@ const HANDSHAKE_ROUND_TRIPS: u32 = 6;
 pub(crate) struct Timeouts {
     short: Duration,
     pub(crate) limit: Option<Duration>,
+    /// How long a response is awaited while the client looks for another member. Zero if the timeouts abort a request.
+    pub(crate) patience: Duration,
     slow_until: Instant,
     /// The times at which the client recently abandoned a member because of a timeout.
     expired: VecDeque<Instant>,
@@ -27,7 +29,7 @@ pub(crate) struct Timeouts {
 
 impl Timeouts {
     pub(crate) fn new(short: Duration, now: Instant) -> Timeouts {
-        Timeouts { short, limit: None, slow_until: now, expired: VecDeque::new() }
+        Timeouts { short, limit: None, patience: Duration::ZERO, slow_until: now, expired: VecDeque::new() }
     }
 
     /// The timeout of one request. If no limit is set, a request that cannot be retried on another member

@@ -7,7 +7,7 @@ use crate::protocol::event::Event;
 use crate::protocol::records::{Heartbeat, Key, Record};
 use crate::protocol::transaction::{Request, Txn, TxnResult};
 use crate::protocol::view::View;
-use crate::query::{self, early_failover, heartbeat, lease, maintenance};
+use crate::query::{self, early_failover, heartbeat, lease, maintenance, timing};
 use crate::state::State;
 use crate::state::lease::{Lease, SentHeartbeat};
 use crate::state::role::{Claim, DemotionReason, LeaseKind};
@@ -97,7 +97,7 @@ pub(crate) fn send_heartbeat(state: &mut State, out: &mut Output) {
     put.extend(records);
     let id = state.ids.next_op();
     state.lease.send(SentHeartbeat { id, sent: out.now, floor: state.store.view().as_of, put: put.clone() });
-    let until = out.now + state.config().store_patience;
+    let until = out.now + timing::response_timeout(state);
     out.push(Effect::Store { id, until, request: Request::Transact(Txn { compare, put }) });
 }
 

@@ -15,6 +15,7 @@ pub(crate) mod maintenance;
 pub(crate) mod observe;
 pub(crate) mod operation;
 pub(crate) mod output;
+pub(crate) mod overdue;
 pub(crate) mod peers;
 pub(crate) mod reconfigure;
 pub(crate) mod restart;

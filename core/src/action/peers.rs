@@ -7,7 +7,7 @@ use crate::protocol::inquiry::{Answer, Inquiry, Question};
 use crate::protocol::notice::Notice;
 use crate::protocol::peer::{FailsafeGrant, FailsafeRequest, ProbeResult};
 use crate::protocol::timer::{Timer, Timers};
-use crate::query::{self, early_failover, health, successor};
+use crate::query::{self, early_failover, health, successor, timing};
 use crate::rules::retry::{FAILSAFE_DELAY, FAILSAFE_TIMEOUT, PROBE_DELAY, PROBE_TIMEOUT, SUCCESSOR_TIMEOUT};
 use crate::state::State;
 use crate::state::inquiries::Purpose;
@@ -42,17 +42,35 @@ fn grant_delay(state: &State) -> Span {
 
 fn request_grants(state: &mut State, out: &mut Output) {
     let Some(request) = early_failover::failsafe_request(state, out.now - grant_delay(state)) else { return };
-    let FailsafeRequest { epoch, nonce, ttl, end, members } = request;
+    let FailsafeRequest { epoch, nonce, end, members, .. } = request;
+    let (ttl, timeout) =
+        (early_failover::grant_duration(state, out.now), timing::answer_timeout(state, FAILSAFE_TIMEOUT));
     for member in members {
         if state.peers.try_request_grant(&member, out.now) {
-            ask(
-                state,
-                out,
-                Purpose::Failsafe,
-                Question::Grant { member, epoch, nonce, ttl, end },
-                FAILSAFE_TIMEOUT,
-            );
+            if state.options().awaits_late_answers {
+                state.peers.allow_overlapping_grant_request(&member, out.now);
+            }
+            ask(state, out, Purpose::Failsafe, Question::Grant { member, epoch, nonce, ttl, end }, timeout);
         }
+    }
+}
+
+fn on_grant_answer(state: &mut State, out: &mut Output, grant: FailsafeGrant, duration: Span, granted: bool) {
+    let awaits_late_answers = state.options().awaits_late_answers;
+    if granted && awaits_late_answers && state.lease.epoch() == Some(grant.epoch) {
+        let end = grant.asked + early_failover::without_drift(state, duration);
+        state.lease.note_grant_end(grant.member.clone(), end);
+        if duration < state.config().ttl {
+            return;
+        }
+    }
+    let is_repeated =
+        |open: &Inquiry| matches!(&open.question, Question::Grant { member, .. } if *member == grant.member);
+    if !(awaits_late_answers && state.inquiries.iter().any(is_repeated)) {
+        state.peers.finish_grant_request(&grant.member, out.now, granted);
+    }
+    if granted {
+        failsafe::on_grant(state, out, grant);
     }
 }
 
@@ -73,18 +91,19 @@ pub(crate) fn on_answer(state: &mut State, out: &mut Output, inquiry: Inquiry, a
     let asked = inquiry.asked;
     match inquiry.question {
         Question::Liveness(_, epoch) => {
-            state.peers.note_probed(out.now);
+            let is_slow = state.options().awaits_late_answers && answer == Answer::Liveness(true);
+            state.peers.note_probed(out.now, is_slow);
             if let Answer::Liveness(answered) = answer {
                 failsafe::on_probe_result(state, ProbeResult { epoch, asked, answered });
             }
         }
-        Question::Grant { member, epoch, .. } => {
-            let granted = answer == Answer::Granted;
-            state.peers.finish_grant_request(&member, out.now, granted);
-            if granted {
-                failsafe::on_grant(state, out, FailsafeGrant { member, epoch, asked });
-            }
-        }
+        Question::Grant { member, epoch, ttl, .. } => on_grant_answer(
+            state,
+            out,
+            FailsafeGrant { member, epoch, asked },
+            ttl,
+            answer == Answer::Granted,
+        ),
         Question::Candidacy(member) => on_candidacy(state, out, member, asked, answer),
         Question::ReplayBytes(_) | Question::Inventory(..) => {}
     }

@@ -7,9 +7,10 @@ use crate::protocol::instance::Instance;
 use crate::protocol::records::{Key, LeaseRecord, Member, Record};
 use crate::protocol::transaction::{Request, Response, Txn, TxnResult};
 use crate::protocol::view::View;
-use crate::query::startup;
+use crate::query::{startup, timing};
 use crate::state::State;
 use crate::state::election::GivenGrant;
+use crate::state::store::StoreRequest;
 use crate::state::version::LeaseVersion;
 use crate::types::{DataDirId, Epoch, FOREVER, Lsn, OpId, Revision, Span, Time};
 use alloc::vec;
@@ -21,12 +22,12 @@ pub(crate) fn send(state: &mut State, out: &mut Output, request: Request) {
         return;
     }
     let id = state.ids.next_op();
-    let put = match &request {
-        Request::Read => Vec::new(),
-        Request::Transact(txn) => txn.put.clone(),
+    let (put, timeout) = match &request {
+        Request::Read => (Vec::new(), timing::response_timeout(state)),
+        Request::Transact(txn) => (txn.put.clone(), state.config().store_patience),
     };
     state.store.begin_request(id, out.now, put);
-    out.push(Effect::Store { id, until: out.now + state.config().store_patience, request });
+    out.push(Effect::Store { id, until: out.now + timeout, request });
 }
 
 /// Writes records on the condition that they and the keys in `also` still have their cached revisions.
@@ -66,14 +67,7 @@ pub(crate) fn publish_member(state: &mut State, out: &mut Output) {
 pub(crate) fn on_response(state: &mut State, now: Time, id: OpId, response: Response) {
     let Some(request) = state.store.take_request(id) else { return };
     match response {
-        Response::Read(Some(view)) => {
-            let first = state.store.last_read().is_none();
-            apply_view(state, now, view, request.floor);
-            state.store.finish_read(&request, now);
-            if first {
-                assume_earlier_grant(state, now);
-            }
-        }
+        Response::Read(Some(view)) => on_read(state, now, &request, view),
         Response::Transact(TxnResult::Committed(revision)) => {
             let withdraws = |record: &Record| matches!(record, Record::Pledge(seal) if !seal.held);
             // A member that has become a candidate again is about to publish a new seal.
@@ -83,11 +77,22 @@ pub(crate) fn on_response(state: &mut State, now: Time, id: OpId, response: Resp
             apply_records(state, now, request.put, revision);
         }
         Response::Transact(TxnResult::Refused(view)) => apply_view(state, now, view, request.floor),
-        Response::Read(None) | Response::Transact(TxnResult::Unknown) => {
-            state.store.mark_stale(Epoch(0));
-            state.store.back_off(now + state.config().retry_after);
-        }
+        Response::Read(None) | Response::Transact(TxnResult::Unknown) => on_timeout(state, now),
     }
+}
+
+pub(crate) fn on_read(state: &mut State, now: Time, request: &StoreRequest, view: View) {
+    let first = state.store.last_read().is_none();
+    apply_view(state, now, view, request.floor);
+    state.store.finish_read(request, now);
+    if first {
+        assume_earlier_grant(state, now);
+    }
+}
+
+pub(crate) fn on_timeout(state: &mut State, now: Time) {
+    state.store.mark_stale(Epoch(0));
+    state.store.back_off(now + state.config().retry_after);
 }
 
 /// Assumes that an earlier agent of this member has just given a failsafe grant, because grants are not

@@ -7,7 +7,7 @@ pub(crate) use visit::visit;
 
 use crate::action::output::Output;
 use crate::action::{
-    self, command, crash, failsafe, fencing, observe, operation, peers, reconfigure, restart, store,
+    self, command, crash, failsafe, fencing, observe, operation, overdue, peers, reconfigure, restart, store,
 };
 use crate::protocol::input::Input;
 use crate::protocol::inquiry::Answer;
@@ -102,6 +102,7 @@ fn on_answer(state: &mut State, out: &mut Output, id: OpId, answer: Answer) {
 }
 
 fn on_store_response(state: &mut State, out: &mut Output, id: OpId, response: Response) {
+    let Some(response) = overdue::on_response(state, out, id, response) else { return };
     match response {
         Response::Transact(result) => match state.lease.take_in_flight(id) {
             Some(heartbeat) => action::lease::on_heartbeat_result(state, out, heartbeat, result),
@@ -112,6 +113,7 @@ fn on_store_response(state: &mut State, out: &mut Output, id: OpId, response: Re
 }
 
 fn advance(state: &mut State, out: &mut Output) {
+    overdue::expire(state, out);
     action::lease::check(state, out);
     reconfigure::apply_pending_without_lease(state, out.now);
     fencing::update_mode(state, out);
@@ -153,6 +155,7 @@ pub(crate) fn deadline(state: &State, now: Time) -> Option<(Time, Timer)> {
     {
         timers.add(lease::expiry(state, record), Timer::Election);
     }
+    overdue::timers(state, &mut timers);
     peers::timers(state, &mut timers);
     steps::timers(state, &mut timers);
     timers.earliest()

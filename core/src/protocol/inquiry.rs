@@ -33,7 +33,7 @@ pub enum Question {
     Inventory(Quorum, Position),
     /// Can this member take part in an election now?
     Candidacy(Name),
-    /// Does the agent or the PostgreSQL of this member, which leads this epoch, respond?
+    /// Does this member, which leads this epoch, accept a connection to its agent or its PostgreSQL?
     Liveness(Name, Epoch),
     /// Does `member` give a failsafe grant? The other fields are those of [`Command::Promise`](crate::Command::Promise).
     #[allow(missing_docs, reason = "the variant describes its fields")]

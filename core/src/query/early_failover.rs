@@ -69,14 +69,30 @@ pub(crate) fn leader_until(state: &State) -> Option<Time> {
     if !is_replaceable(state) {
         return Some(deadline);
     }
-    // Shorten the early failover timeout by a margin for clock drift, in the same proportion as the TTL.
-    let drift = (config.suspect_after.0 * config.drift.0).div_ceil(config.ttl.0);
-    let by_heartbeat = lease::confirmed_at(state)? + (config.suspect_after - Span(drift));
+    let by_heartbeat = lease::confirmed_at(state)? + without_drift(state, config.suspect_after);
     // Check the failsafe grants against the current quorum each time, because after the quorum shrinks,
     // grants from other members may be needed to rule out an election.
     let by_grants = failsafe::covered_since(state, deadline)
         .map_or(by_heartbeat, |since| since + config.lease_duration());
-    Some(by_heartbeat.max(by_grants).min(deadline))
+    Some(by_heartbeat.max(by_grants).max(failsafe::covered_until(state).unwrap_or_default()).min(deadline))
+}
+
+/// Shortens a span that another member measures by a margin for clock drift, in the same proportion as the TTL.
+pub(crate) fn without_drift(state: &State, span: Span) -> Span {
+    span - Span((span.0 * state.config().drift.0).div_ceil(state.config().ttl.0))
+}
+
+/// The duration of the grants to request now. A grant also delays the replacement of a leader that is lost afterwards, so a
+/// heartbeat that is only slightly late gets a short one, which lasts until a second request can be answered.
+pub(crate) fn grant_duration(state: &State, now: Time) -> Span {
+    let config = state.config();
+    let is_recent =
+        lease::confirmed_at(state).is_some_and(|confirmed| now < confirmed + config.suspect_after);
+    let is_short = state.options().awaits_late_answers
+        && is_recent
+        && is_replaceable(state)
+        && !failsafe::is_active(state);
+    if is_short { config.suspect_after.times(2) } else { config.ttl }
 }
 
 /// The heartbeat interval. With early failover it is short enough that one lost heartbeat starts no election.

@@ -11,6 +11,7 @@ use super::{lease, replication};
 use crate::protocol::quorum::Quorum;
 use crate::state::State;
 use crate::types::{DataDirId, Epoch, NEVER, Name, Nonce, Span, Time};
+use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
 /// A leader that needs no grants enters failsafe mode when a heartbeat has been unanswered for this long, or has timed out.
@@ -32,12 +33,22 @@ pub(crate) fn grantors(state: &State, now: Time) -> impl Iterator<Item = &Name> 
 /// The latest time from which the grants rule out an election for one TTL, under every quorum that the store may hold. It is
 /// `now` if no other member is electable.
 pub(crate) fn covered_since(state: &State, now: Time) -> Option<Time> {
+    covered(state, state.lease.get()?.grants(), now)
+}
+
+/// The time until which grants of any duration rule out an election.
+pub(crate) fn covered_until(state: &State) -> Option<Time> {
+    covered(state, state.lease.get()?.grant_ends(), Time(0))
+}
+
+/// The latest of the members' `times` that enough members reach to prevent an election; `alone` if no other member is electable.
+fn covered(state: &State, times: &BTreeMap<Name, Time>, alone: Time) -> Option<Time> {
     let (lease, stored) = (state.lease.get()?, state.store.quorum()?);
     let covered = |quorum: &Quorum| {
-        let mut asked: Vec<_> = quorum.members.keys().filter_map(|name| lease.grants().get(name)).collect();
+        let mut asked: Vec<_> = quorum.members.keys().filter_map(|name| times.get(name)).collect();
         asked.sort_unstable();
         match quorum.members.len() + 1 - quorum.seals_needed() {
-            0 => Some(now),
+            0 => Some(alone),
             needed => asked.iter().rev().nth(needed - 1).map(|asked| **asked),
         }
     };

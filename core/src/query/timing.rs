@@ -17,6 +17,16 @@ pub(crate) fn suspect_after(config: &Config, ttl: Span) -> Span {
     if ttl == FOREVER { Span::ZERO } else { config.suspect_after }
 }
 
+/// How long the response to a heartbeat or a read is awaited. The request is repeated after `store_patience` in any case.
+pub(crate) fn response_timeout(state: &State) -> Span {
+    answer_timeout(state, state.config().store_patience)
+}
+
+/// How long the answer to a request is awaited, if the request is repeated after `patience`.
+pub(crate) fn answer_timeout(state: &State, patience: Span) -> Span {
+    if state.options().awaits_late_answers { patience.max(Span(state.config().ttl.0 / 2)) } else { patience }
+}
+
 /// The TTL and early failover timeout that make the record safe for `config` as well. A timeout of zero is unlimited.
 fn widened(record: &LeaseRecord, config: &Config) -> (Span, Span) {
     let unlimited = record.suspect_after == Span::ZERO || config.suspect_after == Span::ZERO;

@@ -15,6 +15,9 @@ pub const PROBE_TIMEOUT: Span = Span::millis(400);
 /// The pause between two probes, so that a leader whose heartbeats are slightly late is not flooded.
 pub const PROBE_INTERVAL: Span = Span::millis(100);
 
+/// The pause after a probe that has reached the leader. Its host may be short of CPU time, of which each probe takes some.
+pub(crate) const SLOW_PROBE_INTERVAL: Span = Span::millis(350);
+
 /// A leader is probed once its heartbeat has been missing for this long, so that ordinary jitter causes no probe.
 pub const PROBE_DELAY: Span = Span::millis(40);
 
@@ -26,13 +29,13 @@ pub const FAILSAFE_DELAY: Span = Span::millis(25);
 pub const PROBE_AGENT_OFFSETS: [Span; 3] = [Span::ZERO, Span::millis(130), Span::millis(300)];
 
 /// When a probe connects to the leader's PostgreSQL. These attempts start later, because the server may log each one and
-/// the REST API usually answers first.
+/// the REST port usually accepts first.
 pub const PROBE_POSTGRES_OFFSETS: [Span; 2] = [Span::millis(80), Span::millis(250)];
 
-/// The timeout of a failsafe request, including all its attempts.
+/// The time after which a failsafe request is repeated, including all its attempts.
 pub const FAILSAFE_TIMEOUT: Span = Span::millis(700);
 
-/// When a failsafe request connects, counted from its start. The second attempt covers a lost packet.
+/// When a failsafe request connects, counted from its start. The second attempt covers a lost SYN.
 pub const FAILSAFE_OFFSETS: [Span; 2] = [Span::ZERO, Span::millis(150)];
 
 /// The pause before a member that refused or did not answer gets another failsafe request.
@@ -75,6 +78,11 @@ impl FailsafeRetries {
     pub fn finish(&mut self, member: &Name, now: Time, granted: bool) {
         let pause = if granted { Span::ZERO } else { FAILSAFE_BACKOFF };
         self.0.insert(member.clone(), Attempt::NotBefore(now + pause));
+    }
+
+    /// Permits the next request to `member` after [`FAILSAFE_TIMEOUT`], even if the one that starts now is still open then.
+    pub(crate) fn allow_overlap(&mut self, member: &Name, now: Time) {
+        self.0.insert(member.clone(), Attempt::NotBefore(now + FAILSAFE_TIMEOUT));
     }
 
     /// The ends of the pauses.

@@ -22,16 +22,20 @@ pub struct Signals {
     pub storage_stalled: bool,
     /// The postmaster does not reply to new connections at all.
     pub postmaster_stalled: bool,
+    /// The postmaster is not stopped, and far more of its processes are ready to run than the host has processors.
+    pub waits_for_cpu: bool,
 }
 
 impl Signals {
     /// Whether these signals show that the server is working.
     ///
     /// Progress always does. A reply does not if storage, recovery or the postmaster has stalled: new clients cannot commit then.
+    /// A server that waits for the CPU may be too slow to reply, and its load would follow it to a successor.
     pub fn is_working(&self) -> bool {
         let replied = self.session_answered || self.server_replied;
         self.wal_advanced
             || self.recovery_advanced
+            || (self.waits_for_cpu && !self.storage_stalled && !self.recovering)
             || (replied && !self.storage_stalled && !self.postmaster_stalled && !self.recovering)
     }
 }
@@ -50,6 +54,13 @@ mod tests {
             assert!(!Signals { postmaster_stalled: true, ..reply }.is_working());
             assert!(!Signals { recovering: true, ..reply }.is_working());
         }
+    }
+
+    #[test]
+    fn a_server_that_waits_for_the_cpu_works_unless_its_storage_has_stalled() {
+        let busy = Signals { waits_for_cpu: true, postmaster_stalled: true, ..Signals::default() };
+        assert!(busy.is_working());
+        assert!(!Signals { storage_stalled: true, ..busy }.is_working());
     }
 
     #[test]

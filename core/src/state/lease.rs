@@ -43,6 +43,9 @@ pub struct Lease {
     /// For each member, the time of the last failsafe request that it granted.
     #[cfg_attr(feature = "serde", serde(rename = "promises"))]
     grants: BTreeMap<Name, Time>,
+    /// For each member, the time until which its grants of any duration rule out an election.
+    #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "BTreeMap::is_empty"))]
+    grant_ends: BTreeMap<Name, Time>,
     /// The request time from which failsafe grants last extended the lease.
     #[cfg_attr(feature = "serde", serde(rename = "covered"))]
     granted_since: Option<Time>,
@@ -68,6 +71,9 @@ struct Unconfirmed {
     /// The quorum that the first of these heartbeats tried to write, if any. The later ones write no quorum.
     #[cfg_attr(feature = "serde", serde(rename = "rule"))]
     quorum: Option<Quorum>,
+    /// Those whose response can still arrive. They expect the same revision as the heartbeat in flight, so at most one of all these commits.
+    #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "Vec::is_empty"))]
+    overdue: Vec<SentHeartbeat>,
 }
 
 /// A heartbeat in flight.
@@ -88,6 +94,13 @@ impl SentHeartbeat {
             Record::Rule(record) => Some(&record.quorum),
             _ => None,
         })
+    }
+
+    fn visit(&mut self, visitor: &mut dyn StateVisitor, useful: Span) {
+        visitor.op(&mut self.id);
+        visitor.past(&mut self.sent, useful);
+        visitor.floor(&mut self.floor);
+        self.put.iter_mut().for_each(|record| visit_record(record, visitor));
     }
 }
 
@@ -126,6 +139,7 @@ impl Lease {
             in_flight: None,
             unconfirmed: None,
             grants: BTreeMap::new(),
+            grant_ends: BTreeMap::new(),
             granted_since: None,
             next_heartbeat,
             mode: if deadline == NEVER { FencingMode::Disabled } else { FencingMode::Enabled },
@@ -150,6 +164,10 @@ impl Lease {
 
     pub(crate) fn grants(&self) -> &BTreeMap<Name, Time> {
         &self.grants
+    }
+
+    pub(crate) fn grant_ends(&self) -> &BTreeMap<Name, Time> {
+        &self.grant_ends
     }
 
     pub(crate) fn granted_since(&self) -> Option<Time> {
@@ -239,6 +257,26 @@ impl LeaderLease {
         self.lease.as_mut()?.in_flight.take_if(|heartbeat| heartbeat.id == id)
     }
 
+    /// Removes the overdue heartbeat with this identifier.
+    pub fn take_overdue(&mut self, id: OpId) -> Option<SentHeartbeat> {
+        let overdue = &mut self.lease.as_mut()?.unconfirmed.as_mut()?.overdue;
+        Some(overdue.remove(overdue.iter().position(|heartbeat| heartbeat.id == id)?))
+    }
+
+    /// Keeps a heartbeat whose timeout has been noted, so that its late response counts.
+    pub fn keep_overdue(&mut self, heartbeat: SentHeartbeat) {
+        let Some(unconfirmed) = self.lease.as_mut().and_then(|lease| lease.unconfirmed.as_mut()) else {
+            return;
+        };
+        unconfirmed.overdue.push(heartbeat);
+    }
+
+    /// Stops waiting for the heartbeat in flight, because the store has changed the revision that it expects.
+    pub fn abandon_in_flight(&mut self) {
+        let Some(lease) = &mut self.lease else { return };
+        lease.in_flight = None;
+    }
+
     pub fn schedule_heartbeat(&mut self, time: Time) {
         let Some(lease) = &mut self.lease else { return };
         lease.next_heartbeat = time;
@@ -272,9 +310,14 @@ impl LeaderLease {
 
     pub fn note_timeout(&mut self, heartbeat: &SentHeartbeat) {
         let Some(lease) = &mut self.lease else { return };
-        lease
-            .unconfirmed
-            .get_or_insert(Unconfirmed { sent: heartbeat.sent, quorum: heartbeat.quorum().cloned() });
+        let (sent, quorum) = (heartbeat.sent, heartbeat.quorum().cloned());
+        lease.unconfirmed.get_or_insert(Unconfirmed { sent, quorum, overdue: Vec::new() });
+    }
+
+    pub fn note_grant_end(&mut self, member: Name, end: Time) {
+        let Some(lease) = &mut self.lease else { return };
+        let latest = lease.grant_ends.entry(member).or_default();
+        *latest = end.max(*latest);
     }
 
     pub fn add_grant(&mut self, member: Name, asked: Time) {
@@ -346,12 +389,9 @@ impl LeaderLease {
             visitor.past(&mut unconfirmed.sent, useful);
             let data_dirs = unconfirmed.quorum.iter_mut().flat_map(|quorum| quorum.members.values_mut());
             data_dirs.for_each(|data_dir| visitor.copy(data_dir));
+            unconfirmed.overdue.iter_mut().for_each(|heartbeat| heartbeat.visit(visitor, useful));
         }
-        if let Some(heartbeat) = &mut lease.in_flight {
-            visitor.op(&mut heartbeat.id);
-            visitor.past(&mut heartbeat.sent, useful);
-            visitor.floor(&mut heartbeat.floor);
-            heartbeat.put.iter_mut().for_each(|record| visit_record(record, visitor));
-        }
+        lease.grant_ends.values_mut().for_each(|end| visitor.due(end));
+        lease.in_flight.iter_mut().for_each(|heartbeat| heartbeat.visit(visitor, useful));
     }
 }

@@ -3,7 +3,7 @@
 use crate::protocol::peer::Candidacy;
 use crate::protocol::timer::{Timer, Timers};
 use crate::protocol::visitor::StateVisitor;
-use crate::rules::retry::{FailsafeRetries, PROBE_INTERVAL, SuccessorQueries};
+use crate::rules::retry::{FailsafeRetries, PROBE_INTERVAL, SLOW_PROBE_INTERVAL, SuccessorQueries};
 use crate::types::{Name, Span, Time};
 use alloc::collections::BTreeMap;
 
@@ -23,12 +23,16 @@ impl PeerRequests {
         now >= self.next_probe
     }
 
-    pub fn note_probed(&mut self, now: Time) {
-        self.next_probe = now + PROBE_INTERVAL;
+    pub fn note_probed(&mut self, now: Time, is_leader_slow: bool) {
+        self.next_probe = now + if is_leader_slow { SLOW_PROBE_INTERVAL } else { PROBE_INTERVAL };
     }
 
     pub fn try_request_grant(&mut self, member: &Name, now: Time) -> bool {
         self.grants.try_start(member, now)
+    }
+
+    pub fn allow_overlapping_grant_request(&mut self, member: &Name, now: Time) {
+        self.grants.allow_overlap(member, now);
     }
 
     pub fn finish_grant_request(&mut self, member: &Name, now: Time, granted: bool) {

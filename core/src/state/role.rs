@@ -201,6 +201,13 @@ pub struct Demoting {
     restarts: Option<u8>,
 }
 
+impl Demoting {
+    /// Why the leader stops its server.
+    pub fn reason(&self) -> &DemotionReason {
+        &self.reason
+    }
+}
+
 /// The reason why a leader stops its PostgreSQL.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]

@@ -27,6 +27,9 @@ pub(crate) struct StoreCache {
     /// The request in flight. Heartbeats are tracked by the lease instead.
     #[cfg_attr(feature = "serde", serde(rename = "asking"))]
     request: Option<StoreRequest>,
+    /// The reads that have timed out since the last write, and whose response can still arrive.
+    #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "Vec::is_empty"))]
+    overdue_reads: Vec<StoreRequest>,
     /// No request is sent before this time.
     #[cfg_attr(feature = "serde", serde(rename = "ask_again"))]
     retry_at: Time,
@@ -59,6 +62,7 @@ impl StoreCache {
             last_read: None,
             stale: true,
             request: None,
+            overdue_reads: Vec::new(),
             retry_at: Time(0),
             activation: (Epoch(0), Time(0)),
         }
@@ -186,18 +190,38 @@ impl StoreCache {
     /// Requires a new read. A read already in flight only suffices if it returns at least `min_epoch`.
     pub fn mark_stale(&mut self, min_epoch: Epoch) {
         self.stale = true;
-        if let Some(read) = self.request.as_mut().filter(|request| request.put.is_empty()) {
+        for read in
+            self.request.iter_mut().filter(|request| request.put.is_empty()).chain(&mut self.overdue_reads)
+        {
             read.min_epoch = read.min_epoch.max(min_epoch);
         }
     }
 
     pub fn begin_request(&mut self, id: OpId, sent: Time, put: Vec<Record>) {
+        if !put.is_empty() {
+            self.overdue_reads.clear();
+        }
         self.request = Some(StoreRequest { id, sent, min_epoch: Epoch(0), floor: self.view.as_of, put });
     }
 
     /// Removes the request in flight if it has this identifier.
     pub fn take_request(&mut self, id: OpId) -> Option<StoreRequest> {
         self.request.take_if(|request| request.id == id)
+    }
+
+    /// When the request in flight was sent, if it is a read.
+    pub fn reading_since(&self) -> Option<Time> {
+        self.request.as_ref().filter(|request| request.put.is_empty()).map(|read| read.sent)
+    }
+
+    /// Makes room for another request, but keeps the read in flight so that its late response counts.
+    pub fn keep_read_overdue(&mut self) {
+        self.overdue_reads.extend(self.request.take());
+    }
+
+    /// Removes the overdue read with this identifier.
+    pub fn take_overdue_read(&mut self, id: OpId) -> Option<StoreRequest> {
+        Some(self.overdue_reads.remove(self.overdue_reads.iter().position(|read| read.id == id)?))
     }
 
     /// Records a successful read, after its view has been applied.
@@ -208,6 +232,11 @@ impl StoreCache {
         }
         self.last_read = Some(request.sent);
         self.stale = self.epoch() < request.min_epoch;
+        self.overdue_reads.retain(|read| read.sent > request.sent);
+        if !self.stale && self.reading_since().is_some() {
+            // The timeout of a repeated read must not make the view stale again.
+            self.keep_read_overdue();
+        }
     }
 
     pub fn back_off(&mut self, until: Time) {
@@ -252,7 +281,7 @@ impl StoreCache {
     pub fn visit(&mut self, visitor: &mut dyn StateVisitor, config: &Config, turns: &[Span]) {
         visit_shared(&mut self.view, visitor);
         let mut reads: Vec<&mut Time> = self.last_read.iter_mut().collect();
-        if let Some(request) = &mut self.request {
+        for request in self.overdue_reads.iter_mut().chain(&mut self.request) {
             visitor.op(&mut request.id);
             visitor.floor(&mut request.floor);
             request.put.iter_mut().for_each(|record| visit_record(record, visitor));

@@ -135,9 +135,20 @@ fn serve(state: &mut State, out: &mut Output) {
         stop_for_restart(state, out);
     } else if demotes_cluster(state) {
         stop_for_demotion(state, out);
-    } else if !switch_over_if_disk_full(state, out) && state.role.must_finish_promotion() {
+    } else if !switch_over_if_disk_full(state, out)
+        && state.role.must_finish_promotion()
+        && !awaits_activation_response(state)
+    {
         operation::start(state, out, Op::Settle);
     }
+}
+
+/// The watch can report the activation before its response arrives. Clients are admitted only after that response, and must not
+/// wait for another operation then.
+fn awaits_activation_response(state: &State) -> bool {
+    state.options().awaits_late_answers
+        && state.lease.in_flight().is_some()
+        && state.lease.quorum_may_change()
 }
 
 /// Whether this primary is to become a standby leader. Maintenance mode defers that.

@@ -50,6 +50,12 @@ pub struct Options {
     /// The node times its leader probes, successor queries and failsafe requests itself, and sends them as
     /// [inquiries](crate::inquiry). Otherwise the caller polls for them.
     pub asks_peers: bool,
+
+    /// Heartbeats, reads and failsafe requests stay open for half of `ttl` while the node repeats them, and their late answers count.
+    /// The first grant for a late heartbeat is shorter than `ttl`, and a new leader awaits the response to its activation
+    /// before it finishes the promotion.
+    #[cfg_attr(feature = "serde", serde(skip_serializing_if = "core::ops::Not::not"))]
+    pub awaits_late_answers: bool,
 }
 
 impl Options {

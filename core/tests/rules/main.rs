@@ -22,6 +22,7 @@ mod failsafe;
 mod fencing;
 mod health;
 mod heartbeats;
+mod late_answers;
 mod maintenance;
 mod manual_failover;
 mod messages;

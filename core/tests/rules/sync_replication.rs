@@ -33,7 +33,7 @@ pub fn sync_primary(end: u64, followers: &[(&str, u64)], wanted: SyncStandbys) -
 }
 
 /// Member `a`, promoted for epoch 2 at byte 100 but not yet activated.
-fn promoted(config: Config) -> Host {
+pub fn promoted(config: Config) -> Host {
     let mut a = Host::last_leader(config);
     a.settle();
     assert_eq!(a.role(), "promoting");

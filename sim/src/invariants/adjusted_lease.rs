@@ -5,6 +5,7 @@ use crate::rng::Rng;
 use crate::world::World;
 use crate::world::event::HostId;
 use primacy_core::instance::Instance;
+use primacy_core::role::DemotionReason;
 use primacy_core::{Config, Incarnation, Message, Name, Role, Span, Time};
 
 /// What one agent has told its node.
@@ -69,7 +70,10 @@ impl Told {
     pub(crate) fn check_exit(&self, world: &World, host: HostId) -> Option<String> {
         let machine = &world.hosts[usize::from(host)];
         let since = self.expects_standbys.filter(|_| machine.boot == self.boot)?;
-        let node = machine.running().filter(|node| matches!(node.role(), Role::Leaving(_)))?;
+        // The driver reports a reason only after the step.
+        let exits =
+            |role: &Role| matches!(role, Role::Leaving(leaving) if *leaving.reason() == DemotionReason::Exit);
+        let node = machine.running().filter(|node| exits(node.role()))?;
         let is_alone = matches!(node.instance(), Instance::Primary { followers, .. } if followers.is_empty());
         let is_promotable = |name: &&Name| node.view().members.get(*name).is_some_and(|it| it.priority > 0);
         let successor = node.view().rule.as_ref()?.quorum.members.keys().find(is_promotable)?;

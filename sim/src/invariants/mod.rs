@@ -33,6 +33,7 @@
 //! | I41 | `crash_failover` | A failover that replaces crash recovery loses nothing, and is shorter. |
 //! | I42 | `full_standby` | A standby that has used up its disk reserve is stopped. |
 //! | I44 | `adjusted_lease` | A live upgrade extends the lease, and an exit waits for a standby. |
+//! | I45 | `run::slow_hosts` | A reachable leader is kept while its requests succeed within a quarter of `ttl`. |
 
 pub(crate) mod adjusted_lease;
 pub(crate) mod crash_failover;

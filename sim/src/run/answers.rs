@@ -28,6 +28,7 @@ impl Run {
             rng: Rng::new(seed.rotate_left(41)),
             hosts,
             crash_at: 15_000_000,
+            slow_at: 20_000_000,
             messages: Vec::new(),
         };
         let knobs = &self.plan.knobs;
@@ -40,10 +41,12 @@ impl Run {
         let Some(mut inquiries) = self.inquiries.take() else { return };
         self.check_crash(&inquiries);
         self.add_crash(&mut inquiries);
+        self.add_slow_period(&mut inquiries);
         for (host, asker) in (0..).zip(&mut inquiries.hosts) {
             self.world.set_options(host, |options| {
                 options.crash_failover = true;
                 options.asks_peers = true;
+                options.awaits_late_answers = true;
             });
             while let Some(inquiry) = self.world.next_inquiry(host, &mut asker.last) {
                 self.start_inquiry(host, &inquiry, asker, &mut inquiries.rng);

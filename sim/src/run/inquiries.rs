@@ -14,6 +14,8 @@ pub(super) struct Inquiries {
     pub hosts: Vec<Asker>,
     /// The earliest time of the next added crash, in microseconds.
     pub crash_at: u64,
+    /// The earliest start of the next slow period, in microseconds.
+    pub slow_at: u64,
     /// Messages for externally driven agents that have not been delivered yet.
     pub messages: Vec<(HostId, Message)>,
 }

@@ -18,6 +18,7 @@ mod reconfigure;
 mod restore_fault;
 mod restores;
 mod setup;
+mod slow_hosts;
 mod state;
 mod step;
 mod transitions;

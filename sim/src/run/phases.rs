@@ -159,14 +159,18 @@ impl Run {
                 let last_edit = self.reconfiguration.as_mut().map(|changes| changes.roll_out(now));
                 self.enter(Phase::Quiet, last_edit.map_or(QUIET_US, |at| at - now + CONVERGENCE_US));
             }
-            Phase::Quiet | Phase::Over => {
+            Phase::Quiet => {
                 if self.quiet && self.reconfiguration.is_some() {
                     let any_resumed = self.counts.told.contains_key("resumed");
                     self.record_reconfiguration(reconfiguration::check_settled(&self.world, any_resumed));
                 }
                 self.require_restore();
-                self.phase = Phase::Over;
+                match self.begin_slow_phase() {
+                    Some(length_us) => self.enter(Phase::Slow, length_us),
+                    None => self.phase = Phase::Over,
+                }
             }
+            Phase::Slow | Phase::Over => self.phase = Phase::Over,
         }
     }
 

@@ -95,6 +95,8 @@ pub(super) enum Phase {
     Settling,
     /// No role may change and nothing may restart.
     Quiet,
+    /// As before, but all hosts are slow.
+    Slow,
     /// The run has ended.
     Over,
 }

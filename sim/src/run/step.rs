@@ -1,7 +1,7 @@
 //! Applies one event to a run and checks the invariants afterwards.
 
 use super::labels::{event_code, event_label, reply_text};
-use super::state::{Run, probe_offset};
+use super::state::{Phase, Run, probe_offset};
 use crate::invariants::steady::{self, Scope};
 use crate::invariants::{Violation, failover_settings, first_violation, quiescence};
 use crate::plan::name;
@@ -229,7 +229,9 @@ impl Run {
                 let what = format!("crash of the primary: {} {description}", name(*host));
                 self.record_violation(Violation { id: "I41", what });
             }
-            if self.quiet && !quiescence::is_quiet(event) {
+            if self.phase == Phase::Slow {
+                self.check_slow_phase(*host, event);
+            } else if self.quiet && !quiescence::is_quiet(event) {
                 let description = format!(
                     "quiescence: {} reported \"{event}\" in a healthy cluster without faults",
                     name(*host)

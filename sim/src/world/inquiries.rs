@@ -43,7 +43,9 @@ impl World {
         {
             let is_earlier =
                 |cargo: &_| matches!(cargo, host::Message::Plea { by: sender, .. } if *sender == by);
-            self.flights.retain(|envelope| envelope.host != member || !is_earlier(&envelope.cargo));
+            if !self.hosts[usize::from(by)].node().is_some_and(|node| node.options().awaits_late_answers) {
+                self.flights.retain(|envelope| envelope.host != member || !is_earlier(&envelope.cargo));
+            }
             let command = Command::Promise { epoch, nonce, ttl, end };
             self.send(member, host::Message::Plea { by, asked: inquiry.asked, command }, output);
         }

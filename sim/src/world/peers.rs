@@ -30,13 +30,12 @@ impl World {
         Some(self.setup.host(&target.holder).is_some_and(|leader| self.answers_probe(leader, host)))
     }
 
-    /// Whether the agent or the PostgreSQL on `asked` would answer a probe from `by`.
+    /// Whether the kernel of `asked` would accept a connection from `by` for the agent or for PostgreSQL, even if those hang.
     pub(super) fn answers_probe(&self, asked: HostId, by: HostId) -> bool {
         let (here, there) = (Site::Host(by), Site::Host(asked));
         let machine = &self.hosts[usize::from(asked)];
-        let postgres =
-            machine.postgres.process != Process::Down && !machine.postgres.hangs() && machine.awake();
-        self.passes(here, there) && self.passes(there, here) && (machine.listens() || postgres)
+        let has_listener = machine.node().is_some() || machine.postgres.process != Process::Down;
+        self.passes(here, there) && self.passes(there, here) && machine.awake() && has_listener
     }
 
     /// Sends the failsafe requests that the node needs, and abandons its earlier ones.

@@ -1,6 +1,9 @@
 //! The host's clock: `CLOCK_BOOTTIME`, which keeps running while the host is suspended.
 
+mod maximum;
 mod timers;
+
+pub use maximum::RecentMaximum;
 
 use primacy_core::{Span, Time};
 use primacy_driver::Clock;
@@ -10,12 +13,21 @@ use std::time::Duration;
 /// The interval of periodic tasks that have nothing to wait for; see [`tick`].
 pub const IDLE_TICK: Duration = Duration::from_secs(1);
 
+/// How late the event loop has woken up for a timer.
+pub static WAKE_UP_DELAY: RecentMaximum = RecentMaximum::new();
+
 /// The driver's [`Clock`], based on `CLOCK_BOOTTIME`.
 #[derive(Clone, Copy, Debug)]
 pub struct BootClock;
 
 /// The polling interval of a sleep for which no kernel timer could be created.
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
+
+/// After a timer that is later than this, responses may be waiting in the sockets.
+const LATE: Span = Span::millis(20);
+
+/// Enough turns of the runtime for a response to pass from its socket through the tasks of its connection.
+const CATCH_UP_TURNS: usize = 8;
 
 impl Clock for BootClock {
     fn now(&self) -> Time {
@@ -24,6 +36,16 @@ impl Clock for BootClock {
 
     async fn sleep_until(&self, time: Time) {
         sleep_until(time).await;
+    }
+
+    async fn catch_up(&self, due: Time) {
+        let delay = now().since(due);
+        WAKE_UP_DELAY.record(delay);
+        if delay > LATE {
+            for _ in 0..CATCH_UP_TURNS {
+                tokio::task::yield_now().await;
+            }
+        }
     }
 }
 

@@ -3,6 +3,7 @@
 mod cluster;
 mod failures;
 mod foreign_clusters;
+mod late_responses;
 mod leases;
 mod security;
 mod transactions;

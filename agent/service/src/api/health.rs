@@ -10,7 +10,7 @@ use crate::patroni;
 use crate::status::Overview;
 use axum::extract::{Query, State};
 use primacy_core::status::{PostgresState, SyncRole};
-use primacy_core::{Node, Role, Time};
+use primacy_core::{Node, Role, Span, Time};
 use serde_json::Value;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -18,6 +18,7 @@ use tokio::time::{Instant, sleep};
 /// How long a check for the primary waits for a leader that is about to pass it.
 const TRANSITION_WAIT: Duration = Duration::from_millis(400);
 const TRANSITION_POLL: Duration = Duration::from_millis(10);
+const CONFIRMATION_POLL: Duration = Duration::from_millis(40);
 
 /// Briefly delays a check for the primary while this leader starts or promotes PostgreSQL. The server accepts clients a moment
 /// before the agent has verified that, and a load balancer that got 503 just then would wait for its next check.
@@ -34,6 +35,21 @@ pub(super) async fn await_transition(api: &Api, path: &str, query: &[(String, St
     let end = Instant::now() + TRANSITION_WAIT;
     while is_pending() && Instant::now() < end {
         sleep(TRANSITION_POLL).await;
+    }
+}
+
+/// Delays a check that fails only because the leader's heartbeats and grants are late, until a quarter of `ttl` after they were due.
+/// The leader may have been replaced, so the check cannot pass. But usually it is only slow, and 503 would cut its clients off.
+pub(super) async fn await_confirmation(api: &Api, path: &str, query: &[(String, String)]) {
+    let is_pending = || {
+        let (snapshot, settings, now) = (api.status.overview(), api.settings.get(), now());
+        let earlier = now - Span(settings.core.ttl.0 / 4);
+        let has_lapsed = |node: &Node| !node.is_primary(now) && node.is_primary(earlier);
+        snapshot.node.as_deref().is_some_and(has_lapsed)
+            && Facts::at(earlier, &snapshot, &settings).healthy(path, query)
+    };
+    while is_pending() {
+        sleep(CONFIRMATION_POLL).await;
     }
 }
 

@@ -63,6 +63,7 @@ async fn unrouted(State(api): State<Api>, Query(query): Params, request: Request
     if [Method::GET, Method::HEAD, Method::OPTIONS].contains(method) {
         let (path, with_document) = (request.uri().path().to_owned(), method == Method::GET);
         health::await_transition(&api, &path, &query).await;
+        health::await_confirmation(&api, &path, &query).await;
         return Ok(health::check(&api, &path, &query, with_document));
     }
     if auth::is_mutating(method) {

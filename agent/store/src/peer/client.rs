@@ -2,7 +2,10 @@
 
 use super::dns::DnsCache;
 use crate::config::{Endpoint, Rest};
+use crate::host::clock::sleep;
 use crate::http::{self, Connection};
+use futures_util::future::select_ok;
+use primacy_core::Span;
 use std::net::SocketAddr;
 use tokio::net::TcpStream;
 use tokio::sync::watch;
@@ -45,15 +48,22 @@ impl PeerClient {
         self.dns.resolve(Some(endpoint.address.clone())).await
     }
 
-    /// Connects to `address`, which is one of the addresses of `endpoint`.
+    /// Connects to `address`, which is one of the addresses of `endpoint`. An attempt starts at each of the `offsets`, until one succeeds.
     pub(super) async fn connect(
         &self,
         endpoint: &Endpoint,
         address: SocketAddr,
+        offsets: &[Span],
     ) -> Result<Connection, String> {
         let tls = endpoint.tls.then(|| self.credentials.borrow().tls.clone());
         let tls = tls.transpose().map_err(|error| error.to_string())?;
-        let stream = TcpStream::connect(address).await.map_err(|error| error.to_string())?;
+        let attempts = offsets.iter().map(|offset| {
+            Box::pin(async move {
+                sleep(*offset).await;
+                TcpStream::connect(address).await
+            })
+        });
+        let (stream, _) = select_ok(attempts).await.map_err(|error| error.to_string())?;
         Connection::over(tls.as_ref(), endpoint, stream).await.map_err(|error| error.to_string())
     }
 }

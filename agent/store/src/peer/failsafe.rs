@@ -13,7 +13,7 @@ use primacy_core::{Command, Epoch, Lsn, Name, Nonce, Span};
 use primacy_postgres::format;
 use serde::{Deserialize, Serialize};
 use std::net::SocketAddr;
-use tokio::time::{sleep, timeout};
+use tokio::time::timeout;
 
 /// The body of `POST /failsafe`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -60,13 +60,8 @@ pub(super) async fn ask(
 /// Sends the request to every address of `endpoint`. Succeeds as soon as one attempt does.
 async fn send(client: &PeerClient, endpoint: &Endpoint, request: &Request) -> Result<(), String> {
     let addresses = client.resolve(endpoint).await;
-    let attempts = addresses.iter().flat_map(|address| FAILSAFE_OFFSETS.map(|offset| (*address, offset)));
-    let mut attempts: FuturesUnordered<_> = attempts
-        .map(|(address, offset)| async move {
-            sleep(duration(offset)).await;
-            attempt(client, endpoint, address, request).await
-        })
-        .collect();
+    let mut attempts: FuturesUnordered<_> =
+        addresses.iter().map(|address| attempt(client, endpoint, *address, request)).collect();
     let mut last_error = "could not resolve the host name".to_owned();
     while let Some(result) = attempts.next().await {
         match result {
@@ -83,7 +78,7 @@ async fn attempt(
     address: SocketAddr,
     request: &Request,
 ) -> Result<(), String> {
-    let connection = client.connect(endpoint, address).await?;
+    let connection = client.connect(endpoint, address, &FAILSAFE_OFFSETS).await?;
     let body = serde_json::to_string(&format::versioned(request)).unwrap_or_default();
     match connection.fetch(Method::POST, "/failsafe", client.authorization().as_deref(), &body).await {
         Ok((200, reply)) if reply == request.accepted() => Ok(()),
@@ -98,6 +93,7 @@ mod tests {
     use crate::config::Settings;
     use crate::peer::client::Credentials;
     use std::cell::Cell;
+    use std::time::Duration;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
     use tokio::net::TcpListener;
 
@@ -112,30 +108,28 @@ mod tests {
         }
     }
 
-    /// Responds on every connection except the first `ignored` ones, and counts all of them.
+    /// Responds on every connection after `delay`, and counts them.
     async fn fake_member(
         listener: &TcpListener,
-        ignored: usize,
+        delay: Duration,
         code: u16,
         body: &str,
         connections: &Cell<usize>,
     ) {
-        let mut open = Vec::new();
         loop {
             let (mut stream, _) = listener.accept().await.expect("a connection");
             connections.set(connections.get() + 1);
-            if connections.get() > ignored {
-                let read = stream.read(&mut [0; 1_000]).await.expect("a request");
-                assert!(read > 0);
-                let answer = format!("HTTP/1.1 {code} x\r\ncontent-length: {}\r\n\r\n{body}", body.len());
+            let answer = format!("HTTP/1.1 {code} x\r\ncontent-length: {}\r\n\r\n{body}", body.len());
+            tokio::spawn(async move {
+                assert!(stream.read(&mut [0; 1_000]).await.expect("a request") > 0);
+                tokio::time::sleep(delay).await;
                 stream.write_all(answer.as_bytes()).await.expect("the client is connected");
-            }
-            open.push(stream);
+            });
         }
     }
 
     /// Requests a grant from a fake member `b`. Returns whether it was given, and the number of connections.
-    async fn request_grant(ignored: usize, code: u16, body: &str) -> (bool, usize) {
+    async fn request_grant(delay: Duration, code: u16, body: &str) -> (bool, usize) {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
         let address = listener.local_addr().expect("an address").to_string();
         let file = "{scope: x, name: a, restapi: {listen: '127.0.0.1:8008'}, etcd3: {host: 127.0.0.1}, \
@@ -146,7 +140,7 @@ mod tests {
         let request = request("b");
         let connections = Cell::new(0);
         let grant = tokio::select! {
-            () = fake_member(&listener, ignored, code, body, &connections) => unreachable!(),
+            () = fake_member(&listener, delay, code, body, &connections) => unreachable!(),
             grant = ask(&client, &endpoint, &request, Span::secs(20)) => grant.is_ok(),
         };
         (grant, connections.get())
@@ -155,17 +149,14 @@ mod tests {
     #[tokio::test(flavor = "current_thread")]
     async fn only_the_addressed_member_can_grant() {
         let (mine, others) = (request("b").accepted(), request("c").accepted());
-        let (grant, _) = request_grant(0, 200, &mine).await;
-        assert!(grant);
+        assert!(request_grant(Duration::ZERO, 200, &mine).await.0);
         for (code, body) in [(200, others.as_str()), (200, "Accepted"), (409, mine.as_str())] {
-            let (grant, connections) = request_grant(0, code, body).await;
-            assert_eq!((grant, connections), (false, 2));
+            assert!(!request_grant(Duration::ZERO, code, body).await.0);
         }
     }
 
     #[tokio::test(flavor = "current_thread")]
-    async fn second_attempt_covers_a_lost_request() {
-        let (grant, connections) = request_grant(1, 200, &request("b").accepted()).await;
-        assert!(grant && connections == 2, "{connections}");
+    async fn a_slow_member_gets_one_request() {
+        assert_eq!(request_grant(Duration::from_millis(400), 200, &request("b").accepted()).await, (true, 1));
     }
 }

@@ -1,8 +1,8 @@
 //! Probes a leader whose heartbeats are late. In synchronous mode, an unresponsive leader is replaced before its lease
 //! expires.
 //!
-//! The leader counts as responsive if its agent or its PostgreSQL sends any data or closes the connection. A completed TCP
-//! handshake is not enough, because the kernel also completes it for a process that hangs.
+//! The leader counts as responsive if its kernel accepts a connection to the agent or to PostgreSQL. The kernel does that however busy
+//! the host is, so a slow leader keeps its whole `ttl`. A hung server is replaced by its own agent, and a hung agent by lease expiry.
 
 use super::dns::DnsCache;
 use crate::host::clock::duration;
@@ -19,9 +19,6 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::{sleep, timeout};
 
-/// The request to the agent. An agent that expects TLS rejects it, which also counts as a response.
-const LIVENESS_REQUEST: &[u8] = b"HEAD /liveness HTTP/1.0\r\n\r\n";
-
 /// PostgreSQL's `SSLRequest` message, which the server answers before it authenticates or checks connection limits.
 const SSL_REQUEST: &[u8] = &[0, 0, 0, 8, 4, 210, 22, 47];
 
@@ -32,16 +29,17 @@ pub(super) async fn probe(dns: &DnsCache, leader: &Member, limit: Span) -> Answe
     if agent.is_empty() && postgres.is_empty() {
         return Answer::Unknown;
     }
-    Answer::Liveness(timeout(duration(limit), is_responsive(&agent, &postgres)).await.unwrap_or(false))
+    Answer::Liveness(is_responsive(&agent, &postgres, limit).await)
 }
 
-async fn is_responsive(agent: &[SocketAddr], postgres: &[SocketAddr]) -> bool {
-    let to_agent = PROBE_AGENT_OFFSETS.map(|offset| (offset, agent, LIVENESS_REQUEST));
-    let to_postgres = PROBE_POSTGRES_OFFSETS.map(|offset| (offset, postgres, SSL_REQUEST));
-    let attempts = to_agent.into_iter().chain(to_postgres).flat_map(|(offset, addresses, request)| {
+async fn is_responsive(agent: &[SocketAddr], postgres: &[SocketAddr], limit: Span) -> bool {
+    let to_agent = PROBE_AGENT_OFFSETS.map(|offset| (offset, agent));
+    let to_postgres = PROBE_POSTGRES_OFFSETS.map(|offset| (offset, postgres));
+    let attempts = to_agent.into_iter().chain(to_postgres).flat_map(|(offset, addresses)| {
         addresses.iter().map(move |address| async move {
             sleep(duration(offset)).await;
-            responds(*address, request).await
+            // The timeout starts with the attempt, so that a delay of this agent does not count against the leader.
+            matches!(timeout(duration(limit - offset), TcpStream::connect(address)).await, Ok(Ok(_)))
         })
     });
     let attempts: FuturesUnordered<_> = attempts.collect();
@@ -50,15 +48,14 @@ async fn is_responsive(agent: &[SocketAddr], postgres: &[SocketAddr]) -> bool {
 
 /// Whether a PostgreSQL server responds at one of `addresses`. The caller sets the timeout.
 pub(super) async fn postgres_responds(addresses: Vec<SocketAddr>) -> bool {
-    let attempts: FuturesUnordered<_> =
-        addresses.into_iter().map(|address| responds(address, SSL_REQUEST)).collect();
+    let attempts: FuturesUnordered<_> = addresses.into_iter().map(responds).collect();
     attempts.any(ready).await
 }
 
-async fn responds(address: SocketAddr, request: &[u8]) -> bool {
+async fn responds(address: SocketAddr) -> bool {
     let Ok(mut stream) = TcpStream::connect(address).await else { return false };
     // A write or read error means that the server closed the connection, so it is running.
-    if stream.write_all(request).await.is_ok() {
+    if stream.write_all(SSL_REQUEST).await.is_ok() {
         drop(stream.read(&mut [0]).await);
     }
     true
@@ -89,46 +86,24 @@ mod tests {
         answered
     }
 
-    /// Accepts connections and closes them immediately.
-    async fn accept_and_close(listener: &TcpListener) {
-        loop {
-            drop(listener.accept().await);
-        }
-    }
-
+    /// No process accepts these connections.
     #[tokio::test(flavor = "current_thread")]
-    async fn agent_or_postgres_response_suffices() {
-        let (listener, port) = listening().await;
-        tokio::select! {
-            () = accept_and_close(&listener) => unreachable!(),
-            () = async {
-                assert!(probe_ports(port, 1).await);
-                assert!(probe_ports(1, port).await);
-                assert!(!probe_ports(1, 1).await);
-            } => {}
-        }
+    async fn a_handshake_on_either_port_suffices() {
+        let (_listener, port) = listening().await;
+        assert!(probe_ports(port, 1).await);
+        assert!(probe_ports(1, port).await);
+        assert!(!probe_ports(1, 1).await);
     }
 
     /// `localhost`, for example, often resolves to both an IPv4 and an IPv6 address.
     #[tokio::test(flavor = "current_thread")]
     async fn response_at_one_address_suffices() {
-        let (listener, port) = listening().await;
+        let (_listener, port) = listening().await;
         let nowhere: SocketAddr = "127.0.0.1:1".parse().expect("an address");
         let addresses = [nowhere, SocketAddr::from(([127, 0, 0, 1], port))];
-        tokio::select! {
-            () = accept_and_close(&listener) => unreachable!(),
-            () = async {
-                assert!(is_responsive(&addresses, &[]).await);
-                assert!(is_responsive(&[], &addresses).await);
-                assert!(!is_responsive(&[nowhere], &[nowhere]).await);
-            } => {}
-        }
-    }
-
-    #[tokio::test(flavor = "current_thread")]
-    async fn hung_process_is_unresponsive_despite_tcp_handshake() {
-        let (_listener, port) = listening().await;
-        assert!(!probe_ports(port, port).await);
+        assert!(is_responsive(&addresses, &[], PROBE_TIMEOUT).await);
+        assert!(is_responsive(&[], &addresses, PROBE_TIMEOUT).await);
+        assert!(!is_responsive(&[nowhere], &[nowhere], PROBE_TIMEOUT).await);
     }
 
     #[tokio::test(flavor = "current_thread")]

@@ -30,7 +30,8 @@ pub(super) async fn query(client: &PeerClient, name: &Name, member: &Member, lim
 async fn fetch_status(client: &PeerClient, name: &Name, member: &Member) -> Option<Value> {
     let endpoint = member.api_endpoint()?;
     let addresses = Some(client.resolve(&endpoint).await).filter(|addresses| !addresses.is_empty())?;
-    let attempts = addresses.into_iter().map(|address| Box::pin(client.connect(&endpoint, address)));
+    let attempts =
+        addresses.into_iter().map(|address| Box::pin(client.connect(&endpoint, address, &[Span::ZERO])));
     let (connection, _) = select_ok(attempts).await.ok()?;
     let response = connection.send(Method::GET, "/patroni", None, "").await.ok()?;
     let body = Limited::new(response.into_body(), STATUS_BYTES_MAX).collect().await.ok()?;

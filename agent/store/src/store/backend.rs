@@ -124,8 +124,8 @@ pub trait Backend: Sized {
     /// it, so another runtime must use this instead of a clone.
     fn reconnect(&self) -> Result<Self, StoreError>;
 
-    /// Limits the time for which the client waits for one server, before it tries the next.
-    fn limit_timeout(&self, limit: Duration);
+    /// Sets how long the client waits for one server before it tries the next, and how long it still accepts the response.
+    fn set_timeouts(&self, core: &primacy_core::Config);
 
     /// The server in use, for the log.
     fn endpoint(&self) -> String;

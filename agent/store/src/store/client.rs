@@ -61,8 +61,8 @@ impl Backend for StoreClient {
         dispatch!(self, it => it.reconnect().map(Into::into))
     }
 
-    fn limit_timeout(&self, limit: Duration) {
-        dispatch!(self, it => it.limit_timeout(limit))
+    fn set_timeouts(&self, core: &primacy_core::Config) {
+        dispatch!(self, it => it.set_timeouts(core))
     }
 
     fn endpoint(&self) -> String {

@@ -1,6 +1,6 @@
 //! Starts the tasks through which a member takes part in its cluster.
 
-use super::backend::{Backend as _, timeout_limit};
+use super::backend::Backend as _;
 use super::client::StoreClient;
 use super::directory::{Directory, Member};
 use super::latency;
@@ -34,17 +34,17 @@ impl StoreClient {
         let publisher = Publisher::new(self.clone(), settings.clone(), directory.clone(), lease.clone());
         tokio::spawn(status_key::run(self.clone(), directory.clone(), receiver.clone()));
         let publisher = tokio::spawn(publisher.run(receiver));
-        self.limit_timeout(timeout_limit(&settings.get().core));
-        tokio::spawn(follow_timeout_limit(self.clone(), settings.subscribe()));
+        self.set_timeouts(&settings.get().core);
+        tokio::spawn(follow_timeouts(self.clone(), settings.subscribe()));
         tokio::spawn(latency::recover(self.clone(), settings.clone(), directory.clone()));
         let store = RecordStore::new(self.clone(), settings.clone(), directory.clone(), lease);
         Membership { store, published, publisher }
     }
 }
 
-/// Updates the client's timeout limit whenever the settings change.
-async fn follow_timeout_limit(client: StoreClient, mut settings: watch::Receiver<Arc<Settings>>) {
+/// Updates the client's timeouts whenever the settings change.
+async fn follow_timeouts(client: StoreClient, mut settings: watch::Receiver<Arc<Settings>>) {
     while settings.changed().await.is_ok() {
-        client.limit_timeout(timeout_limit(&settings.borrow_and_update().core));
+        client.set_timeouts(&settings.borrow_and_update().core);
     }
 }

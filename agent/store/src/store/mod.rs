@@ -38,3 +38,4 @@ pub use etcd::{saved_cluster_id, testing};
 pub use lease_watch::Sighting;
 pub use membership::Membership;
 pub use patroni_keys::Published;
+pub use record_store::WRITE_LATENCY;

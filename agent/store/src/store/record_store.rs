@@ -8,7 +8,7 @@ use super::records::{self, InvalidRecordLog};
 use super::transaction::{Translator, bootstraps};
 use super::watch::Watcher;
 use crate::config::live::LiveSettings;
-use crate::host::clock::{duration, now};
+use crate::host::clock::{RecentMaximum, duration, now};
 use crate::host::tasks::receive;
 use primacy_core::store::{Request, Response, Txn, TxnResult, View, WatchEvent};
 use primacy_core::{Span, Time};
@@ -22,6 +22,9 @@ const LOG: &str = "primacy::store::etcd::record_store";
 
 /// A request ends this long before the core's deadline, so that the client sees the timeout and changes endpoint.
 const DEADLINE_MARGIN: Span = Span::millis(20);
+
+/// How long this agent's successful transactions have taken.
+pub static WRITE_LATENCY: RecentMaximum = RecentMaximum::new();
 
 /// The outcome of the last read or write. Only changes of it are logged.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -82,7 +85,7 @@ impl RecordStore {
         if bootstraps(txn) && !(self.may_bootstrap)() {
             return TxnResult::Unknown;
         }
-        let lease = self.lease.get();
+        let (lease, sent) = (self.lease.get(), now());
         let first = self.send(txn, lease, deadline).await;
         let result = match first {
             // The store lease has expired, so nothing was written. The record matters more than Patroni's `leader` key,
@@ -94,7 +97,9 @@ impl RecordStore {
             first => first,
         };
         self.log_availability("writes", &self.writes, result.as_ref().err());
-        if !matches!(result, Ok(Outcome::Committed(_))) {
+        if matches!(result, Ok(Outcome::Committed(_))) {
+            WRITE_LATENCY.record(now().since(sent));
+        } else {
             self.translator.note_failure();
         }
         match result {

@@ -4,6 +4,7 @@ use super::roster::{Roster, remembered_endpoints};
 use super::watch::entry;
 use super::{health, maintenance, srv, watch};
 use crate::config::{Address, Settings, StoreSettings};
+use crate::host::clock::duration;
 use crate::host::machine;
 use crate::store::backend::{
     Backend, Cause, Entry, Health, LeaseId, News, Outcome, StoreError, Write, timeout_limit,
@@ -16,7 +17,7 @@ use std::path::Path;
 use std::time::Duration;
 
 /// The timeout of one attempt on one etcd member. It is shorter than the core's request timeout, so that the client
-/// leaves an unresponsive member before the core gives up. It grows while all members are slow.
+/// leaves an unresponsive member before the core repeats the request. It grows while all members are slow.
 pub(super) const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(350);
 
 /// A client for the keys of one cluster. Clones share the connection.
@@ -168,8 +169,9 @@ impl Backend for EtcdClient {
         EtcdClient::new(self.etcd.config(), &self.paths.prefix)
     }
 
-    fn limit_timeout(&self, limit: Duration) {
-        self.etcd.limit_timeout(limit);
+    fn set_timeouts(&self, core: &primacy_core::Config) {
+        self.etcd.limit_timeout(timeout_limit(core));
+        self.etcd.await_late_responses(duration(core.ttl) / 2);
     }
 
     fn endpoint(&self) -> String {

@@ -30,7 +30,7 @@ pub(super) async fn run(
     report(News::Opened);
     let reason = loop {
         match next_notice(etcd, &mut watch, quiet(), timeout).await {
-            Some(Notice::Events(batch)) => {
+            Notice::Events(batch) => {
                 report(News::Alive);
                 let applied = position.replace(batch.revision);
                 let repeated = batch.events.partition_point(|event| Some(event.mod_revision()) <= applied);
@@ -38,29 +38,33 @@ pub(super) async fn run(
                     report(News::Changed(events[0].mod_revision(), events.iter().map(change).collect()));
                 }
             }
-            Some(Notice::Alive) => report(News::Alive),
-            Some(Notice::Compacted { .. }) => {
+            Notice::Alive => report(News::Alive),
+            Notice::Compacted { .. } => {
                 *position = None;
                 break "compacted".to_owned();
             }
-            Some(Notice::Lost(loss)) => break loss.to_string(),
-            None => {
-                etcd.rotate("the watch does not respond");
-                break "no response".to_owned();
-            }
+            Notice::Lost(loss) => break loss.to_string(),
         }
     };
     Err(StoreError::new(reason, false))
 }
 
-/// Waits for the next notice; `None` if the watch is dead.
-async fn next_notice(etcd: &Client, watch: &mut Watch, quiet: Span, timeout: Duration) -> Option<Notice> {
+/// Waits for the next notice. A watch that does not answer a ping is lost as soon as another member answers.
+async fn next_notice(etcd: &Client, watch: &mut Watch, quiet: Span, timeout: Duration) -> Notice {
     tokio::select! {
         biased;
-        notice = watch.next() => return Some(notice),
+        notice = watch.next() => return notice,
         () = sleep(quiet) => watch.ping(),
     }
-    tokio::time::timeout(timeout.max(etcd.request_timeout()), watch.next()).await.ok()
+    let timeout = timeout.max(etcd.request_timeout());
+    let mut result = tokio::time::timeout(timeout, watch.next()).await;
+    loop {
+        match result {
+            Ok(notice) => return notice,
+            // This repeats, because the response to another request also ends the search for a member.
+            Err(_) => result = tokio::time::timeout(timeout, etcd.rotate_unless(watch.next())).await,
+        }
+    }
 }
 
 fn change(event: &Event) -> (Vec<u8>, Option<Entry>) {

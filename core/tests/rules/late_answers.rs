@@ -1,0 +1,132 @@
+//! Requests that are answered after the node has repeated them.
+
+use crate::early_failover::early_failover_primary;
+use crate::failsafe::failsafe_leader;
+use crate::host::*;
+use crate::sync_replication::{promoted, sync_config, sync_primary, sync_standbys};
+use primacy_core::inquiry::{Answer, Question};
+use primacy_core::instance::Op;
+use primacy_core::quorum::SyncStandbys;
+use primacy_core::store::{Response, TxnResult, WatchEvent};
+use primacy_core::{Input, Message, Span, Timer};
+
+fn patient(host: Host) -> Host {
+    host.with_options(|options| (options.asks_peers, options.awaits_late_answers) = (true, true))
+}
+
+/// Follows the node's timers until `condition` holds.
+fn wake_until(host: &mut Host, condition: impl Fn(&Host) -> bool) {
+    let end = host.now + secs(5);
+    while !condition(host) {
+        assert!(host.now < end, "the condition is never met");
+        host.wake_at(host.node.deadline(host.now).expect("a timer").0);
+    }
+}
+
+/// A leader, its overdue heartbeat, and the repetition of that.
+fn with_two_heartbeats() -> (Host, PendingRequest, PendingRequest) {
+    let mut a = patient(Host::primary());
+    a.wake_for(Timer::Beat);
+    let first = a.take_heartbeat();
+    wake_until(&mut a, |a| !a.requests.is_empty());
+    let second = a.take_heartbeat();
+    assert_eq!((second.sent, first.until), (first.sent + ms(500), first.sent + ms(2_500)));
+    a.advance(ms(300));
+    (a, first, second)
+}
+
+/// The durations of the open requests for a grant from `b`.
+fn requested_grants(host: &Host) -> Vec<Span> {
+    let durations = host.node.inquiries().filter_map(|inquiry| match &inquiry.question {
+        Question::Grant { member, ttl, .. } if member.as_str() == "b" => Some(*ttl),
+        _ => None,
+    });
+    durations.collect()
+}
+
+#[test]
+fn a_late_confirmation_extends_the_lease_from_when_it_was_sent() {
+    let (mut a, first, second) = with_two_heartbeats();
+    a.respond(&first);
+    assert_eq!(a.lease_deadline(), first.sent + ms(4_990));
+    assert!(!a.node.awaits_heartbeat(), "the repetition can no longer commit");
+    a.respond(&second);
+    assert_eq!(a.lease_deadline(), first.sent + ms(4_990));
+}
+
+#[test]
+fn a_late_refusal_confirms_only_the_first_open_heartbeat() {
+    let (mut a, first, second) = with_two_heartbeats();
+    a.apply(&second);
+    a.respond(&first);
+    assert_eq!(a.lease_deadline(), first.sent + ms(4_990));
+    let third = a.take_heartbeat();
+    a.respond(&third);
+    assert_eq!(a.lease_deadline(), third.sent + ms(4_990));
+}
+
+#[test]
+fn a_late_refusal_without_a_new_heartbeat_changes_nothing() {
+    let (mut a, first, second) = with_two_heartbeats();
+    let before = a.lease_deadline();
+    a.input(Input::Answered(first.id, Response::Transact(TxnResult::Refused(a.store.clone()))));
+    assert_eq!(a.lease_deadline(), before);
+    a.respond(&second);
+    assert_eq!(a.lease_deadline(), second.sent + ms(4_990));
+}
+
+#[test]
+fn a_late_read_counts_unless_the_watch_has_broken_since() {
+    for breaks_again in [false, true] {
+        let mut b = patient(Host::standby());
+        b.input(Input::News(WatchEvent::Interrupted));
+        let first = b.take_read();
+        wake_until(&mut b, |b| !b.requests.is_empty());
+        b.take_read();
+        if breaks_again {
+            b.input(Input::News(WatchEvent::Interrupted));
+        }
+        b.respond(&first);
+        b.wake_at(b.now + ms(400));
+        b.pass_retry_delay();
+        assert_eq!(b.requests.len(), usize::from(breaks_again));
+    }
+}
+
+#[test]
+fn a_late_grant_counts_from_its_request() {
+    let mut a = patient(failsafe_leader(0));
+    wake_until(&mut a, |a| !requested_grants(a).is_empty());
+    let asked = a.now;
+    wake_until(&mut a, |a| requested_grants(a).len() == 2);
+    assert_eq!(a.now, asked + ms(700));
+    a.answer(Answer::Granted);
+    a.answer(Answer::Granted);
+    assert_eq!(a.lease_deadline(), asked + ms(4_990));
+}
+
+#[test]
+fn the_first_grant_for_a_late_heartbeat_is_short() {
+    let mut a = patient(early_failover_primary(1));
+    wake_until(&mut a, |a| !requested_grants(a).is_empty());
+    assert_eq!(requested_grants(&a), [secs(2)]);
+    let (asked, open) = (a.now, a.node.inquiries().map(|inquiry| inquiry.id).collect::<Vec<_>>());
+    for id in open {
+        a.step(Message::Answer(id, Answer::Granted));
+    }
+    assert!(a.node.is_primary(asked + ms(1_995)) && !a.node.is_primary(asked + ms(1_996)));
+    wake_until(&mut a, |a| !requested_grants(a).is_empty());
+    assert_eq!(requested_grants(&a), [secs(5)]);
+}
+
+#[test]
+fn clients_are_admitted_first_if_the_watch_reports_the_activation_before_its_response() {
+    let mut a = patient(promoted(sync_config()));
+    a.observe(sync_primary(100, &[("b", 100)], SyncStandbys::block_commits()));
+    let activation = a.take_heartbeat();
+    let revision = a.apply(&activation).expect("the activation commits");
+    a.input(Input::News(WatchEvent::Changed(revision, activation.txn().put.clone())));
+    assert_eq!((a.role(), a.op()), ("primary", None));
+    a.input(Input::Answered(activation.id, Response::Transact(TxnResult::Committed(revision))));
+    assert_eq!(a.op(), Some(&Op::Require(sync_standbys(1, &["b"]))));
+}
