@@ -37,7 +37,7 @@ pub mod kernel;
 pub mod kill;
 mod load;
 mod log;
-mod priority;
+pub mod priority;
 pub mod proc;
 pub mod protocol;
 pub mod server;

@@ -1,4 +1,8 @@
-//! Scheduling priority for fencing, which competes for the CPU with the processes that it has to stop.
+//! Scheduling priorities. Fencing, lease renewal and etcd compete for the CPU with any number of PostgreSQL sessions.
+//!
+//! Nice values order the processes within one CPU cgroup, so under a unit or in a container they do not affect other services. A cgroup
+//! with a CPU weight for PostgreSQL is no alternative: once a controller is enabled below a unit, cgroup v2 admits no process to the
+//! unit itself, and systemd could not restart the agent beside a running server.
 
 use serde::{Deserialize, Serialize};
 use std::io;
@@ -6,6 +10,18 @@ use std::io;
 /// The shortest time slice that Linux 6.12 and later grant, in nanoseconds. It needs no privilege, and lets a thread run sooner
 /// after it wakes up. Older kernels ignore it.
 const SHORT_SLICE: u64 = 100_000;
+
+/// What PostgreSQL adds to the agent's nice value. Nine of its sessions then weigh as much as one ordinary thread.
+const POSTGRES_NICE_INCREMENT: i32 = 10;
+
+/// The nice value of lease renewal and etcd, if `RLIMIT_NICE` permits it. One such thread weighs as much as 87 sessions.
+pub const URGENT_NICE: i32 = -10;
+
+/// Lets the calling thread run soon however many sessions are busy, as far as its privileges permit. Threads and processes that it
+/// starts do not inherit that.
+pub fn favour_thread() {
+    Priority { flags: libc::SCHED_FLAG_RESET_ON_FORK as u64, ..Priority::current() }.favour();
+}
 
 /// The scheduling attributes of a thread: the kernel's `struct sched_attr`.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
@@ -30,10 +46,21 @@ impl Priority {
         Priority { slice: 0, ..current }
     }
 
-    /// Gives the calling thread, and threads that it starts, real-time priority; failing that, a short time slice.
+    /// Gives the calling thread, and threads that it starts, real-time priority; failing that, a low nice value and a short time slice.
     pub(crate) fn raise(self) -> io::Result<()> {
         let realtime = Priority { policy: libc::SCHED_FIFO, level: self.level.max(1), ..self };
-        realtime.apply().inspect_err(|_| drop(Priority { slice: SHORT_SLICE, ..self }.apply()))
+        realtime.apply().inspect_err(|_| self.favour())
+    }
+
+    fn favour(self) {
+        let prompt = Priority { slice: SHORT_SLICE, ..self };
+        // A thread that may do neither keeps its priority.
+        drop(Priority { nice: self.nice.min(URGENT_NICE), ..prompt }.apply().or_else(|_| prompt.apply()));
+    }
+
+    /// The attributes with which PostgreSQL starts.
+    pub(crate) fn for_postgres(self) -> Priority {
+        Priority { nice: (self.nice + POSTGRES_NICE_INCREMENT).min(19), ..self }
     }
 
     /// Sets the attributes of the calling thread. May be called between fork and exec.
@@ -43,5 +70,27 @@ impl Priority {
             0 => Ok(()),
             _ => Err(io::Error::last_os_error()),
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::thread;
+
+    #[test]
+    fn only_the_favoured_thread_has_a_low_nice_value() {
+        let favoured = thread::spawn(|| {
+            let before = Priority::current().nice;
+            let is_permitted =
+                thread::spawn(|| Priority { nice: URGENT_NICE, ..Priority::current() }.apply())
+                    .join()
+                    .unwrap()
+                    .is_ok();
+            favour_thread();
+            assert_eq!(Priority::current().nice, if is_permitted { before.min(URGENT_NICE) } else { before });
+            assert_eq!(thread::spawn(|| Priority::current().nice).join().unwrap(), before.max(0));
+        });
+        favoured.join().unwrap();
     }
 }

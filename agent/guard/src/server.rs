@@ -211,7 +211,7 @@ struct Guard {
     load: Option<Load>,
     broadcast: Option<Broadcast>,
     registration_failed: bool,
-    /// The priority and the limit of open files before the guard changed its own. PostgreSQL starts with these.
+    /// The priority and the limit of open files before the guard changed its own. PostgreSQL's derive from these.
     inherited: (Priority, Rlimit),
     /// A request for an upgrade, with its identifier. It waits until the requests that were read with it are answered.
     upgrade: Option<(u64, Upgrade)>,
@@ -737,7 +737,10 @@ impl Guard {
                 die_with(own)?;
                 // PostgreSQL must not inherit real-time priority. If the guard has none, the call may be
                 // forbidden, which is harmless.
-                priority.apply().or_else(|error| if realtime { Err(error) } else { Ok(()) })?;
+                priority
+                    .for_postgres()
+                    .apply()
+                    .or_else(|error| if realtime { Err(error) } else { Ok(()) })?;
                 // This fails only if the hard limit was lowered after the guard started.
                 setrlimit(Resource::Nofile, open_files).unwrap_or_default();
                 group.as_ref().map_or(Ok(()), |group| group.enter())

@@ -12,7 +12,7 @@ use crate::control::restart::RestartScheduler;
 use crate::control::switchover::SwitchoverScheduler;
 use crate::control::{Handles, pause, rolling, stopped_demotion};
 use crate::host::clock::{BootClock, now};
-use crate::host::{machine, random, systemd};
+use crate::host::{machine, priority, random, systemd};
 use crate::instance::{InstanceManager, adoption, preflight, previous_cluster};
 use crate::patroni;
 use crate::peer::client::{Credentials, PeerClient};
@@ -42,6 +42,8 @@ const FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
 pub async fn main(config: Option<&Path>) -> ExitCode {
     // Lets `pgrep primacy` find the agent even if it was started through a link with another name.
     let _ = std::fs::write("/proc/self/comm", "primacy");
+    priority::leave_shared_autogroup();
+    priority::favour_thread();
     let signals = Signals::install();
     let source = Source::of(config);
     let (settings, document) = match source.read(None) {

@@ -4,9 +4,11 @@ use std::thread::sleep;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
+use rustix::process::{Pid, getpriority_process};
 use serde_json::json;
 
 use super::harness::{Case, Cluster, Node, TIMEOUT, wait_until};
+use crate::system::processes::{Signal, Target};
 
 pub const CASES: &[Case] = &[
     Case::quick("frozen-without-quorum", frozen_without_quorum),
@@ -14,6 +16,7 @@ pub const CASES: &[Case] = &[
     Case::full("frozen-sync", |cluster| frozen(cluster, "on")),
     Case::full("frozen-quorum", |cluster| frozen(cluster, "quorum")),
     Case::full("short-stall", short_stall),
+    Case::full("stalled-leader", stalled_leader),
     Case::full("frozen-without-standby", frozen_without_standby),
     Case::full("frozen-with-lagging-standby", frozen_with_lagging_standby),
     Case::full("frozen-without-rest", frozen_without_rest),
@@ -55,6 +58,27 @@ fn frozen(cluster: &Cluster, mode: &str) -> Result<()> {
     promoted.sql("INSERT INTO t VALUES (1)")?;
     println!("mode {mode}: first commit {:.1?} after the freeze", frozen.elapsed());
     assert_eq!(cluster.wait_healthy()?.sql("SELECT count(*) FROM t")?, "2");
+    Ok(())
+}
+
+/// Neither the agent nor PostgreSQL runs for longer than the early failover delay, as on an overloaded host.
+fn stalled_leader(cluster: &Cluster) -> Result<()> {
+    cluster.mode("quorum");
+    cluster.dcs(json!({ "ttl": 10 }));
+    let [primary, second, third] = cluster.start()?;
+    cluster.wait_electable(&[&second, &third])?;
+    let nice = |pid: Option<i32>| getpriority_process(pid.and_then(Pid::from_raw));
+    assert_eq!(nice(primary.processes()?.postmaster)?, (nice(None)? + 10).min(19));
+    // A new leader is not replaced early in any case.
+    sleep(Duration::from_secs(11));
+    let started = primary.sql(STARTED)?;
+    primary.signal(&[Target::Agent], Signal::Stop)?;
+    primary.freeze()?;
+    sleep(Duration::from_secs(3));
+    primary.thaw();
+    assert_eq!(cluster.wait_healthy()?, primary);
+    assert_eq!(primary.sql(STARTED)?, started);
+    assert!(!second.has_logged_event("holder_is_silent") && !third.has_logged_event("holder_is_silent"));
     Ok(())
 }
 

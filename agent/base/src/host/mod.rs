@@ -8,6 +8,7 @@ pub mod files;
 pub mod init;
 pub mod machine;
 pub mod open_files;
+pub mod priority;
 pub mod process;
 pub mod program_names;
 pub mod random;

@@ -1,8 +1,11 @@
-//! Whether recovery or a checkpoint makes progress, according to the kernel's counters.
+//! Whether recovery or a checkpoint makes progress, and whether the server is overloaded, according to the kernel's counters.
 
 use crate::process::Postmaster;
-use crate::process::children::{Kind, field, state};
+use crate::process::children::{Kind, children_of, field, state};
 use crate::util::progress::{ProgressTracker, process_counters};
+
+/// A server with this many runnable processes for each processor that it may use is overloaded.
+const OVERLOAD: usize = 8;
 
 /// A sample of the startup process and the checkpointer.
 #[derive(Clone, Debug, Default)]
@@ -40,6 +43,13 @@ impl Postmaster {
             activity.waits_for_disk |= state(pid) == Some('D');
         }
         activity
+    }
+
+    /// Whether many more of its children are runnable than can run.
+    pub(crate) fn is_overloaded(&self) -> bool {
+        let limit = OVERLOAD * std::thread::available_parallelism().map_or(1, usize::from);
+        let children = self.pid().and_then(|pid| children_of(pid.unsigned_abs()).ok()?).unwrap_or_default();
+        children.iter().filter(|child| state(child.pid) == Some('R')).nth(limit).is_some()
     }
 
     /// Records the current activity as progress of `tracker`. The caller detects storage that hangs.

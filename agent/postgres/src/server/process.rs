@@ -57,6 +57,11 @@ impl Postgres {
         self.postmaster.is_blocked()
     }
 
+    /// Whether so many of the server's processes are ready to run that a reply can take seconds.
+    pub fn waits_for_cpu(&self) -> bool {
+        !self.postmaster.is_blocked() && self.postmaster.is_overloaded()
+    }
+
     /// The process ID of the running `restore_command`, if there is one.
     pub fn running_restore(&self) -> Option<u32> {
         self.postmaster.restore_shell().map(|shell| shell.pid)

@@ -10,6 +10,7 @@ pub(super) async fn get(State(api): State<Api>) -> ApiResponse {
     let settings = api.settings.get();
     let (mut report, routes) =
         tokio::join!(host::diagnostics(&settings), routes::inspect(&settings, &api.status, &api.directory));
+    report.host.scheduling = Some(host::scheduling(&settings, api.status.overview().details.postmaster));
     (report.host.routes, report.finished_ms) = (Some(routes), jiff::Timestamp::now().as_millisecond());
     match serde_json::to_value(report) {
         Ok(document) => ApiResponse::json(StatusCode::OK, &document),

@@ -102,6 +102,8 @@ fn start_bounded(
     let gate = AcceptGate { stage: gate, busy: watch::Sender::default() };
     let busy = gate.busy.clone();
     let serve = move || {
+        // Failsafe grants and health checks pass through this thread.
+        crate::host::priority::favour_thread();
         loop {
             let served = catch_unwind(AssertUnwindSafe(|| {
                 serve(&listener, &router, &tls, connections_max, stage.clone(), &busy)

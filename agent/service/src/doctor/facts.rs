@@ -140,6 +140,24 @@ pub struct HostReport {
     pub bootstrap_edits: Option<Fact<Vec<String>>>,
     /// `None` if the host does not run systemd.
     pub competitors: Option<Fact<Vec<Competitor>>>,
+    /// Only a running agent with a database knows it.
+    #[serde(default)]
+    pub scheduling: Option<Scheduling>,
+}
+
+/// How an agent competes with PostgreSQL for the CPU, and how much it was delayed in the last five to ten minutes.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+pub struct Scheduling {
+    pub agent_nice: i32,
+    /// `None` while PostgreSQL is stopped.
+    pub postgres_nice: Option<i32>,
+    /// Whether the kernel gives each PostgreSQL session as much CPU time as the agent, whatever their nice values.
+    pub has_autogroups: bool,
+    /// The longest time by which the event loop has missed a timer.
+    pub wake_up_delay_ms: u64,
+    /// The duration of the slowest successful write to the store.
+    pub write_latency_ms: u64,
+    pub ttl_ms: u64,
 }
 
 /// A certificate file that the configuration names.

@@ -78,6 +78,10 @@ impl HealthCheck {
             error.is_starting() && !self.ctx.data_dir.join(names::STANDBY_SIGNAL).exists();
         let mut signals =
             if in_crash_recovery { self.recovery_signals() } else { self.storage_signals(&Op::Look) };
+        signals.waits_for_cpu = self.ctx.postgres.waits_for_cpu();
+        if signals.is_working() {
+            return Ok(());
+        }
         let replied = async {
             signals.server_replied = error.is_starting() || self.ctx.postgres.ping(by).await.is_ok();
             signals.is_working()
@@ -178,7 +182,9 @@ impl HealthCheck {
         signals
     }
 
-    fn verdict(&self, signals: Signals) -> Result<(), Error> {
+    fn verdict(&self, mut signals: Signals) -> Result<(), Error> {
+        // This reads the state of every backend, so an ordinary probe skips it.
+        signals.waits_for_cpu = !signals.is_working() && self.ctx.postgres.waits_for_cpu();
         if signals.is_working() {
             return Ok(());
         }

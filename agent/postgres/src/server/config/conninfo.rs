@@ -5,6 +5,7 @@ use crate::names::PASSFILE;
 use crate::settings::{Settings, Setup, Upstream, User};
 use crate::util::files;
 use crate::util::quoting::conninfo;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 
 /// Limits a standby's wait for a host that drops packets. The WAL receiver and the slot synchronization worker ignore
@@ -47,7 +48,14 @@ impl Settings {
             let password = user.password.as_ref()?;
             Some(format!("*:*:*:{}:{}\n", escaped(&user.name), escaped(password)))
         });
-        files::replace(&self.passfile(), lines.collect::<String>().as_bytes())
+        let (path, text) = (self.passfile(), lines.collect::<String>());
+        // A new primary's first commit waits for this, and the file rarely changes. libpq ignores a file that others can read.
+        let is_private = path.metadata().is_ok_and(|file| file.mode() & 0o077 == 0);
+        if is_private && files::has_content(&path, &text) {
+            Ok(())
+        } else {
+            files::replace(&path, text.as_bytes())
+        }
     }
 }
 

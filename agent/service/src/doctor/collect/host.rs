@@ -3,10 +3,10 @@
 use super::limits::{HOST_TIMEOUT, read_files};
 use super::{certificates, services};
 use crate::config::Settings;
-use crate::doctor::facts::{HostReport, Volume};
-use crate::host::clock::now;
-use crate::host::machine;
-use crate::store::bootstrap_edits;
+use crate::doctor::facts::{HostReport, Scheduling, Volume};
+use crate::host::clock::{WAKE_UP_DELAY, now};
+use crate::host::{machine, priority};
+use crate::store::{WRITE_LATENCY, bootstrap_edits};
 use crate::telemetry::standing;
 use futures_util::future::join_all;
 use rustix::fs::statvfs;
@@ -72,6 +72,19 @@ pub(super) async fn inspect(settings: &Settings) -> HostReport {
         routes: None,
         bootstrap_edits,
         competitors,
+        scheduling: None,
+    }
+}
+
+/// Describes the agent that calls this.
+pub fn scheduling(settings: &Settings, postmaster: Option<i32>) -> Scheduling {
+    Scheduling {
+        agent_nice: priority::nice(std::process::id().cast_signed()).unwrap_or_default(),
+        postgres_nice: postmaster.and_then(priority::nice),
+        has_autogroups: priority::has_autogroups(),
+        wake_up_delay_ms: WAKE_UP_DELAY.get().0 / 1_000,
+        write_latency_ms: WRITE_LATENCY.get().0 / 1_000,
+        ttl_ms: settings.core.ttl.0 / 1_000,
     }
 }
 

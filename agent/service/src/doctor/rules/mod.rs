@@ -7,6 +7,7 @@ mod etcd_storage;
 mod host;
 mod postgres;
 mod routes;
+mod scheduling;
 mod slots;
 mod subjects;
 #[cfg(test)]
@@ -45,6 +46,8 @@ const CHECKS: &[(&str, Rule)] = &[
     ("host.disk", host::disk),
     ("host.reserve", host::reserve),
     ("host.clock", host::clock),
+    ("host.priority", scheduling::priority),
+    ("host.delay", scheduling::delay),
     ("etcd.members", etcd::members),
     ("etcd.redundancy", etcd::redundancy),
     ("etcd.alarms", etcd::alarms),

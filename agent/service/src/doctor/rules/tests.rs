@@ -33,6 +33,12 @@ fn host(name: &str) -> Host {
         errors: Some(Vec::new()),
         bootstrap_edits: Some(Ok(Vec::new())),
         competitors: Some(Ok(Vec::new())),
+        scheduling: Some(Scheduling {
+            agent_nice: -10,
+            postgres_nice: Some(10),
+            ttl_ms: 5_000,
+            ..Scheduling::default()
+        }),
     };
     Host { name: name.to_owned(), report: Ok(report), clock_offset_ms: Ok((-2, 3)) }
 }
@@ -389,4 +395,20 @@ fn manual_lists_every_check() {
     for (id, _) in CHECKS {
         assert!(manual.contains(&format!("| `{id}` |")), "{id}");
     }
+}
+
+#[test]
+fn a_host_that_is_too_slow_for_its_ttl_gets_the_missing_protection_and_a_longer_ttl() {
+    let remedy = |change: fn(&mut Scheduling)| {
+        let mut facts = healthy();
+        change(report(&mut facts).scheduling.as_mut().expect("a report"));
+        judge(&facts, &[]).into_iter().find_map(|outcome| outcome.remedy).unwrap_or_default()
+    };
+    assert_eq!(remedy(|it| (it.write_latency_ms, it.has_autogroups) = (1_250, true)), "");
+    assert!(remedy(|it| it.write_latency_ms = 1_251).ends_with("ttl=6`"));
+    assert!(remedy(|it| (it.wake_up_delay_ms, it.has_autogroups) = (2_000, true)).contains("CPUWeight"));
+    assert!(remedy(|it| (it.wake_up_delay_ms, it.agent_nice) = (2_000, 0)).contains("LimitNICE"));
+    assert!(
+        remedy(|it| (it.wake_up_delay_ms, it.postgres_nice) = (2_000, Some(0))).contains("primacy restart")
+    );
 }

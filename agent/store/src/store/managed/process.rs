@@ -5,11 +5,12 @@
 
 use super::program;
 use crate::host::files::if_exists;
+use crate::host::priority::URGENT_NICE;
 use anyhow::{Context, bail};
 use rustix::fs::{FlockOperation, Mode, OFlags, fcntl_lock};
 use rustix::process::{
     Flock, FlockType, Pid, PidfdFlags, Signal, WaitOptions, fcntl_getlk, kill_process, pidfd_open,
-    set_parent_process_death_signal, setsid, waitpid,
+    set_parent_process_death_signal, setpriority_process, setsid, waitpid,
 };
 use std::ffi::CString;
 use std::fs::{self, File};
@@ -112,6 +113,8 @@ impl Process {
         command.args(arguments).current_dir(dir).stdout(log.try_clone()?).stderr(log);
         let detach_and_lock = move || {
             setsid()?;
+            // Without the privilege, etcd keeps the agent's ordinary priority.
+            setpriority_process(None, URGENT_NICE).unwrap_or_default();
             if lifetime == Lifetime::Caller {
                 set_parent_process_death_signal(Some(Signal::KILL))?;
             }
