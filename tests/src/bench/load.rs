@@ -23,14 +23,9 @@ pub fn create_role(cluster: &Cluster) -> Result<()> {
 
 /// Creates pgbench's tables.
 pub fn create_tables(cluster: &Cluster, scale: u32) -> Result<()> {
-    let pgbench = ["pgbench", "-iq", "-I", "dtGvp", "-s", &scale.to_string(), "-U", ROLE, "postgres"];
-    cluster
-        .node(wait_caught_up(cluster)?)
-        .spawn(&pgbench)?
-        .wait(3_600)?
-        .checked()
-        .context("pgbench -i")
-        .map(drop)
+    let (address, scale) = (wait_caught_up(cluster)?.address(), scale.to_string());
+    let pgbench = ["pgbench", "-iq", "-I", "dtGvp", "-s", &scale, "-h", &address, "-U", ROLE, "postgres"];
+    cluster.client().spawn(&pgbench)?.wait(3_600)?.checked().context("pgbench -i").map(drop)
 }
 
 /// Starts pgbench on the client host, against `host`.

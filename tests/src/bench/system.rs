@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::cluster::{Cluster, member_config};
-use crate::lab::{Lab, Options};
+use crate::lab::{EtcdOptions, Lab, Options};
 use crate::network::{CLIENT, Host, NODES};
 use crate::patroni::install::Installation;
 use crate::system::command::capture;
@@ -57,6 +57,8 @@ pub struct Setup<'a> {
     pub shared_buffers: &'a str,
     /// PostgreSQL's `max_connections`.
     pub max_connections: u32,
+    /// Whether `primacy init` creates the cluster. Otherwise etcd is a service, and nothing uses TLS.
+    pub uses_init: bool,
 }
 
 impl Setup<'_> {
@@ -78,9 +80,14 @@ impl Setup<'_> {
 
     /// Starts a lab and the system's agents. Returns the cluster, and the system's name and version.
     pub fn start(&self, options: &Options) -> Result<(Cluster, String)> {
-        ensure!(!options.etcd.is_managed, "the benchmarks run etcd as a service; remove --managed-etcd");
+        ensure!(
+            !options.etcd.is_managed,
+            "each benchmark chooses how etcd runs; remove --managed-etcd and --init"
+        );
         packages::check()?;
-        let cluster = Cluster::of(Lab::start(options)?)?;
+        let etcd =
+            EtcdOptions { is_managed: self.uses_init, uses_init: self.uses_init, ..options.etcd.clone() };
+        let cluster = Cluster::of(Lab::start(&Options { etcd, ..options.clone() })?)?;
         let (lab, nodes) = (cluster.lab(), cluster.nodes::<3>());
         lab.power_on_idle(CLIENT)?;
         if let Err(error) = prioritize_network(lab) {
@@ -97,7 +104,9 @@ impl Setup<'_> {
         }
         version.arg("--version");
         let version = capture(version).context("ask for the version")?.trim().to_owned();
-        cluster.etcd().wait_until_complete()?;
+        if !self.uses_init {
+            cluster.etcd().wait_until_complete()?;
+        }
         lab.start_agents()?;
         Ok((cluster, version))
     }
@@ -110,6 +119,17 @@ impl Setup<'_> {
         file["etcd3"] = json!({ "hosts": NODES.map(|node| format!("{}:2379", node.address())) });
         file["bootstrap"] = json!({ "dcs": dcs, "initdb": [{ "encoding": "UTF8" }, { "locale": "C.UTF-8" }, "data-checksums"] });
         file["postgresql"]["pgpass"] = json!(directory.join("postgres/pgpass"));
+        if self.uses_init {
+            // The generated file inherits the parameters from here.
+            file["postgresql"]["parameters"].as_object_mut().context("no parameters")?.extend(
+                self.parameters()
+                    .as_object()
+                    .into_iter()
+                    .flatten()
+                    .filter(|(name, _)| *name != "max_connections")
+                    .map(|(name, value)| (name.clone(), value.clone())),
+            );
+        }
         if self.system == System::Patroni {
             // Primacy does all of this by default.
             for key in ["use_unix_socket", "use_unix_socket_repl", "remove_data_directory_on_rewind_failure"]

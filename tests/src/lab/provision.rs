@@ -54,7 +54,7 @@ fn read(file: &Path) -> Result<Value> {
     serde_saphyr::from_str(&fs::read_to_string(file)?).with_context(|| format!("parse {}", file.display()))
 }
 
-/// Adds the parameters and `--set` values of the lab's own file, and admits the lab's clients without a password.
+/// Adds the parameters and `--set` values of the lab's own file, and admits the lab's and the benchmarks' clients without a password.
 fn with_lab_settings(mut generated: Value, lab: &Value) -> Value {
     for (outer, inner) in
         [("postgresql", "parameters"), ("postgresql", "recovery_conf"), ("bootstrap", "dcs")]
@@ -66,7 +66,7 @@ fn with_lab_settings(mut generated: Value, lab: &Value) -> Value {
         }
     }
     if let Some(rules) = generated["bootstrap"]["dcs"]["postgresql"]["pg_hba"].as_array_mut() {
-        rules.insert(0, json!(format!("host all postgres {SUBNET} trust")));
+        rules.insert(0, json!(format!("host all postgres,bench {SUBNET} trust")));
     }
     generated
 }

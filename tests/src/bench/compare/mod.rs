@@ -2,11 +2,12 @@
 //!
 //! | Module | Purpose |
 //! |---|---|
-//! | `outage`, `rejoin`, `cpu` | One run of a row |
+//! | `outage`, `bare`, `rejoin`, `cpu` | One run of a row |
 //! | `stage` | The state of the cluster before a run |
 //! | `probe`, `timeline` | The client that measures outages, and the times of logged events |
 //! | `row`, `results`, `table`, `plot` | The results as JSON, Markdown and SVG |
 
+mod bare;
 mod cpu;
 mod outage;
 mod plot;
@@ -26,6 +27,7 @@ use anyhow::{Context, Result, ensure};
 use clap::ValueEnum;
 use serde_json::json;
 
+use self::bare::BareCluster;
 use self::results::{Results, Sample, Series};
 use self::row::Row;
 use self::stage::Stage;
@@ -40,7 +42,7 @@ use crate::system::{paths, postgres};
 #[group(id = "comparison")]
 pub struct Arguments {
     /// The rows to measure: netsplit-idle, netsplit-pgbench, switchover-idle, switchover-pgbench, crash-pgbench,
-    /// crash-restart, rejoin-agent, rejoin-direct, cpu, or the first word of a name.
+    /// crash-restart, switchover-direct, crash-direct, rejoin-agent, rejoin-direct, cpu, or the first word of a name.
     #[arg(long, value_name = "ROW", value_delimiter = ',', value_parser = Row::parse_filter)]
     only: Vec<String>,
     /// Measures one system only.
@@ -61,6 +63,9 @@ pub struct Arguments {
     /// Puts etcd's leader on the faulted host, instead of on another one.
     #[arg(long)]
     fault_etcd_leader: bool,
+    /// Runs Primacy as Patroni runs, with etcd as a service and without TLS, instead of creating its cluster with `primacy init`.
+    #[arg(long)]
+    external_etcd: bool,
     /// Sets a key of Patroni's dynamic configuration, as --set does for Primacy.
     #[arg(long, value_name = "KEY=VALUE", value_parser = key_and_value)]
     patroni_set: Vec<(String, String)>,
@@ -85,7 +90,7 @@ fn key_and_value(text: &str) -> Result<(String, String), &'static str> {
 /// Measures the selected rows and writes the output. Returns whether every run succeeded without losing a row.
 pub fn run(arguments: &Arguments, options: &Options) -> Result<bool> {
     let out = arguments.out.clone().unwrap_or_else(|| paths::reports().join("bench"));
-    let mut comparison = Comparison { arguments, out, results: Results::default() };
+    let mut comparison = Comparison { arguments, out, results: Results::default(), bare: None };
     for file in &arguments.merge {
         Results::read(file)?.series.into_iter().for_each(|series| comparison.results.insert(series));
     }
@@ -116,7 +121,7 @@ impl Arguments {
                 && (self.only.is_empty() || self.only.iter().any(|filter| row.matches(filter)))
         };
         let mut rows: Vec<Row> = Row::value_variants().iter().copied().filter(is_selected).collect();
-        rows.sort_by_key(|row| row.is_loaded());
+        rows.sort_by_key(|row| (row.is_loaded(), row.with_agents().is_some()));
         rows
     }
 }
@@ -125,6 +130,8 @@ struct Comparison<'a> {
     arguments: &'a Arguments,
     out: PathBuf,
     results: Results,
+    /// Primacy's cluster, once its agents have been stopped.
+    bare: Option<BareCluster>,
 }
 
 impl Comparison<'_> {
@@ -132,9 +139,16 @@ impl Comparison<'_> {
     fn measure_system(&mut self, system: System, options: &Options) -> Result<bool> {
         let arguments = self.arguments;
         let overrides = if system == System::Patroni { &arguments.patroni_set } else { &options.dynamic };
-        let setup =
-            Setup { system, overrides, shared_buffers: &arguments.shared_buffers, max_connections: 100 };
+        let uses_init = system == System::Primacy && !arguments.external_etcd;
+        let setup = Setup {
+            system,
+            overrides,
+            shared_buffers: &arguments.shared_buffers,
+            max_connections: 100,
+            uses_init,
+        };
         let (cluster, version) = setup.start(options)?;
+        let version = version + if uses_init { ", created by `init`," } else { "" };
         let passed = self.measure_rows(&cluster, &setup, &version).unwrap_or_else(|error| {
             eprintln!("{}: {error:#}", system.title());
             false
@@ -157,6 +171,7 @@ impl Comparison<'_> {
             faults_etcd_leader: arguments.fault_etcd_leader,
         };
         let (mut passed, mut is_loaded) = (true, false);
+        self.bare = None;
         for row in arguments.rows(system) {
             if row.is_loaded() && !std::mem::replace(&mut is_loaded, true) {
                 eprintln!("{}: loading pgbench at scale {}", system.title(), arguments.scale);
@@ -185,6 +200,7 @@ impl Comparison<'_> {
                 Row::Cpu => cpu::measure(stage, run == 1),
                 Row::RejoinAgent => rejoin::by_agent(stage),
                 Row::RejoinDirect => rejoin::directly(stage),
+                row @ (Row::SwitchoverDirect | Row::CrashDirect) => self.measure_bare(stage, row),
                 row => outage::measure(stage, row),
             };
             let text = result.as_ref().map_or_else(|error| format!("failed: {error:#}"), describe);
@@ -199,10 +215,16 @@ impl Comparison<'_> {
             self.write()?;
             stage.cluster.lab().set_rules(Vec::new())?;
             if has_failed {
+                ensure!(self.bare.is_none(), "the servers without agents cannot recover");
                 load::wait_caught_up(stage.cluster).context("the cluster did not recover")?;
             }
         }
         Ok(series.passed())
+    }
+
+    fn measure_bare(&mut self, stage: &Stage, row: Row) -> Result<Sample> {
+        let bare = self.bare.take().map_or_else(|| BareCluster::take_over(stage.cluster), Ok)?;
+        self.bare.insert(bare).measure(stage, row)
     }
 
     fn conditions(&self, version: &str, settings: &serde_json::Value) -> Result<String> {

@@ -21,19 +21,20 @@ use crate::system::processes::{Signal, Target};
 use crate::system::time::Timestamp;
 
 /// The longest outage that is waited for.
-const TIMEOUT: Duration = Duration::from_secs(120);
+pub const TIMEOUT: Duration = Duration::from_secs(120);
 
 /// The time for which the clients keep writing after the outage.
-const AFTERMATH: Duration = Duration::from_millis(1500);
+pub const AFTERMATH: Duration = Duration::from_millis(1500);
 
-const PGBENCH: &str = "-c 8 -j 2 -T 3600";
+pub const PGBENCH: &str = "-c 8 -j 2 -T 3600";
 
 /// Injects the row's fault into a healthy cluster. The caller repairs the network.
 pub fn measure(stage: &Stage, row: Row) -> Result<Sample> {
     let cluster = stage.cluster;
     let (old, mut load) =
         stage.prepare(|primary| row.is_loaded().then(|| pgbench(cluster, primary, PGBENCH)).transpose())?;
-    let leader_key = Watch::start(cluster.etcd(), old.others()[0], "/service/lab/leader")?;
+    let watch = || Watch::start(cluster.etcd(), old.others()[0], "/service/lab/leader");
+    let leader_key = (stage.system == System::Patroni).then(watch).transpose()?;
     let probe = Probe::start(cluster)?;
     stage.wait_randomly();
     ensure!(
@@ -56,7 +57,8 @@ pub fn measure(stage: &Stage, row: Row) -> Result<Sample> {
     let resumed_load = row.is_loaded().then(|| pgbench(cluster, new, PGBENCH)).transpose()?;
     drop(load);
     sleep(AFTERMATH);
-    let (stopped, commits, changes) = (Timestamp::now(), probe.finish()?, leader_key.finish()?);
+    let (stopped, commits) = (Timestamp::now(), probe.finish()?);
+    let changes = leader_key.map(Watch::finish).transpose()?.unwrap_or_default();
     drop(resumed_load);
     if let Some(request) = request {
         request.join().ok().context("the switchover request panicked")??;

@@ -70,10 +70,14 @@ fn run_steps(cluster: &Cluster, old: Host) -> Result<Sample> {
     let source = new.address();
     run(&format!("pg_rewind -D data --source-server 'host={source} user=postgres'")).context("pg_rewind")?;
     let rewound = Timestamp::now();
+    let file: serde_json::Value = serde_json::from_str(&std::fs::read_to_string(shell.config_file())?)?;
+    let password = file["postgresql"]["authentication"]["replication"]["password"]
+        .as_str()
+        .context("no replication password")?;
     // The configuration files are now those of the new primary.
     run(&format!(
         "touch data/standby.signal; pg_ctl start -W -l direct.log -o \"-c listen_addresses={} -k $PGHOST -c primary_slot_name= \
-         -c primary_conninfo='host={source} user=replicator password=lab-replication application_name=direct'\"",
+         -c primary_conninfo='host={source} user=replicator password={password} application_name=direct'\"",
         old.address()
     ))?;
     let end = wait_for_replay(cluster, new, "direct")

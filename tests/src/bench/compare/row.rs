@@ -15,6 +15,8 @@ pub enum Row {
     SwitchoverPgbench,
     CrashPgbench,
     CrashRestart,
+    SwitchoverDirect,
+    CrashDirect,
     RejoinAgent,
     RejoinDirect,
     Cpu,
@@ -41,6 +43,8 @@ impl Row {
             Row::SwitchoverPgbench => "Switchover, pgbench",
             Row::CrashPgbench => "Postmaster killed, pgbench",
             Row::CrashRestart => "Postmaster killed, pgbench; Patroni restarts in place",
+            Row::SwitchoverDirect => "Switchover, pgbench; PostgreSQL's steps, run directly",
+            Row::CrashDirect => "Postmaster killed, pgbench; PostgreSQL's steps, run directly",
             Row::RejoinAgent => "Rejoin after a netsplit in a bulk load",
             Row::RejoinDirect => "The same steps, run directly",
             Row::Cpu => "Idle agent CPU",
@@ -52,6 +56,15 @@ impl Row {
         self <= Row::CrashRestart
     }
 
+    /// For a row that times PostgreSQL's steps of an outage without agents, the row that times the agents.
+    pub fn with_agents(self) -> Option<Row> {
+        match self {
+            Row::SwitchoverDirect => Some(Row::SwitchoverPgbench),
+            Row::CrashDirect => Some(Row::CrashPgbench),
+            _ => None,
+        }
+    }
+
     /// Whether the row needs pgbench's tables.
     pub fn is_loaded(self) -> bool {
         !matches!(self, Row::NetsplitIdle | Row::SwitchoverIdle | Row::Cpu)
@@ -61,7 +74,9 @@ impl Row {
     pub fn applies_to(self, system: System) -> bool {
         match self {
             Row::CrashRestart => system == System::Patroni,
-            Row::RejoinAgent | Row::RejoinDirect => system == System::Primacy,
+            Row::SwitchoverDirect | Row::CrashDirect | Row::RejoinAgent | Row::RejoinDirect => {
+                system == System::Primacy
+            }
             _ => true,
         }
     }

@@ -11,7 +11,9 @@ use crate::bench::system::System;
 pub fn markdown(results: &Results) -> String {
     let sections = [
         summary(results),
-        details(results, "Outage of the median run, in seconds", &OUTAGE_PHASES, Row::is_outage),
+        details(results, "Outage of the median run, in seconds", &OUTAGE_PHASES, |row| {
+            row.is_outage() || row.with_agents().is_some()
+        }),
         details(results, "Median rejoin, in seconds", &REJOIN_PHASES, |row| {
             matches!(row, Row::RejoinAgent | Row::RejoinDirect)
         }),
@@ -38,6 +40,10 @@ fn summary(results: &Results) -> String {
         let ratio = match row {
             Row::RejoinAgent => ratio(own, median(Row::RejoinDirect, System::Primacy))
                 .map(|it| format!("{it:.2} of the direct steps")),
+            Row::SwitchoverDirect | Row::CrashDirect => {
+                ratio(row.with_agents().and_then(|row| median(row, System::Primacy)), own)
+                    .map(|it| format!("Primacy takes {it:.2} times as long"))
+            }
             Row::Cpu => ratio(own, other).map(|it| format!("{it:.2} of Patroni's")),
             _ => ratio(other, own).map(|it| format!("{it:.1} times as fast")),
         };
@@ -57,7 +63,11 @@ fn details(results: &Results, title: &str, names: &[&str], is_listed: fn(Row) ->
     let line = |series: &Series| {
         let median = series.median()?;
         let cells: Vec<String> = names.iter().map(|name| figure(median.detail(name))).collect();
-        let system = if series.row == Row::RejoinDirect { "" } else { series.system.title() };
+        let system = if series.row == Row::RejoinDirect || series.row.with_agents().is_some() {
+            ""
+        } else {
+            series.system.title()
+        };
         Some(format!("| {} | {system} | {} |\n", series.row.title(), cells.join(" | ")))
     };
     let lines: String =
