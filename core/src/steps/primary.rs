@@ -113,6 +113,11 @@ fn serve(state: &mut State, out: &mut Output) {
         state.role.set_crash_restarts(0);
     }
     if switchover::wait_for_successor(state, out) {
+        // The exit may have interrupted a change to strict synchronous mode. No member is electable until that is complete.
+        let has_no_successor = state.store.quorum().is_some_and(|quorum| quorum.members.is_empty());
+        if let Some(standbys) = replication::due_sync_standbys(state, out.now).filter(|_| has_no_successor) {
+            operation::start(state, out, Op::Require(standbys));
+        }
         return;
     }
     let exiting = state.requests.is_exiting();
