@@ -24,6 +24,9 @@ use crate::system::time::Timestamp;
 const PROMOTE: &str = "DO $$ BEGIN PERFORM pg_promote(false); \
                        WHILE pg_is_in_recovery() LOOP PERFORM pg_sleep(0.002); END LOOP; END $$";
 
+const END_OF_STREAM: &str = "DO $$ BEGIN WHILE EXISTS (SELECT FROM pg_stat_wal_receiver WHERE status = 'streaming') \
+                             LOOP PERFORM pg_sleep(0.002); END LOOP; END $$; SELECT pg_last_wal_receive_lsn() - '0/0'";
+
 const CAUGHT_UP: &str = "SELECT count(*) FROM pg_stat_replication \
                          WHERE state = 'streaming' AND pg_current_wal_lsn() - replay_lsn < 65536";
 
@@ -55,14 +58,13 @@ impl BareCluster {
     /// Stops or kills the primary, promotes a standby, and points the other one at it.
     pub fn measure(&mut self, stage: &Stage, row: Row) -> Result<Sample> {
         let (cluster, old) = (stage.cluster, stage.cluster.node(self.primary));
-        let [new, other] = [0, 1].map(|index| cluster.node(old.host.others()[index]));
-        poll_until("the standbys catch up", RECOVERY_TIMEOUT, || Ok(old.value(CAUGHT_UP)? == "2"))?;
+        poll_until("the standbys catch up", TIMEOUT.as_secs(), || Ok(old.value(CAUGHT_UP)? == "2"))?;
         NODES.into_iter().try_for_each(|host| cluster.node(host).query("CHECKPOINT").map(drop))?;
         let load = pgbench(cluster, old.host, PGBENCH)?;
         sleep(stage.warm_up);
         let probe = Probe::start(cluster)?;
         stage.wait_randomly();
-        end_primary(old, row)?;
+        let [new, other] = end_primary(cluster, old, row)?.map(|host| cluster.node(host));
         let stopped = Timestamp::now();
         new.query(PROMOTE)?;
         let promoted = Timestamp::now();
@@ -114,10 +116,13 @@ impl BareCluster {
     }
 }
 
-/// Returns when a standby may be promoted: after a clean shutdown, or at once after a crash.
-fn end_primary(node: &Node, row: Row) -> Result<()> {
+/// Returns the standbys, the one to promote first, once they have received the last WAL.
+fn end_primary(cluster: &Cluster, node: &Node, row: Row) -> Result<[Host; 2]> {
+    let [first, second] = [0, 1].map(|index| node.host.others()[index]);
     if row == Row::CrashDirect {
-        return node.sh("kill -KILL $(head -n 1 data/postmaster.pid)").map(drop);
+        node.sh("kill -KILL $(head -n 1 data/postmaster.pid)")?;
+        let end = |host| anyhow::Ok(cluster.node(host).value(END_OF_STREAM)?.parse::<u64>()?);
+        return Ok(if end(first)? >= end(second)? { [first, second] } else { [second, first] });
     }
     for _ in 0..3 {
         node.query("CHECKPOINT")?;
@@ -128,7 +133,7 @@ fn end_primary(node: &Node, row: Row) -> Result<()> {
         ensure!(started.elapsed() < TIMEOUT, "PostgreSQL on {node:?} does not stop");
         sleep(Duration::from_millis(2));
     }
-    Ok(())
+    Ok([first, second])
 }
 
 fn configure(node: &Node, lines: &str) -> Result<()> {
