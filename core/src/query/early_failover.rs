@@ -8,6 +8,7 @@ use super::{failsafe, lease, replication};
 use crate::protocol::peer::{FailsafeRequest, ProbeTarget};
 use crate::protocol::quorum::Quorum;
 use crate::protocol::records::LeaseRecord;
+use crate::rules::retry::FAILSAFE_TIMEOUT;
 use crate::state::State;
 use crate::types::{Name, Span, Time};
 use alloc::vec::Vec;
@@ -88,11 +89,10 @@ pub(crate) fn grant_duration(state: &State, now: Time) -> Span {
     let config = state.config();
     let is_recent =
         lease::confirmed_at(state).is_some_and(|confirmed| now < confirmed + config.suspect_after);
-    let is_short = state.options().awaits_late_answers
-        && is_recent
-        && is_replaceable(state)
-        && !failsafe::is_active(state);
-    if is_short { config.suspect_after.times(2) } else { config.ttl }
+    // Only the second request extends the lease. With a short `ttl`, its answer could come after the demotion has begun.
+    let has_time = !lease::is_kill_deadline_near(state, now + FAILSAFE_TIMEOUT + Span(config.ttl.0 / 3));
+    let applies = state.options().awaits_late_answers && is_replaceable(state) && !failsafe::is_active(state);
+    if applies && is_recent && has_time { config.suspect_after.times(2) } else { config.ttl }
 }
 
 /// The heartbeat interval. With early failover it is short enough that one lost heartbeat starts no election.

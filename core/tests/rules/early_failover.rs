@@ -235,7 +235,11 @@ fn standby_knows_how_long_leader_is_current() {
 
 /// A primary with early failover enabled, whose commits wait for `acks` standbys.
 pub fn early_failover_primary(acks: usize) -> Host {
-    let mut a = Host::primary_with(Config { suspect_after: SUSPECT_AFTER, ..config("a") });
+    early_failover_primary_with(acks, config("a"))
+}
+
+pub fn early_failover_primary_with(acks: usize, config: Config) -> Host {
+    let mut a = Host::primary_with(Config { suspect_after: SUSPECT_AFTER, ..config });
     let members = if acks > 0 { ["b", "c", "d"].map(Name::from).into() } else { BTreeSet::new() };
     let mut instance = writable(at(2, 200), &[("b", 200), ("c", 200), ("e", 200)]);
     if let Instance::Primary { acks: wanted, .. } = &mut instance {

@@ -1,6 +1,6 @@
 //! Requests that are answered after the node has repeated them.
 
-use crate::early_failover::early_failover_primary;
+use crate::early_failover::{early_failover_primary, early_failover_primary_with};
 use crate::failsafe::failsafe_leader;
 use crate::host::*;
 use crate::sync_replication::{promoted, sync_config, sync_primary, sync_standbys};
@@ -8,7 +8,7 @@ use primacy_core::inquiry::{Answer, Question};
 use primacy_core::instance::Op;
 use primacy_core::quorum::SyncStandbys;
 use primacy_core::store::{Response, TxnResult, WatchEvent};
-use primacy_core::{Input, Message, Span, Timer};
+use primacy_core::{Config, Input, Message, Span, Timer};
 
 fn patient(host: Host) -> Host {
     host.with_options(|options| (options.asks_peers, options.awaits_late_answers) = (true, true))
@@ -129,4 +129,11 @@ fn clients_are_admitted_first_if_the_watch_reports_the_activation_before_its_res
     assert_eq!((a.role(), a.op()), ("primary", None));
     a.input(Input::Answered(activation.id, Response::Transact(TxnResult::Committed(revision))));
     assert_eq!(a.op(), Some(&Op::Require(sync_standbys(1, &["b"]))));
+}
+
+#[test]
+fn the_first_grant_lasts_the_whole_ttl_if_a_second_one_could_come_too_late() {
+    let mut a = patient(early_failover_primary_with(1, Config { stop_budget: ms(1_500), ..config("a") }));
+    wake_until(&mut a, |a| !requested_grants(a).is_empty());
+    assert_eq!(requested_grants(&a), [secs(5)]);
 }

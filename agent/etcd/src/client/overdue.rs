@@ -18,7 +18,8 @@ use crate::{Cause, Error};
 
 impl Client {
     /// Makes an adaptive client and its clones wait up to `patience` for an overdue response, while they look for another member.
-    /// When one is found, a [strict](Client::strict) call still waits until its deadline, and any other call gives up its attempt.
+    /// When one is found, a [strict](Client::strict) call that has used up the [timeout's limit](Client::limit_timeout) still waits until
+    /// its deadline. Any other call gives up its attempt.
     pub fn await_late_responses(&self, patience: Duration) {
         if let Some(mut timeouts) = self.timeouts() {
             timeouts.patience = patience;
@@ -66,6 +67,9 @@ impl Client {
         // A deadline that leaves the member too little time is no evidence against it.
         let overdue =
             if end < started + timeout * 3 / 4 { started + timeout } else { end.min(started + timeout) };
+        // A strict caller repeats its request only at the limit, so it must not wait for a member that is left before that.
+        let keeps_waiting =
+            self.strict && self.timeouts().is_some_and(|timeouts| timeouts.limit <= Some(timeout));
         let mut work = pin!(work(end));
         let result = match timeout_at(overdue, &mut work).await {
             Ok(Err(error)) if Instant::now() >= overdue => {
@@ -78,7 +82,7 @@ impl Client {
                 tokio::select! {
                     biased;
                     result = work => result,
-                    () = connection.retired(), if !self.strict => {
+                    () = connection.retired(), if !keeps_waiting => {
                         Err(Error::Unknown { endpoint: connection.endpoint().clone(), cause: Cause::Timeout })
                     }
                 }

@@ -45,8 +45,8 @@ pub(super) async fn await_confirmation(api: &Api, path: &str, query: &[(String, 
         let (snapshot, settings, now) = (api.status.overview(), api.settings.get(), now());
         let earlier = now - Span(settings.core.ttl.0 / 4);
         let has_lapsed = |node: &Node| !node.is_primary(now) && node.is_primary(earlier);
-        snapshot.node.as_deref().is_some_and(has_lapsed)
-            && Facts::at(earlier, &snapshot, &settings).healthy(path, query)
+        let passes = |time| Facts::at(time, &snapshot, &settings).healthy(path, query);
+        snapshot.node.as_deref().is_some_and(has_lapsed) && passes(earlier) && !passes(now)
     };
     while is_pending() {
         sleep(CONFIRMATION_POLL).await;

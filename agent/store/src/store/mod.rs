@@ -17,6 +17,7 @@ mod lease;
 mod lease_watch;
 pub mod managed;
 mod membership;
+mod overtaken;
 pub mod paths;
 pub mod patroni_keys;
 mod publisher;

@@ -4,6 +4,7 @@ use super::backend::{Backend as _, Cause, Entry, LeaseId, Outcome, StoreError};
 use super::client::StoreClient;
 use super::directory::Directory;
 use super::lease::SharedLease;
+use super::overtaken::{Arrival, Newest};
 use super::records::{self, InvalidRecordLog};
 use super::transaction::{Translator, bootstraps};
 use super::watch::Watcher;
@@ -40,6 +41,7 @@ pub struct RecordStore {
     client: StoreClient,
     translator: Translator,
     pub(super) directory: Directory,
+    newest: Newest,
     lease: SharedLease,
     watch_events: RefCell<mpsc::UnboundedReceiver<WatchEvent>>,
     /// Tracked apart from `writes`, because a full store still serves reads.
@@ -62,6 +64,7 @@ impl RecordStore {
             client: client.strict(),
             translator: Translator::new(client.paths().clone(), settings.clone(), directory.clone()),
             directory: directory.clone(),
+            newest: Newest::default(),
             lease,
             watch_events: RefCell::new(watch_events),
             reads: Cell::default(),
@@ -69,16 +72,17 @@ impl RecordStore {
             invalid_records: InvalidRecordLog::default(),
             may_bootstrap: client.bootstrap_check(&settings.get()),
         };
-        let invalid_records = store.invalid_records.clone();
-        tokio::spawn(Watcher { client, settings, directory, invalid_records, events }.run());
+        let (newest, invalid_records) = (store.newest.clone(), store.invalid_records.clone());
+        tokio::spawn(Watcher { client, settings, directory, newest, invalid_records, events }.run());
         store
     }
 
     async fn read(&self, deadline: Time) -> Option<View> {
+        let sent = now();
         let read = self.client.get_all(time_left(deadline)).await;
         self.log_availability("reads", &self.reads, read.as_ref().err());
         let (entries, revision) = read.ok()?;
-        self.view(&entries, revision)
+        self.view(&entries, revision, sent)
     }
 
     async fn transact(&self, txn: &Txn, deadline: Time) -> TxnResult {
@@ -105,7 +109,7 @@ impl RecordStore {
         match result {
             Ok(Outcome::Committed(revision)) => TxnResult::Committed(records::revision(revision)),
             Ok(Outcome::Refused(entries, revision)) => {
-                self.view(&entries, revision).map_or(TxnResult::Unknown, TxnResult::Refused)
+                self.view(&entries, revision, sent).map_or(TxnResult::Unknown, TxnResult::Refused)
             }
             Err(_) => TxnResult::Unknown,
         }
@@ -116,8 +120,10 @@ impl RecordStore {
         self.client.transact(expected, writes, time_left(deadline)).await
     }
 
-    fn view(&self, entries: &[Entry], revision: i64) -> Option<View> {
-        self.directory.update(|contents| contents.replace_all(self.client.paths(), entries));
+    fn view(&self, entries: &[Entry], revision: i64, sent: Time) -> Option<View> {
+        if let Some(current) = self.newest.complete(entries, sent, Arrival { revision, at: now() }) {
+            self.directory.update(|contents| contents.replace_all(self.client.paths(), &current));
+        }
         let view = records::view(self.client.paths(), entries, revision, &self.invalid_records);
         view.map_err(|invalid| self.invalid_records.report(invalid)).ok()
     }

@@ -6,9 +6,11 @@
 use super::backend::{Backend as _, Entry, News};
 use super::client::StoreClient;
 use super::directory::Directory;
+use super::overtaken::{Arrival, Newest};
 use super::paths::Meaning;
 use super::records::{InvalidRecordLog, decode, revision};
 use crate::config::live::LiveSettings;
+use crate::host::clock::now;
 use primacy_core::store::{Key, Leader, Record, WatchEvent};
 use std::time::Duration;
 use tokio::sync::mpsc::UnboundedSender;
@@ -22,6 +24,7 @@ pub(super) struct Watcher {
     pub client: StoreClient,
     pub settings: LiveSettings,
     pub directory: Directory,
+    pub newest: Newest,
     pub invalid_records: InvalidRecordLog,
     pub events: UnboundedSender<WatchEvent>,
 }
@@ -62,11 +65,13 @@ impl Watcher {
         let mut interrupted = false;
         for (key, entry) in changes {
             let meaning = self.client.paths().meaning(key);
-            match entry {
-                // The directory has none of these, and heartbeats need not copy it.
-                _ if matches!(&meaning, Meaning::Record(key) if *key != Key::Leader) => {}
-                Some(entry) => self.directory.update(|it| it.update(&meaning, entry)),
-                None => self.directory.update(|it| it.remove(&meaning)),
+            // The directory has no other records, and heartbeats need not copy it.
+            if !matches!(&meaning, Meaning::Record(key) if *key != Key::Leader) {
+                self.newest.note_change(key, entry.as_ref(), Arrival { revision: at, at: now() });
+                self.directory.update(|it| match entry {
+                    Some(entry) => it.update(&meaning, entry),
+                    None => it.remove(&meaning),
+                });
             }
             match (&meaning, entry) {
                 (Meaning::Record(key), Some(entry)) => {

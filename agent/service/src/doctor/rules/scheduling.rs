@@ -27,7 +27,7 @@ fn protection(host: &Scheduling) -> (String, Option<&'static str>) {
             "{values}, without effect: outside a CPU cgroup, the kernel's autogroups give each session the agent's share"
         );
         (message, Some("run the agent under the packaged unit, or set CPUWeight=100 in its own"))
-    } else if host.postgres_nice.is_some_and(|postgres| postgres <= agent.max(0)) {
+    } else if host.postgres_nice.is_some_and(|postgres| postgres <= agent.max(0) && postgres < 19) {
         (
             format!("{values}, because an earlier release started it"),
             Some("restart PostgreSQL with `primacy restart`"),
