@@ -760,11 +760,11 @@ fn sessions_die_with_the_guard_without_an_agent() {
 }
 
 #[test]
-fn postgresql_inherits_neither_the_priority_nor_the_file_limit_of_the_guard() {
+fn postgresql_has_a_lower_priority_than_the_agent_and_not_the_file_limit_of_the_guard() {
     let fixture = Fixture::new();
     let script = "echo $(ulimit -n) $(cut -d' ' -f19,40,41 /proc/self/stat)";
     fixture.agent().request(fixture.start(&format!("{script} > partial; mv partial result"), None)).unwrap();
-    let own = Command::new("sh").args(["-c", script]).output().unwrap().stdout;
+    let own = Command::new("nice").args(["-n", "10", "sh", "-c", script]).output().unwrap().stdout;
     assert_eq!(fixture.read_file("result"), String::from_utf8(own).unwrap().trim());
 }
 
