@@ -30,6 +30,8 @@ pub(crate) struct Crash {
     backlogs: BTreeMap<Name, u64>,
     /// The quorum about which the agent has been told everything.
     known: Option<Quorum>,
+    /// The last question of the examination has been asked. Later candidacies belong to a search for a successor.
+    is_examined: bool,
 }
 
 impl Crash {
@@ -46,6 +48,7 @@ impl Crash {
         if let Question::ReplayBytes(_) = question {
             *self = Crash::default();
         }
+        self.is_examined |= matches!(question, Question::Inventory(..));
         match (question, answer) {
             (_, Answer::ReplayBytes(bytes)) => {
                 self.replay_bytes = rng.between(0, 200) * MIB;
@@ -53,7 +56,9 @@ impl Crash {
             }
             (Question::Candidacy(name), Answer::Candidacy(Some(standby))) => {
                 standby.backlog += if rng.permille(200) { rng.between(0, 300) * MIB } else { 0 };
-                self.backlogs.insert(name.clone(), standby.backlog);
+                if !self.is_examined {
+                    self.backlogs.insert(name.clone(), standby.backlog);
+                }
             }
             (Question::Inventory(quorum, _), Answer::Inventory(found)) => {
                 self.slots = (0..rng.between(0, 2)).map(|number| format!("s{number}")).collect();
