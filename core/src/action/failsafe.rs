@@ -29,6 +29,7 @@ pub(crate) fn extend_lease(state: &mut State, out: &mut Output) {
     let Some(since) = failsafe::covered_since(state, out.now).filter(|_| allowed) else { return };
     if state.lease.extend_by_grants(since, state.settings.config().lease_duration()) {
         if !was_active {
+            state.lease.set_failsafe_began(state.options().retry_timeout.map(|_| out.now));
             out.emit(Event::LivesOnPromises);
         }
         fencing::arm(state, out);

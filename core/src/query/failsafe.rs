@@ -81,7 +81,9 @@ pub(crate) fn retry_deadline(state: &State) -> Option<Time> {
     let timeout =
         state.options().retry_timeout.filter(|_| is_active(state) && state.lease.has_unconfirmed())?;
     let since = lease::confirmed_at(state).filter(|_| needs_grants(state))?;
-    Some(since + request_interval(state, state.config().beat_every) + timeout)
+    let due = since + request_interval(state, state.config().beat_every);
+    // Before failsafe mode, grants are renewed less often, so the renewal of an older one is requested only when that mode begins.
+    Some(state.lease.get()?.failsafe_began().map_or(due, |began| due.max(began)) + timeout)
 }
 
 /// Whether this member may grant a request. The nonce shows that the sender leads that epoch.

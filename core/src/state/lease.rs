@@ -49,6 +49,9 @@ pub struct Lease {
     /// The request time from which failsafe grants last extended the lease.
     #[cfg_attr(feature = "serde", serde(rename = "covered"))]
     granted_since: Option<Time>,
+    /// When failsafe mode last began. It is recorded only for `retry_timeout`.
+    #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "Option::is_none"))]
+    failsafe_began: Option<Time>,
     #[cfg_attr(feature = "serde", serde(rename = "next"))]
     next_heartbeat: Time,
     #[cfg_attr(feature = "serde", serde(rename = "fence"))]
@@ -141,6 +144,7 @@ impl Lease {
             grants: BTreeMap::new(),
             grant_ends: BTreeMap::new(),
             granted_since: None,
+            failsafe_began: None,
             next_heartbeat,
             mode: if deadline == NEVER { FencingMode::Disabled } else { FencingMode::Enabled },
             // The previous agent of a resumed epoch may have run in synchronous mode.
@@ -172,6 +176,10 @@ impl Lease {
 
     pub(crate) fn granted_since(&self) -> Option<Time> {
         self.granted_since
+    }
+
+    pub(crate) fn failsafe_began(&self) -> Option<Time> {
+        self.failsafe_began
     }
 
     /// The quorums in heartbeats that the store may still apply.
@@ -335,6 +343,11 @@ impl LeaderLease {
         true
     }
 
+    pub fn set_failsafe_began(&mut self, time: Option<Time>) {
+        let Some(lease) = &mut self.lease else { return };
+        lease.failsafe_began = time;
+    }
+
     /// Replaces the deadline and drops the failsafe grants, which were given for another lease duration.
     pub fn reset_deadline(&mut self, deadline: Time) {
         let Some(lease) = &mut self.lease else { return };
@@ -383,7 +396,8 @@ impl LeaderLease {
         if let FencingMode::Enabling(deadline) = &mut lease.mode {
             visitor.due(deadline);
         }
-        let requests = lease.grants.values_mut().chain(&mut lease.granted_since);
+        let requests =
+            lease.grants.values_mut().chain(&mut lease.granted_since).chain(&mut lease.failsafe_began);
         requests.for_each(|asked| visitor.past(asked, config.lease_duration()));
         if let Some(unconfirmed) = &mut lease.unconfirmed {
             visitor.past(&mut unconfirmed.sent, useful);

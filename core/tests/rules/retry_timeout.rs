@@ -74,6 +74,20 @@ fn each_grant_restarts_the_timeout() {
     assert_eq!(a.role(), "primary");
 }
 
+/// Outside failsafe mode, grants are renewed less often than `retry_timeout`.
+#[test]
+fn timeout_counts_from_the_start_of_failsafe_mode_if_a_grant_is_older() {
+    let mut a = leader(&["b", "c"], Some(secs(3)));
+    let grant_of_c = FailsafeGrant { member: "c".into(), epoch: Epoch(2), asked: START + secs(1) };
+    run_without_store(&mut a, START + secs(2));
+    a.input(Input::Promised(grant_of_c));
+    run_without_store(&mut a, START + secs(20));
+    grant(&mut a);
+    assert_eq!((a.role(), a.node.is_in_failsafe()), ("primary", true));
+    run_without_store(&mut a, START + secs(60));
+    assert_eq!(a.now, START + secs(23));
+}
+
 #[test]
 fn whole_lease_is_used_without_the_timeout_or_outside_failsafe_mode() {
     for mut a in [in_failsafe(None), leader(&["b"], Some(secs(3)))] {
