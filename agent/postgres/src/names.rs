@@ -1,4 +1,4 @@
-//! The names of the files that Primacy keeps in and beside the data directory. See `docs/reference/formats.md`.
+//! The names of the files that Primacy keeps in and beside the data directory. See `docs/internals/formats.md`.
 //!
 //! These names are a stored format and must not change: an agent that looks for a marker under another name overlooks an
 //! interrupted operation.
