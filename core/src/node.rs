@@ -18,6 +18,7 @@ use crate::protocol::visitor::StateVisitor;
 use crate::query::{
     early_failover, election, failsafe, lease, maintenance, operator, rejoin, routing, status, successor,
 };
+use crate::rules::address::Verdict;
 use crate::rules::offer::Offer;
 use crate::state::State;
 use crate::state::lease::Lease;
@@ -276,6 +277,11 @@ impl Node {
     /// The failsafe request to send now, because heartbeats are unconfirmed. Each grant is an [`Input::Promised`].
     pub fn failsafe_request(&self, now: Time) -> Option<FailsafeRequest> {
         early_failover::failsafe_request(&self.state, now)
+    }
+
+    /// The result of the last [`Message::Address`].
+    pub fn address_verdict(&self) -> Verdict {
+        self.state.host.address_verdict()
     }
 
     /// Whether this leader stays primary on failsafe grants rather than on heartbeats.

@@ -321,6 +321,7 @@ impl ExternalIo for AgentIo {
             return;
         }
         telemetry::log_notice(notice);
+        self.elections.observe_notice(notice, &self.status);
         self.status.events.emit(notice.name(), notice, &json!(notice)[notice.name()]);
     }
 

@@ -4,6 +4,7 @@ use super::output::Output;
 use super::{operation, restart};
 use crate::protocol::event::Event;
 use crate::protocol::instance::Instance;
+use crate::protocol::notice::Notice;
 use crate::protocol::operation::{Failure, Op};
 use crate::query::{crash, health, lease, maintenance, replication};
 use crate::state::State;
@@ -84,7 +85,7 @@ pub(crate) fn on_lease_lost(state: &mut State, out: &mut Output, to: Option<Name
     }
 }
 
-/// Demotes a hung primary if another member can replace it or the agent is exiting. Returns whether it did.
+/// Demotes a hung or unreachable primary if another member can replace it or the agent is exiting. Returns whether it did.
 pub(crate) fn if_hung(state: &mut State, out: &mut Output) -> bool {
     // A promotion that hangs before activation has failed; it does not wait for a successor.
     let inactive = state.store.quorum_record().is_some_and(|record| record.leader != *state.me());
@@ -93,7 +94,11 @@ pub(crate) fn if_hung(state: &mut State, out: &mut Output) -> bool {
         && (state.requests.is_exiting() || replaceable)
         && !state.maintenance.is_requested();
     if hung {
-        out.emit(Event::PrimaryHangs { unproved: out.now.since(state.health.last_healthy()) });
+        if health::is_unreachable(state) {
+            out.report(Notice::AddressLost);
+        } else {
+            out.emit(Event::PrimaryHangs { unproved: out.now.since(state.health.last_healthy()) });
+        }
         if state.requests.is_down_for_restart() {
             restart::on_start_result(state, out, Some(&Failure::TimedOut));
         }

@@ -5,7 +5,9 @@ use super::{demote, restart, switchover};
 use crate::protocol::event::Event;
 use crate::protocol::instance::{Data, Instance, Observation};
 use crate::protocol::operation::{Failure, Op, OperationResult};
+use crate::query::health;
 use crate::query::{lease, maintenance, replication, startup};
+use crate::rules::address::Verdict;
 use crate::rules::lineage;
 use crate::state::State;
 use crate::state::operations::Escalation;
@@ -21,6 +23,8 @@ pub(crate) fn on_probe(state: &mut State, now: Time, observation: Observation) {
 
 fn apply(state: &mut State, now: Time, mut observation: Observation) {
     observation.full |= super::space::is_unfit(state, now);
+    // On a standby, `full` only makes the member ineligible.
+    observation.full |= state.host.address_verdict() == Verdict::Unreachable && !state.lease.is_held();
     // WAL of an unknown epoch means a stale view or a manual promotion. Only a new read can tell which.
     let is_remote =
         |data: &Data| state.store.is_standby_cluster() && lineage::is_known(state.local.persistent(), data);
@@ -44,7 +48,7 @@ fn apply(state: &mut State, now: Time, mut observation: Observation) {
         Instance::Standby { .. } => state.lease.is_standby(),
         _ => false,
     };
-    if works {
+    if works && !health::is_unreachable(state) {
         state.health.note_healthy(now, state.settings.config());
     }
     state.local.observe(observation);

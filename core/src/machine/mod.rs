@@ -42,6 +42,7 @@ pub(crate) fn step(state: &mut State, now: Time, message: Message) -> Vec<Action
         Message::SlotCopyAwaitsRestart => restart::on_slot_copy(state, &mut out),
         Message::LimitsTooLow => restart::on_limits_too_low(state, &mut out),
         Message::Conditions(conditions) => state.host.set_conditions(conditions),
+        Message::Address(address, standbys) => state.host.observe_address(now, address, standbys),
         Message::RunningMembers(names) => state.requests.set_running_members(names),
         Message::Input(input) => apply(state, &mut out, input),
         Message::Configure(config, options) => {

@@ -2,7 +2,6 @@
 //!
 //! The agent calls the modules that are defined here; [`Node`](crate::Node) does not. The re-exported ones are the node's own rules.
 
-pub mod address;
 pub mod adopt;
 pub mod archive;
 pub mod clone_source;
@@ -19,5 +18,5 @@ pub mod supervision;
 pub mod topology;
 
 pub use crate::rules::{
-    copied, crash, disk_space, lineage, quorum, rebuild, rejoin, retry, signals, standby_cluster,
+    address, copied, crash, disk_space, lineage, quorum, rebuild, rejoin, retry, signals, standby_cluster,
 };

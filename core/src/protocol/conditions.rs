@@ -35,3 +35,29 @@ pub enum Level {
     /// PostgreSQL has used its part of the reserve. Without a reserve, no WAL segment fits.
     Exhausted,
 }
+
+/// What has become of the local address behind `postgresql.connect_address`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(rename_all = "snake_case"))]
+#[non_exhaustive]
+pub enum LocalAddress {
+    /// The host still has it, or it is unknown.
+    Present,
+    /// It is gone, but NAT or DNS may lead to another address of the host.
+    Changed,
+    /// It is gone, it was the published address itself, and nothing answers there.
+    Lost,
+}
+
+/// What the standbys that could replace this member report in the store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(rename_all = "snake_case"))]
+#[non_exhaustive]
+pub enum Standbys {
+    /// None runs, or this member does not lead.
+    Absent,
+    /// At least one streams from this member.
+    Streaming,
+    /// None streams from this member.
+    Disconnected,
+}

@@ -1,6 +1,6 @@
 //! The argument and the result of [`Node::step`](crate::Node::step). Unlike [`Input`] and [`Effect`], these types can gain variants.
 
-use super::conditions::Conditions;
+use super::conditions::{Conditions, LocalAddress, Standbys};
 use super::effect::Effect;
 use super::input::Input;
 use super::inquiry::{Answer, Inquiry};
@@ -40,6 +40,9 @@ pub enum Message {
     Conditions(Conditions),
     /// The members whose PostgreSQL is running or starting. An exiting primary gives them time to connect.
     RunningMembers(Vec<Name>),
+    /// What has become of the address at which PostgreSQL is reached. It is reported about once a second while the address is missing,
+    /// and once when it is back. [`Node::address_verdict`](crate::Node::address_verdict) gives the result.
+    Address(LocalAddress, Standbys),
 }
 
 impl From<Input> for Message {

@@ -27,6 +27,8 @@ pub enum Notice {
     StoppedForSpace,
     /// The exiting primary waits up to `timeout` for `standby` to stream.
     AwaitsStandby { standby: Name, timeout: Span },
+    /// The leader gives up its lease, because its host has lost the address at which PostgreSQL is reached.
+    AddressLost,
 }
 
 /// The reason why a failover cannot replace crash recovery.
@@ -64,6 +66,7 @@ impl Notice {
             Notice::LimitsRestart => "limits_restart",
             Notice::StoppedForSpace => "stopped_for_space",
             Notice::AwaitsStandby { .. } => "awaits_standby",
+            Notice::AddressLost => "address_lost",
         }
     }
 }
@@ -79,8 +82,8 @@ impl fmt::Display for Notice {
             ),
             Notice::NoSuccessor { .. } => f.write_str(
                 "PostgreSQL is not responding, but no other member could be elected; keeping it running. Check its \
-                 storage, or start the missing standbys. If neither helps, `primacy failover --accept-loss` promotes a \
-                 standby that may lack commits",
+                 storage and its address, or start the missing standbys. If neither helps, `primacy failover \
+                 --accept-loss` promotes a standby that may lack commits",
             ),
             Notice::AwaitsStandby { standby, timeout } => write!(
                 f,
@@ -94,6 +97,10 @@ impl fmt::Display for Notice {
             Notice::StoppedForSpace => {
                 f.write_str("the disk is full; stopping this standby until there is space or an election needs it")
             }
+            Notice::AddressLost => f.write_str(
+                "PostgreSQL cannot be reached at postgresql.connect_address; stopping it and releasing the leader lease for \
+                 a failover",
+            ),
             Notice::LeftSync => f.write_str("handed the synchronous role over for the restart"),
             Notice::SlotRestart { postponed: false } => {
                 f.write_str("restarting PostgreSQL to load the copies of logical slots")

@@ -3,6 +3,7 @@
 use crate::protocol::instance::Instance;
 use crate::protocol::operation::Op;
 use crate::protocol::peer::ANSWER_LIFETIME;
+use crate::rules::address::Verdict;
 use crate::state::State;
 use crate::types::{Span, Time};
 
@@ -10,7 +11,11 @@ use crate::types::{Span, Time};
 /// during operations that have their own timeout.
 pub(crate) fn hang_deadline(state: &State) -> Option<Time> {
     let config = state.config();
-    let may_run = matches!(state.instance(), Instance::Primary { .. } | Instance::Unknown);
+    let may_run = match state.instance() {
+        Instance::Primary { .. } | Instance::Unknown => true,
+        Instance::Standby { .. } => is_unreachable(state),
+        _ => false,
+    };
     let timeout = match state.operations.running() {
         None | Some(Op::Look) if may_run => config.health_age,
         // Crash recovery is not a hang: only the start timeout limits it.
@@ -18,6 +23,11 @@ pub(crate) fn hang_deadline(state: &State) -> Option<Time> {
         None | Some(_) => return None,
     };
     (config.health_age > Span::ZERO).then(|| state.health.last_healthy() + timeout)
+}
+
+/// Whether this leader has lost its address. Its server then shows no sign of working, even if it answers the agent.
+pub(crate) fn is_unreachable(state: &State) -> bool {
+    state.lease.is_held() && state.host.address_verdict() == Verdict::HandOver
 }
 
 pub(crate) fn is_hung(state: &State, now: Time) -> bool {

@@ -1,5 +1,6 @@
 //! The pure functions that [`Node`](crate::Node) calls. Their public paths are in [`policy`](crate::policy).
 
+pub mod address;
 pub mod adopt;
 pub mod copied;
 pub mod crash;

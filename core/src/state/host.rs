@@ -1,6 +1,7 @@
 //! The last measurements of the host.
 
-use crate::protocol::conditions::{Conditions, Level};
+use crate::protocol::conditions::{Conditions, Level, LocalAddress, Standbys};
+use crate::rules::address::{Reachability, Verdict};
 use crate::rules::disk_space::FullDisk;
 use crate::types::Time;
 
@@ -9,6 +10,17 @@ use crate::types::Time;
 pub(crate) struct Host {
     conditions: Conditions,
     full: FullDisk,
+    /// Set while the address at which PostgreSQL is reached is missing.
+    #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "Option::is_none"))]
+    missing_address: Option<MissingAddress>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+struct MissingAddress {
+    reachability: Reachability,
+    verdict: Verdict,
+    has_successor: bool,
 }
 
 impl Host {
@@ -18,6 +30,24 @@ impl Host {
 
     pub fn set_conditions(&mut self, conditions: Conditions) {
         self.conditions = conditions;
+    }
+
+    pub fn observe_address(&mut self, now: Time, address: LocalAddress, standbys: Standbys) {
+        let mut reachability = self.missing_address.take().map(|it| it.reachability).unwrap_or_default();
+        if address != LocalAddress::Present {
+            let verdict = reachability.observe(now, address, standbys);
+            let has_successor = standbys != Standbys::Absent;
+            self.missing_address = Some(MissingAddress { reachability, verdict, has_successor });
+        }
+    }
+
+    pub fn address_verdict(&self) -> Verdict {
+        self.missing_address.as_ref().map_or(Verdict::Continue, |it| it.verdict)
+    }
+
+    /// Whether the address is missing, and a standby could take over.
+    pub fn may_hand_over(&self) -> bool {
+        self.missing_address.as_ref().is_some_and(|it| it.has_successor)
     }
 
     /// See [`FullDisk::observe`].

@@ -5,7 +5,7 @@ use crate::action::{demote, fencing, operation};
 use crate::protocol::event::Event;
 use crate::protocol::instance::Instance;
 use crate::protocol::operation::Op;
-use crate::query::{heartbeat, replication, startup};
+use crate::query::{health, heartbeat, replication, startup};
 use crate::state::State;
 use crate::state::role::{DemotionReason, PrimaryState, Role};
 use crate::types::{Epoch, Position};
@@ -13,6 +13,10 @@ use crate::types::{Epoch, Position};
 pub(super) fn step(state: &mut State, out: &mut Output) -> Option<Role> {
     let epoch = state.lease.epoch()?;
     let (first, manual) = (startup::is_bootstrapping(state), state.local.is_manually_promoted());
+    // No standby can connect to an unreachable server, so the activation may never come.
+    if health::is_unreachable(state) && demote::if_hung(state, out) {
+        return None;
+    }
     let switch_point = heartbeat::own_switch_point(state);
     match switch_point {
         Some(switch_point) if !manual => return await_activation(state, out, epoch, switch_point),

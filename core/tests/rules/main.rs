@@ -23,6 +23,7 @@ mod fencing;
 mod health;
 mod heartbeats;
 mod late_answers;
+mod lost_address;
 mod maintenance;
 mod manual_failover;
 mod messages;

@@ -125,6 +125,8 @@ impl Releases {
         let (machine, can_recover) = (&world.hosts[usize::from(host)], &mut self.0[usize::from(host)]);
         match event {
             Event::Leads { .. } => *can_recover = !world.is_standby_cluster(),
+            // A recovery would be of no use, because no standby could connect to receive the WAL.
+            Event::Released { .. } if !world.accepts_connections(host) => {}
             Event::Released { clean: false } if *can_recover && !machine.postgres.full => {
                 let view = machine.node()?.view();
                 let is_promotable = |name| view.members.get(name).is_some_and(|member| member.priority > 0);

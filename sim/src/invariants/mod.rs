@@ -32,6 +32,7 @@
 //! | I38, I39 | `policies` | A proxy routes no session to a deposed primary, and keeps serving the current one. |
 //! | I41 | `crash_failover` | A failover that replaces crash recovery loses nothing, and is shorter. |
 //! | I42 | `full_standby` | A standby that has used up its disk reserve is stopped. |
+//! | I43 | `run::lost_address` | A leader hands over if a change of its address has made it unreachable, and only then. |
 //! | I44 | `adjusted_lease` | A live upgrade extends the lease, and an exit waits for a standby. |
 //! | I45 | `run::slow_hosts` | A reachable leader is kept while its requests succeed within a quarter of `ttl`. |
 

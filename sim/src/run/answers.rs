@@ -30,6 +30,7 @@ impl Run {
             crash_at: 15_000_000,
             slow_at: 20_000_000,
             messages: Vec::new(),
+            address_loss: None,
         };
         let knobs = &self.plan.knobs;
         let may_fail_over = knobs.acks > 0 && !knobs.chosen && usize::from(self.hosts()) > knobs.acks + 1;
@@ -84,6 +85,7 @@ impl Run {
         self.deliver_answers(host);
         self.report_conditions(host);
         self.report_host(host);
+        self.report_address(host);
         let machine = &self.world.hosts[usize::from(host)];
         let backlog = (machine.boot, self.world.backlog(host));
         if let Some(inquiries) = &mut self.inquiries
@@ -146,7 +148,7 @@ impl Run {
         }
     }
 
-    fn send_message(&mut self, host: HostId, message: Message) {
+    pub(super) fn send_message(&mut self, host: HostId, message: Message) {
         match &mut self.inquiries {
             Some(inquiries) if self.world.setup.outside => inquiries.messages.push((host, message)),
             _ => self.apply_external(self.world.now, |world, output| {

@@ -6,6 +6,7 @@ use crate::invariants::full_standby::Space;
 use crate::rng::Rng;
 use crate::world::event::HostId;
 use primacy_core::inquiry::Answer;
+use primacy_core::policy::address::LocalAddress;
 use primacy_core::{Incarnation, Message, OpId};
 
 #[derive(Clone)]
@@ -18,6 +19,8 @@ pub(super) struct Inquiries {
     pub slow_at: u64,
     /// Messages for externally driven agents that have not been delivered yet.
     pub messages: Vec<(HostId, Message)>,
+    /// The fault of the last phase, once that has begun.
+    pub address_loss: Option<AddressLoss>,
 }
 
 /// The inquiries of one host.
@@ -34,4 +37,18 @@ pub(super) struct Asker {
     pub space: Space,
     /// When the last question about that crash was asked, in microseconds.
     pub examined_at: u64,
+}
+
+/// The loss of a leader's address.
+#[derive(Clone)]
+pub(super) struct AddressLoss {
+    pub host: HostId,
+    /// What the agent finds while the address is missing.
+    pub found: LocalAddress,
+    /// The true time at which the address is back.
+    pub until: u64,
+    /// The true time from which the standbys report that they do not stream; `None` if the host can still be reached.
+    pub noticed: Option<u64>,
+    /// Whether the standbys could elect one of themselves when the address was lost.
+    pub has_successor: bool,
 }

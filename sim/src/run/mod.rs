@@ -12,6 +12,7 @@ mod external;
 mod inquiries;
 mod labels;
 mod left_out;
+mod lost_address;
 mod outcome;
 mod phases;
 mod reconfigure;

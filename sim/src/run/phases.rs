@@ -170,7 +170,15 @@ impl Run {
                     None => self.phase = Phase::Over,
                 }
             }
-            Phase::Slow | Phase::Over => self.phase = Phase::Over,
+            Phase::Slow => match self.begin_address_phase() {
+                Some(length_us) => self.enter(Phase::Address, length_us),
+                None => self.phase = Phase::Over,
+            },
+            Phase::Address => {
+                self.end_address_phase();
+                self.phase = Phase::Over;
+            }
+            Phase::Over => {}
         }
     }
 

@@ -1,7 +1,7 @@
 //! Periods in which hosts are slow, so that their requests succeed only after they have been repeated.
 //!
 //! I45: a reachable leader is kept while all its requests succeed within a quarter of `ttl`, and within `retry_timeout` if an operator
-//! has set that. A run checks this in its last phase. Among the other faults, requests can also take longer.
+//! has set that. A run checks this in a phase of its own. Among the other faults, requests can also take longer.
 
 use super::inquiries::Inquiries;
 use super::state::{Phase, Run};
@@ -11,7 +11,7 @@ use crate::schedule::SlowPeriod;
 use crate::world::event::HostId;
 use primacy_core::{Event, Node};
 
-/// The length of the last phase, in multiples of `ttl`.
+/// The length of that phase, in multiples of `ttl`.
 const PHASE_TTLS: u64 = 3;
 
 impl Run {
@@ -57,7 +57,7 @@ impl Run {
         self.schedule.slow = Some(period);
     }
 
-    /// Checks an event of the last phase.
+    /// Checks an event of the slow phase.
     pub(super) fn check_slow_phase(&mut self, host: HostId, event: &Event) {
         if !quiescence::is_quiet(event) && *event != Event::LivesOnPromises {
             let what = format!(

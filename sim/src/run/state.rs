@@ -97,6 +97,8 @@ pub(super) enum Phase {
     Quiet,
     /// As before, but all hosts are slow.
     Slow,
+    /// The leader's host loses its address.
+    Address,
     /// The run has ended.
     Over,
 }

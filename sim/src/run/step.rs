@@ -231,6 +231,8 @@ impl Run {
             }
             if self.phase == Phase::Slow {
                 self.check_slow_phase(*host, event);
+            } else if self.phase == Phase::Address {
+                self.check_address_phase(*host, event);
             } else if self.quiet && !quiescence::is_quiet(event) {
                 let description = format!(
                     "quiescence: {} reported \"{event}\" in a healthy cluster without faults",

@@ -6,6 +6,7 @@
 //! of events stays valid when some are removed.
 
 mod acks;
+mod address;
 pub mod agent;
 mod apply;
 mod audit;

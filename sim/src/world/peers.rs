@@ -35,7 +35,11 @@ impl World {
         let (here, there) = (Site::Host(by), Site::Host(asked));
         let machine = &self.hosts[usize::from(asked)];
         let has_listener = machine.node().is_some() || machine.postgres.process != Process::Down;
-        self.passes(here, there) && self.passes(there, here) && machine.awake() && has_listener
+        self.passes(here, there)
+            && self.passes(there, here)
+            && machine.awake()
+            && has_listener
+            && self.accepts_connections(asked)
     }
 
     /// Sends the failsafe requests that the node needs, and abandons its earlier ones.
@@ -115,7 +119,9 @@ impl World {
     pub(super) fn live_standby(&self, peer: HostId, by: HostId) -> Option<&Node> {
         let (machine, here, there) = (&self.hosts[usize::from(peer)], Site::Host(by), Site::Host(peer));
         let runs = matches!(machine.postgres.process, Process::Recovery(_)) && !machine.postgres.hangs();
-        machine.running().filter(|_| runs && self.passes(here, there) && self.passes(there, here))
+        let is_linked =
+            self.passes(here, there) && self.passes(there, here) && self.accepts_connections(peer);
+        machine.running().filter(|_| runs && is_linked)
     }
 
     /// Whether enough listed, live standbys satisfy `fit` to elect a successor to a leader whose WAL ends at `end`.

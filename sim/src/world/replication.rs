@@ -58,7 +58,8 @@ impl World {
             return false;
         }
         let linked = self.passes(Site::Host(source), Site::Host(host))
-            && self.passes(Site::Host(host), Site::Host(source));
+            && self.passes(Site::Host(host), Site::Host(source))
+            && self.accepts_connections(source);
         let sends =
             from.postgres.process != Process::Down && !from.postgres.hangs() && !machine.postgres.hangs();
         let data = machine.postgres.data.as_ref().zip(from.postgres.data.as_ref());

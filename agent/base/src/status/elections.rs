@@ -7,7 +7,7 @@ use super::{Notes, StatusHandle};
 use crate::host::clock::calendar_now;
 use primacy_core::event::Eligibility;
 use primacy_core::instance::Instance;
-use primacy_core::{DataDirId, Epoch, Event, Node, rebuild};
+use primacy_core::{DataDirId, Epoch, Event, Node, Notice, rebuild};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::cell::RefCell;
@@ -50,6 +50,13 @@ struct Seen {
 }
 
 impl Elections {
+    /// Remembers the reason that `notice` gives for the end of this member's lease, if any.
+    pub fn observe_notice(&self, notice: &Notice, status: &StatusHandle) {
+        if *notice == Notice::AddressLost {
+            self.0.borrow_mut().ending = status.node().map(|node| (node.view().epoch(), "address_lost"));
+        }
+    }
+
     /// Publishes the note that `event` completes, if any.
     pub fn observe(&self, event: &Event, status: &StatusHandle) {
         let (mut seen, node) = (self.0.borrow_mut(), status.node());
@@ -143,8 +150,8 @@ pub fn in_standby_cluster(notes: &Notes) -> impl Iterator<Item = Epoch> {
     notes.filter_map(|(key, _)| key.strip_prefix("elections/")?.parse().ok().map(Epoch))
 }
 
-/// Why the leader of `epoch` gave up its lease: `requested`, `disk_full`, `postgres_hung`, `postgres_failed` or
-/// `lease_not_renewed`.
+/// Why the leader of `epoch` gave up its lease: `requested`, `disk_full`, `postgres_hung`, `postgres_failed`,
+/// `address_lost` or `lease_not_renewed`.
 pub fn end_reason(notes: &Notes, epoch: Epoch) -> Option<&str> {
     notes.get(&end_key(epoch))?["reason"].as_str()
 }

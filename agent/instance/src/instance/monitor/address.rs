@@ -1,67 +1,62 @@
-//! Watches the local address at which PostgreSQL is reached, and applies the [`Reachability`] policy.
+//! Watches the local address at which PostgreSQL is reached, and tells the node while it is missing.
 
 use crate::config::Address;
-use crate::host::clock::{IDLE_TICK, now, tick};
+use crate::host::clock::{IDLE_TICK, tick};
 use crate::instance::context::Context;
 use crate::peer::contact::Port;
 use crate::telemetry::standing;
-use primacy_core::policy::address::{LocalAddress, Reachability, Standbys, Verdict};
+use primacy_core::policy::address::{LocalAddress, Standbys, Verdict};
 use primacy_core::policy::topology::Upstream;
-use primacy_core::{Name, Node, Span};
+use primacy_core::{Message, Name, Node, Span};
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 use tokio::net::lookup_host;
-use tokio::sync::watch;
 
-/// The result of the last check.
-#[derive(Clone, Copy, Default)]
-pub struct Finding {
-    pub verdict: Verdict,
-    /// The address is missing, and a standby could take over.
-    pub may_hand_over: bool,
-}
-
-/// Starts a task that runs until the agent exits.
-pub fn start(ctx: Context) -> watch::Receiver<Finding> {
-    let (sender, receiver) = watch::channel(Finding::default());
-    tokio::spawn(run(ctx, sender));
-    receiver
-}
-
-async fn run(ctx: Context, latest: watch::Sender<Finding>) {
+/// Runs until the agent exits.
+pub async fn watch(ctx: Context) {
     let address = ctx.settings().postgres.connect.clone();
-    let (mut watched, mut policy) = (local_addresses(&address).await, Reachability::default());
+    let mut watched = local_addresses(&address).await;
+    let mut found = LocalAddress::Present;
+    let mut logged = Verdict::Continue;
     loop {
         tick(IDLE_TICK).await;
-        let is_missing = watched.iter().any(|it| is_gone(it.local));
-        // This cannot wait for the connection attempt, because `wal_sender_timeout` is running.
-        let may_hand_over = is_missing && standbys(&ctx) != Standbys::Absent;
-        latest.send_modify(|finding| finding.may_hand_over = may_hand_over);
-        let found = if !is_missing {
-            LocalAddress::Present
-        } else if watched.iter().all(|it| it.is_published && is_gone(it.local))
-            && Port::probe(&address).await != Port::Open
-        {
-            LocalAddress::Lost
-        } else {
-            LocalAddress::Changed
-        };
-        let verdict = policy.observe(now(), found, standbys(&ctx));
-        if latest.send_replace(Finding { verdict, may_hand_over }).verdict == verdict {
-            continue;
-        }
-        if matches!(verdict, Verdict::Unreachable | Verdict::HandOver) {
-            tracing::error!(
-                standing = "address",
-                "this host's address has changed, and PostgreSQL cannot be reached at {address}; restore the address, or \
-                 correct the configuration and restart the agent"
-            );
-        } else {
-            standing::resolve("address");
+        let verdict = ctx.with_node(Node::address_verdict).unwrap_or_default();
+        if std::mem::replace(&mut logged, verdict) != verdict {
+            log(verdict, &address);
         }
         if verdict == Verdict::AcceptChange {
-            (watched, policy) = (local_addresses(&address).await, Reachability::default());
+            watched = local_addresses(&address).await;
         }
+        let was_present = found == LocalAddress::Present;
+        found = if !watched.iter().any(|it| is_gone(it.local)) {
+            LocalAddress::Present
+        } else {
+            if was_present {
+                // This cannot wait for the connection attempt, because `wal_sender_timeout` is running.
+                ctx.status.tell(Message::Address(LocalAddress::Changed, standbys(&ctx)));
+            }
+            let is_published = watched.iter().all(|it| it.is_published && is_gone(it.local));
+            if is_published && Port::probe(&address).await != Port::Open {
+                LocalAddress::Lost
+            } else {
+                LocalAddress::Changed
+            }
+        };
+        if !was_present || found != LocalAddress::Present {
+            ctx.status.tell(Message::Address(found, standbys(&ctx)));
+        }
+    }
+}
+
+fn log(verdict: Verdict, address: &Address) {
+    if matches!(verdict, Verdict::Unreachable | Verdict::HandOver) {
+        tracing::error!(
+            standing = "address",
+            "this host's address has changed, and PostgreSQL cannot be reached at {address}; restore the address, or \
+             correct the configuration and restart the agent"
+        );
+    } else {
+        standing::resolve("address");
     }
 }
 

@@ -20,7 +20,6 @@ use crate::status::wait_reason::wait_reason;
 use crate::status::{Details, Shared};
 use crate::telemetry::rate_limit::LogRateLimiter;
 use primacy_core::instance::{Foreign, Instance, Observation, Op};
-use primacy_core::policy::address::Verdict;
 use primacy_core::quorum::SyncStandbys;
 use primacy_core::{Lsn, Name, Span, Time};
 use primacy_postgres::{Error, ServerStatus};
@@ -52,7 +51,6 @@ pub struct Monitor {
     follower: Rc<Follower>,
     health: HealthCheck,
     space: SpaceCheck,
-    address: watch::Receiver<address::Finding>,
     checksums: ChecksumWatch,
     details: Shared<Details>,
     exits: RefCell<Exits>,
@@ -74,11 +72,11 @@ impl Monitor {
     pub fn new(ctx: Context, guard: Rc<GuardClient>, follower: Rc<Follower>, unmanaged: bool) -> Monitor {
         let operations = Arc::new(Notify::new());
         tokio::spawn(progress::publish(ctx.postgres.clone(), ctx.status.clone(), Arc::clone(&operations)));
+        tokio::spawn(address::watch(ctx.clone()));
         Monitor {
             operations,
             health: HealthCheck::new(ctx.clone()),
             space: SpaceCheck::start(ctx.clone()),
-            address: address::start(ctx.clone()),
             checksums: ChecksumWatch::new(&ctx),
             details: ctx.status.details.claim(),
             ctx,
@@ -177,14 +175,6 @@ impl Monitor {
             self.warn(&format!("the health check of PostgreSQL failed: {error}"));
             (Instance::Unknown, Details::default())
         });
-        let address = self.address.borrow().verdict;
-        let is_leader = self.ctx.with_node(|node| node.lease().is_some()) == Some(true);
-        if address == Verdict::HandOver && is_leader && instance.is_running() {
-            self.warn(
-                "the health check of PostgreSQL failed: it cannot be reached at postgresql.connect_address",
-            );
-            instance = Instance::Unknown;
-        }
         let state = state_file::load(&self.ctx.data_dir, &self.ctx.run_dir);
         match &state {
             Err(error) if instance != Instance::Unknown => {
@@ -212,8 +202,7 @@ impl Monitor {
         }
         self.last_is_outdated.set(false);
         self.space.report();
-        // On a standby, `full` only makes the member ineligible.
-        Observation { instance, saved: state.ok(), full: address == Verdict::Unreachable && !is_leader }
+        Observation { instance, saved: state.ok(), full: false }
     }
 
     /// The process ID of the postmaster. It is read from the data directory only once for each start.
@@ -299,12 +288,7 @@ impl Monitor {
         let followers = probe.followers.iter().map(|(name, lsn)| (Name::from(name.as_str()), Lsn(*lsn)));
         let checkpointed = probe.checkpoint == probe.position.timeline;
         let acks = self.sync_standbys(probe.acks.as_ref());
-        // Continuing without synchronous standbys would leave no member that can be elected.
-        let followers = if probe.followers.is_empty() && self.address.borrow().may_hand_over {
-            self.assumed_followers(&acks)
-        } else {
-            cascade::followers(&self.ctx, followers.collect(), acks.needed > 0)
-        };
+        let followers = cascade::followers(&self.ctx, followers.collect(), acks.needed > 0);
         Instance::Primary { data, followers, checkpointed, acks }
     }
 

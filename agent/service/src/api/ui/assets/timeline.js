@@ -10,6 +10,7 @@ const REASONS = new Map([
   ["disk_full", (from) => `The disk of ${from} was full.`],
   ["postgres_hung", (from) => `PostgreSQL on ${from} stopped responding.`],
   ["postgres_failed", (from) => `PostgreSQL failed on ${from}.`],
+  ["address_lost", (from) => `${from} could not be reached at its address.`],
   ["lease_not_renewed", (from) => `${from} could not renew its lease in etcd.`],
 ]);
 

@@ -4,7 +4,7 @@
 //! later partition from the standbys.
 
 use crate::models::*;
-use crate::policy::address::{LocalAddress, Reachability, Standbys, Verdict};
+use crate::rules::address::{LocalAddress, Reachability, Standbys, Verdict};
 use crate::{Span, Time};
 
 const PARTITION_AT: u64 = 150;

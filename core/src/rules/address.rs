@@ -6,6 +6,7 @@
 #[cfg(test)]
 mod model;
 
+pub use crate::protocol::conditions::{LocalAddress, Standbys};
 use crate::types::{Span, Time};
 
 /// An address may be missing for this long, as while the network service restarts.
@@ -14,32 +15,9 @@ const GRACE: Span = Span::secs(5);
 /// A change that has not cut off the standbys within this time was harmless.
 const HARMLESS_AFTER: Span = Span::secs(120);
 
-/// What has become of the local address behind `postgresql.connect_address`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum LocalAddress {
-    /// The host still has it, or it is unknown.
-    Present,
-    /// It is gone, but NAT or DNS may lead to another address of the host.
-    Changed,
-    /// It is gone, it was the published address itself, and nothing answers there.
-    Lost,
-}
-
-/// What the standbys that could replace this member report in the store.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum Standbys {
-    /// None runs, or this member does not lead.
-    Absent,
-    /// At least one streams from this member.
-    Streaming,
-    /// None streams from this member.
-    Disconnected,
-}
-
 /// The decision after one observation.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(rename_all = "snake_case"))]
 #[non_exhaustive]
 pub enum Verdict {
     /// Nothing is to be done.
@@ -49,12 +27,13 @@ pub enum Verdict {
     AcceptChange,
     /// The member cannot be reached. It keeps its role, but is not promoted.
     Unreachable,
-    /// The leader cannot be reached, and reports its server as not working.
+    /// The leader cannot be reached, and gives up its lease once a successor has answered.
     HandOver,
 }
 
 /// Follows the observations of one member.
-#[derive(Clone, Debug, Default)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct Reachability {
     missing_since: Option<Time>,
     unreachable_since: Option<Time>,
