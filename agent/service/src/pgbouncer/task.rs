@@ -73,7 +73,9 @@ impl<'a> Task<'a> {
             };
             self.controller.abandon_drain();
             self.report.is_reachable = false;
-            self.set_problem(Some(format!("its admin console is unavailable: {error:#}")));
+            self.set_problem(Some(format!(
+                "its admin console is unavailable: {error:#}; check listen_addr, the firewall, the password and admin_users"
+            )));
             sleep(interval).await;
         }
     }
@@ -212,7 +214,9 @@ impl<'a> Task<'a> {
         }
         // Before its first repoint, PgBouncer has none of the entries.
         let missing = databases.missing.first().filter(|_| seen.target != Target::Unset);
-        self.set_problem(missing.map(|name| format!("its [databases] section has no entry {name:?}")));
+        self.set_problem(missing.map(|name| {
+            format!("its [databases] section has no entry {name:?}; add the marker, or correct `databases`")
+        }));
     }
 
     fn set_problem(&mut self, problem: Option<String>) {

@@ -32,7 +32,9 @@ fn unavailable(error: impl Display) -> Denial {
 }
 
 fn store_failed(error: impl Display) -> Denial {
-    Denial::Unavailable(format!("it cannot use etcd: {error}"))
+    Denial::Unavailable(format!(
+        "it cannot use etcd: {error}; check etcd's quorum with `primacy etcd status`"
+    ))
 }
 
 async fn authority(settings: &Settings) -> Result<Authority, Denial> {

@@ -67,7 +67,7 @@ pub fn replacing(cluster: &Cluster) -> Result<()> {
     site.check(&[&a, &b, &c], &Rows::new())
 }
 
-/// The runbook's "Data directory belongs to another cluster" and "pg_control is missing or damaged".
+/// The runbook's "The agent refuses the data directory or the cluster": another cluster's data, and a damaged `pg_control`.
 pub fn unusable(cluster: &Cluster) -> Result<()> {
     let (site, [a, b, c]) = Deployment::start(cluster)?;
     let client = site.ledger.keep_writing(&[&a, &b, &c])?;
