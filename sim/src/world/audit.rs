@@ -128,7 +128,15 @@ impl World {
         let since = self.record.beaten.max(machine.postgres.hangs_since).max(machine.heard_of_lease);
         // A standby leader clones the other site, also in failsafe mode.
         let leads = machine.node().is_some_and(|node| node.is_standby_leader(self.local(host)));
-        if intact && !unused && !leads && !self.setup.instant && self.now > since + ttl * 6 / 5 + NOTICE_US {
+        // A grant extends the lease by the TTL that the leader had then, which can exceed that of the record and of this member.
+        let has_granted = machine.node().is_some_and(|node| self.local(host) < node.granted_until());
+        let may_have_source = leads || has_granted;
+        if intact
+            && !unused
+            && !may_have_source
+            && !self.setup.instant
+            && self.now > since + ttl * 6 / 5 + NOTICE_US
+        {
             self.record.wrong = Some((host, DataViolation::Abandoned));
         }
     }
