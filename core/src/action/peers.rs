@@ -18,33 +18,31 @@ pub(crate) fn send_due(state: &mut State, out: &mut Output) {
         probe_leader(state, out);
         request_grants(state, out);
         query_successors(state, out);
+        if let Some(tick) = state.options().tick {
+            state.peers.limit_pauses(out.now + tick);
+        }
     }
 }
 
 fn probe_leader(state: &mut State, out: &mut Output) {
     if state.peers.may_probe(out.now)
         && !state.inquiries.awaits(Purpose::EarlyFailover)
-        && let Some(leader) = early_failover::probe_target(state, out.now - PROBE_DELAY)
+        && let Some(leader) = early_failover::probe_target(state, out.now - timing::paced(state, PROBE_DELAY))
     {
-        ask(
-            state,
-            out,
-            Purpose::EarlyFailover,
-            Question::Liveness(leader.holder, leader.epoch),
-            PROBE_TIMEOUT,
-        );
+        let timeout = timing::paced(state, PROBE_TIMEOUT);
+        ask(state, out, Purpose::EarlyFailover, Question::Liveness(leader.holder, leader.epoch), timeout);
     }
 }
 
 fn grant_delay(state: &State) -> Span {
-    if query::failsafe::is_active(state) { Span::ZERO } else { FAILSAFE_DELAY }
+    if query::failsafe::is_active(state) { Span::ZERO } else { timing::paced(state, FAILSAFE_DELAY) }
 }
 
 fn request_grants(state: &mut State, out: &mut Output) {
     let Some(request) = early_failover::failsafe_request(state, out.now - grant_delay(state)) else { return };
     let FailsafeRequest { epoch, nonce, end, members, .. } = request;
-    let (ttl, timeout) =
-        (early_failover::grant_duration(state, out.now), timing::answer_timeout(state, FAILSAFE_TIMEOUT));
+    let ttl = early_failover::grant_duration(state, out.now);
+    let timeout = timing::answer_timeout(state, timing::paced(state, FAILSAFE_TIMEOUT));
     for member in members {
         if state.peers.try_request_grant(&member, out.now) {
             if state.options().awaits_late_answers {
@@ -141,7 +139,7 @@ pub(crate) fn timers(state: &State, timers: &mut Timers) {
     }
     state.peers.timers(timers);
     if let Some(missing) = early_failover::probe_time(state) {
-        timers.add(missing + PROBE_DELAY, Timer::Again);
+        timers.add(missing + timing::paced(state, PROBE_DELAY), Timer::Again);
     }
     let Some(lease) = state.lease.get() else { return };
     if let Some(hung) = health::hang_deadline(state) {

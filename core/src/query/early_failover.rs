@@ -4,7 +4,7 @@
 //! another commit acknowledged. It may still serve reads to direct connections until it is fenced, but it stops reporting
 //! itself as primary first, unless failsafe grants rule out an election.
 
-use super::{failsafe, lease, replication};
+use super::{failsafe, lease, replication, timing};
 use crate::protocol::peer::{FailsafeRequest, ProbeTarget};
 use crate::protocol::quorum::Quorum;
 use crate::protocol::records::LeaseRecord;
@@ -90,7 +90,8 @@ pub(crate) fn grant_duration(state: &State, now: Time) -> Span {
     let is_recent =
         lease::confirmed_at(state).is_some_and(|confirmed| now < confirmed + config.suspect_after);
     // Only the second request extends the lease. With a short `ttl`, its answer could come after the demotion has begun.
-    let has_time = !lease::is_kill_deadline_near(state, now + FAILSAFE_TIMEOUT + Span(config.ttl.0 / 3));
+    let repeated = now + timing::paced(state, FAILSAFE_TIMEOUT);
+    let has_time = !lease::is_kill_deadline_near(state, repeated + Span(config.ttl.0 / 3));
     let applies = state.options().awaits_late_answers && is_replaceable(state) && !failsafe::is_active(state);
     if applies && is_recent && has_time { config.suspect_after.times(2) } else { config.ttl }
 }

@@ -17,6 +17,11 @@ pub(crate) fn suspect_after(config: &Config, ttl: Span) -> Span {
     if ttl == FOREVER { Span::ZERO } else { config.suspect_after }
 }
 
+/// A fixed duration of the requests to other members, or the tick of a model.
+pub(crate) fn paced(state: &State, duration: Span) -> Span {
+    state.options().tick.unwrap_or(duration)
+}
+
 /// How long the response to a heartbeat or a read is awaited. The request is repeated after `store_patience` in any case.
 pub(crate) fn response_timeout(state: &State) -> Span {
     answer_timeout(state, state.config().store_patience)

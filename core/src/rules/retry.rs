@@ -85,6 +85,14 @@ impl FailsafeRetries {
         self.0.insert(member.clone(), Attempt::NotBefore(now + FAILSAFE_TIMEOUT));
     }
 
+    pub(crate) fn limit_pauses(&mut self, end: Time) {
+        for attempt in self.0.values_mut() {
+            if let Attempt::NotBefore(time) = attempt {
+                *time = end.min(*time);
+            }
+        }
+    }
+
     /// The ends of the pauses.
     pub(crate) fn times(&self) -> impl Iterator<Item = Time> {
         self.0
@@ -142,7 +150,10 @@ impl SuccessorQueries {
     }
 
     pub(crate) fn visit(&mut self, visitor: &mut dyn StateVisitor, ttl: Span) {
-        visitor.due(&mut self.not_before);
+        // The default must stay as it is, or every input would change it back.
+        if self.not_before > Time(0) {
+            visitor.due(&mut self.not_before);
+        }
         self.unreachable_since.values_mut().for_each(|since| visitor.past(since, ttl.times(3)));
     }
 }

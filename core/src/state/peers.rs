@@ -39,6 +39,12 @@ impl PeerRequests {
         self.grants.finish(member, now, granted);
     }
 
+    /// Lets the pauses before probes and failsafe requests end by `end`.
+    pub fn limit_pauses(&mut self, end: Time) {
+        self.next_probe = self.next_probe.min(end);
+        self.grants.limit_pauses(end);
+    }
+
     pub fn may_query(&self, now: Time) -> bool {
         now >= self.queries.next_query()
     }

@@ -56,6 +56,11 @@ pub struct Options {
     /// before it finishes the promotion.
     #[cfg_attr(feature = "serde", serde(skip_serializing_if = "core::ops::Not::not"))]
     pub awaits_late_answers: bool,
+
+    /// For a model in which time advances in steps of this length. It replaces the fixed delays, pauses and timeouts of leader probes
+    /// and failsafe requests, as the model replaces the durations in [`Config`](super::Config).
+    #[cfg_attr(feature = "serde", serde(skip_serializing_if = "Option::is_none"))]
+    pub tick: Option<Span>,
 }
 
 impl Options {

@@ -33,7 +33,8 @@ const RULES: [Rule; 9] = [
     Rule {
         members: 1..=MEMBERS_MAX,
         restrict: restrict::prompt_failsafe_requests,
-        text: "clocks are exact; requests take no time unless the outage stops them; of PostgreSQL's operations only stops take time",
+        text: "clocks are exact; requests take no time unless the outage stops them or the world delays one, which may then arrive after its timeout; \
+             of PostgreSQL's operations only stops take time",
     },
     Rule {
         members: 1..=3,
@@ -73,6 +74,7 @@ pub(super) fn with_outages(outages: u8) -> Bounds {
         commits: 1,
         prompt: true,
         troubles: Some(outages),
+        zombies: 1,
         doubts: true,
         replicate: true,
         slow_stops: true,

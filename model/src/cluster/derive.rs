@@ -1,4 +1,4 @@
-//! The worlds of a cluster: one for each outage, and one for a switchover.
+//! The worlds of a cluster: one for each outage, one with a late request, and one for a switchover.
 
 use super::bounds::{restrict, with_outages};
 use super::outage::{Outage, Part};
@@ -38,6 +38,15 @@ pub fn worlds(cluster: &Cluster) -> Vec<WorldSpec> {
             });
         }
     }
+    let Outage { faults, text } = Part::host(cluster, cluster.primary).loss();
+    worlds.push(WorldSpec {
+        name: "late-request",
+        question: "do the invariants hold if a request arrives after its timeout during a failover?",
+        limits: format!("{text}; then one request arrives at any later time, or never").leak(),
+        bounds: || Bounds { loss: true, ..with_outages(2) },
+        outage: faults.leak(),
+        ..base
+    });
     worlds.push(WorldSpec {
         name: "switchover",
         question: "do the invariants hold during a switchover, and can it lose a commit?",

@@ -8,15 +8,19 @@ use primacy_sim::world::event::{HostId, name};
 /// The configuration of each host. Hosts are named by letters in the members' order, so ties in an election break as they
 /// would in the real cluster.
 pub(super) fn configs(cluster: &Cluster) -> Vec<Config> {
-    (0..).zip(&cluster.members).map(|(host, member)| config(host, member)).collect()
+    (0..).zip(&cluster.members).map(|(host, member)| config(host, member, cluster.members.len())).collect()
 }
 
-fn config(host: HostId, member: &Member) -> Config {
+fn config(host: HostId, member: &Member, members: usize) -> Config {
     // The simulated world reads the tag `replicatefrom` from the name.
     let upstream = member.replicate_from.map(|upstream| format!("<{}", name(upstream as HostId)));
     let (real, model) = (&member.config, ticks(&format!("{}{}", name(host), upstream.unwrap_or_default())));
-    let (ttl, suspect_after) =
-        if has_early_failover(real) { (Span(6), Span(3)) } else { (model.ttl, Span::ZERO) };
+    let (ttl, suspect_after) = match has_early_failover(real) {
+        // These nodes make inquiries, and their first failsafe grant is shorter than the lease.
+        true if real.failsafe && members <= 3 => (Span(8), Span(3)),
+        true => (Span(6), Span(3)),
+        false => (model.ttl, Span::ZERO),
+    };
     Config {
         ttl,
         suspect_after,

@@ -295,6 +295,12 @@ pub const WORLDS: &[WorldSpec] = &[
         goals: &[WRITABLE, SYNC_COMMIT, THIRD],
         ..DEFAULT
     },
+    super::defaults::PARTITION,
+    super::defaults::FAILSAFE,
+    super::defaults::LATE_REQUEST,
+    super::defaults::FALSE_ALARM,
+    super::defaults::GUARD_CRASH,
+    super::defaults::DOUBLE_FAILOVER,
     super::crash::WORLD,
     super::quorum::FIVE_HOSTS,
     super::quorum::MODE_OFF,

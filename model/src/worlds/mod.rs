@@ -4,6 +4,7 @@
 mod cascade;
 mod catalogue;
 mod crash;
+mod defaults;
 mod goals;
 mod initial;
 mod quorum;

@@ -14,6 +14,17 @@ pub fn no_repairs(_: &World, events: &mut Vec<Event>) {
     });
 }
 
+/// The `links` that an outage has cut are restored together.
+pub fn heal_together(world: &World, events: &mut Vec<Event>, links: usize) {
+    let Some(&(from, to)) = world.cuts.first() else { return };
+    let next = Event::Fault(Fault::Heal(from, to));
+    if world.cuts.len() < links {
+        *events = vec![next];
+    } else {
+        events.retain(|event| *event == next || !matches!(event, Event::Fault(Fault::Heal(..))));
+    }
+}
+
 /// Clients commit only in the first epoch.
 pub fn commits_before_failover(world: &World, events: &mut Vec<Event>) {
     events.retain(|event| world.epoch().0 == 1 || !matches!(event, Event::Commit(_)));

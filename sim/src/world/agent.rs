@@ -2,6 +2,7 @@
 
 use super::event::{Event, Fault, HostId};
 use super::host::{Agent, Message, UNAWAITED};
+use super::model_inquiries::with_agent_options;
 use super::output::StepOutput;
 use super::state::World;
 use primacy_core::effect::Reply;
@@ -110,8 +111,10 @@ impl World {
         output.moves.push((before, kind, node.role().label()));
         self.note_health_age(host, health_age);
         for action in &actions {
-            if let Action::Report(notice) = action {
-                self.record_notice(host, notice, output);
+            match action {
+                Action::Report(notice) => self.record_notice(host, notice, output),
+                Action::Ask(inquiry) => self.start_inquiry(host, inquiry, output),
+                _ => {}
             }
         }
         self.execute_effects(host, actions.into_iter().filter_map(Action::into_effect).collect(), output);
@@ -307,11 +310,11 @@ impl World {
         let config = self.config_file(host);
         self.restart_hang_timer(host);
         self.update_start_mode(host, config.acks);
+        let makes_inquiries = self.setup.models_inquiries();
         let machine = self.host(host);
         machine.boot.0 += 1;
-        machine.agent = Agent::Up(Box::new(
-            Node::new(config, machine.boot, machine.saved.clone()).with_peer_queries(true),
-        ));
+        let node = Node::new(config, machine.boot, machine.saved.clone()).with_peer_queries(true);
+        machine.agent = Agent::Up(Box::new(if makes_inquiries { with_agent_options(node) } else { node }));
         let guard = machine.guard.status();
         if let Agent::Up(node) = &self.hosts[usize::from(host)].agent
             && self.setup.remote_site().is_some()

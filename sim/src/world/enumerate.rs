@@ -2,21 +2,15 @@
 
 use super::event::{Event, Fault, HostId};
 use super::host::{Agent, Host, Message, SimGuard};
+use super::model_inquiries::timer_has_work;
 use super::postgres::Process;
 use super::state::World;
 use primacy_core::store::WatchEvent;
-use primacy_core::{Command, Epoch, Input, Node, OpId, Span, Time};
+use primacy_core::{Command, Epoch, Node, OpId, Span, Time};
 
 pub use super::bounds::{ANY, Bounds, EventCounts};
 
 deprecated_aliases!(enumerate);
-
-/// Whether a timer input would change the node or produce an effect.
-fn timer_has_work(node: &Node, now: Time) -> bool {
-    let mut after = node.clone();
-    let actions = after.step(now, Input::Wake.into());
-    !actions.is_empty() || after != *node
-}
 
 /// Whether the event counts as a fault, as opposed to a normal step or a repair.
 fn is_fault(event: &Event) -> bool {
@@ -75,7 +69,9 @@ impl World {
         if self.exceeds_epoch_bound() {
             return events;
         }
-        if self.setup.bounds.prompt && self.prompt_events(&mut events) {
+        if self.setup.bounds.prompt
+            && (self.inquiry_events(self.allows_fault(), &mut events) || self.prompt_events(&mut events))
+        {
             return events;
         }
         self.time_events(&mut events);
@@ -207,12 +203,13 @@ impl World {
                 && node.probe_target(now).is_some()
                 && now >= node.unchanged_since() + after
         };
-        if self.setup.bounds.doubts && machine.running().is_some_and(due) {
+        let polled = machine.running().filter(|node| !node.options().asks_peers);
+        if self.setup.bounds.doubts && polled.is_some_and(due) {
             events.push(Event::Contact(host, false));
             events.extend(self.setup.bounds.wavers.then_some(Event::Contact(host, true)));
         }
         let needs_grants = |node: &Node| node.config().failsafe && node.failsafe_request(now).is_some();
-        if machine.running().is_some_and(needs_grants) {
+        if polled.is_some_and(needs_grants) {
             events.push(Event::Plead(host));
         }
         let commits = within(self.spent.commits, self.setup.bounds.commits);

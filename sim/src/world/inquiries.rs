@@ -99,7 +99,9 @@ impl World {
 
     /// The inquiry that this host's next probe answers. Only models answer inquiries in this way.
     pub(super) fn probed_inquiry(&self, host: HostId) -> Option<&Inquiry> {
-        self.hosts[usize::from(host)].running().filter(|_| self.setup.instant)?.inquiries().next()
+        let node = self.hosts[usize::from(host)].running().filter(|_| self.setup.instant)?;
+        node.inquiries()
+            .find(|open| !matches!(open.question, Question::Liveness(..) | Question::Grant { .. }))
     }
 
     /// Answers the [`probed_inquiry`](World::probed_inquiry), if there is one. An inventory that fails lacks only the primary's WAL.

@@ -106,10 +106,11 @@ impl World {
         self.flights.len() < before
     }
 
-    /// Marks a store request as delayed, in a model where requests are otherwise answered at once.
+    /// Marks a store request or a failsafe request as delayed, in a model where requests are otherwise answered at once.
     pub(crate) fn stall(&mut self, id: MessageId) -> bool {
-        let fresh =
-            |envelope: &&mut Envelope| envelope.id == id && matches!(envelope.cargo, Message::Ask(..));
+        let fresh = |envelope: &&mut Envelope| {
+            envelope.id == id && matches!(envelope.cargo, Message::Ask(..) | Message::Plea { .. })
+        };
         let request = self.flights.iter_mut().find(fresh);
         request.is_some_and(|request| !std::mem::replace(&mut request.stalled, true))
     }

@@ -24,6 +24,7 @@ pub mod host;
 mod inquiries;
 mod leases;
 mod messages;
+mod model_inquiries;
 mod operations;
 mod output;
 mod pause;

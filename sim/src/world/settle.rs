@@ -39,11 +39,13 @@ impl World {
                     op == UNAWAITED || !self.store.up || !self.hosts[usize::from(envelope.host)].listens()
                 }
                 Message::Answer(..) => true,
+                Message::Plea { .. } => {
+                    self.setup.models_inquiries() && !self.hosts[usize::from(envelope.host)].listens()
+                }
                 Message::News(_)
                 | Message::Done(..)
                 | Message::Arm(..)
                 | Message::Guard(_)
-                | Message::Plea { .. }
                 | Message::Promise(_)
                 | Message::Pause(_) => false,
             };
@@ -61,6 +63,8 @@ impl World {
             self.settle_operation(host, output)
                 || (!self.setup.bounds.replicate && self.replicate(host, output))
                 || self.settle_probe(host, output)
+                || self.fail_lost_request(host, output)
+                || self.forget_lost_store_request(host, output)
                 || self.reroute(host, output)
                 || self.confirm_site_options(host, output)
         })

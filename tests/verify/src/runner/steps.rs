@@ -98,7 +98,8 @@ impl Step {
 /// The worlds of a default run: a small one for each part of the protocol.
 const QUICK_MODEL: &str = "@primacy-model check leader-key-loss bootstrap restored-standby switchover-lease-release \
     switchover-durability agent-shutdown handover-priority heartbeat-loss agent-freeze sync-failover \
-    strict-failover-diverged crash-failover standby-cluster cascade";
+    strict-failover-diverged crash-failover standby-cluster cascade default-partition default-late-request \
+    default-double-failover";
 
 /// All steps in order: name, mode, lane, timeout in minutes, command.
 ///

@@ -27,7 +27,7 @@ use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::sync::Arc;
-use tokio::sync::{Notify, watch};
+use tokio::sync::Notify;
 
 /// The longest interval between probes of a running server; `loop_wait` can shorten it.
 const IDLE_INTERVAL: Span = Span::secs(1);
