@@ -51,13 +51,10 @@ pub(crate) fn on_probe_result(state: &mut State, result: ProbeResult) {
 
 /// Restarts the standbys' grace period while heartbeats are overdue. Standbys may have stopped streaming for an early failover,
 /// and need time to reconnect before they are dropped from the synchronous set.
-///
-/// The same applies while this leader's address is missing: without synchronous standbys, no member could be elected in its place.
 pub(crate) fn extend_standby_grace(state: &mut State, now: Time) {
     let timeout = state.config().suspect_after;
-    let is_overdue = timeout > Span::ZERO
-        && lease::confirmed_at(state).is_some_and(|confirmed| now >= confirmed + timeout);
-    if is_overdue || state.host.may_hand_over() {
+    if timeout > Span::ZERO && lease::confirmed_at(state).is_some_and(|confirmed| now >= confirmed + timeout)
+    {
         state.replication.restart_grace_period(now);
     }
 }

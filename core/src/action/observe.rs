@@ -55,6 +55,17 @@ fn apply(state: &mut State, now: Time, mut observation: Observation) {
     track_synchronous_end(state);
 }
 
+/// Restarts the standbys' grace period while an active primary has lost its address and all its standbys. Without synchronous
+/// standbys, no member could be elected in its place.
+pub(crate) fn keep_successors(state: &mut State, now: Time) {
+    if state.host.may_hand_over()
+        && state.lease.epoch() == Some(state.store.active_epoch())
+        && matches!(state.instance(), Instance::Primary { followers, .. } if followers.is_empty())
+    {
+        state.replication.restart_grace_period(now);
+    }
+}
+
 /// Records the WAL position at which the primary is first seen to commit asynchronously.
 pub(crate) fn track_synchronous_end(state: &mut State) {
     let Instance::Primary { data, acks, .. } = state.local.instance() else { return };

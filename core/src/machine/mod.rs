@@ -52,6 +52,7 @@ pub(crate) fn step(state: &mut State, now: Time, message: Message) -> Vec<Action
             reconfigure::apply(state, now, &config);
         }
     }
+    observe::keep_successors(state, now);
     advance(state, &mut out);
     check::invariants(state, now);
     out.into_actions()

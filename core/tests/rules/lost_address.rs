@@ -3,10 +3,11 @@
 use crate::health::{AGE, heartbeat_until, primary};
 use crate::host::*;
 use crate::sync_replication::{
-    restarted_leader, run_until, stored_quorum, sync_config, sync_primary, sync_quorum, sync_standbys,
+    promoted, restarted_leader, run_until, stored_quorum, sync_config, sync_primary, sync_quorum,
+    sync_standbys,
 };
 use primacy_core::policy::address::{LocalAddress, Standbys, Verdict};
-use primacy_core::{Message, Notice, Span};
+use primacy_core::{Config, Message, Notice, Span};
 
 /// Reports the address and a working server once a second, for `duration` or until the node has a notice.
 fn report(a: &mut Host, address: LocalAddress, duration: Span) -> Vec<Notice> {
@@ -45,14 +46,32 @@ fn returned_address_ends_the_handover() {
 
 #[test]
 fn synchronous_standbys_stay_electable_while_the_address_is_missing() {
-    let instance = sync_primary(200, &[], sync_standbys(1, &["b"]));
-    let mut a = restarted_leader(sync_config(), sync_quorum(1, &["b"]), instance);
+    let instance = |followers| sync_primary(200, followers, sync_standbys(1, &["b"]));
+    let mut a = restarted_leader(sync_config(), sync_quorum(1, &["b"]), instance(&[("b", 200)]));
     a.step(Message::Address(LocalAddress::Changed, Standbys::Streaming));
+    let noticed = a.now + secs(2);
+    run_until(&mut a, |a| a.now >= noticed && a.op().is_none());
+    a.observe(instance(&[]));
     let until = a.now + secs(3);
     run_until(&mut a, |a| a.now >= until);
     assert_eq!(stored_quorum(&a), sync_quorum(1, &["b"]));
     a.step(Message::Address(LocalAddress::Present, Standbys::Disconnected));
     run_until(&mut a, |a| stored_quorum(a) != sync_quorum(1, &["b"]));
+}
+
+#[test]
+fn streaming_standby_replaces_an_absent_one_while_the_address_is_missing() {
+    let instance = sync_primary(200, &[("c", 200)], sync_standbys(1, &["b"]));
+    let mut a = restarted_leader(Config { chosen: true, ..sync_config() }, sync_quorum(1, &["b"]), instance);
+    a.step(Message::Address(LocalAddress::Changed, Standbys::Streaming));
+    run_until(&mut a, |a| stored_quorum(a) == sync_quorum(1, &["c"]));
+}
+
+#[test]
+fn missing_address_does_not_delay_the_activation() {
+    let mut b = promoted(sync_config());
+    b.step(Message::Address(LocalAddress::Changed, Standbys::Streaming));
+    run_until(&mut b, |b| b.role() == "primary");
 }
 
 #[test]

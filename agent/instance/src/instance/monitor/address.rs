@@ -114,5 +114,7 @@ fn successors(node: &Node) -> Vec<Name> {
     let may_hand_over = node.lease().is_some() && !node.is_paused() && node.config().health_age > Span::ZERO;
     let listed =
         node.view().rule.iter().filter(|_| may_hand_over).flat_map(|rule| rule.quorum.members.keys());
-    listed.filter(|name| node.view().members.get(*name).is_some_and(|it| it.priority > 0)).cloned().collect()
+    // Until this leader is activated, the record is that of its predecessor.
+    let others = listed.filter(|name| **name != node.config().me);
+    others.filter(|name| node.view().members.get(*name).is_some_and(|it| it.priority > 0)).cloned().collect()
 }
