@@ -82,13 +82,14 @@ fn due_epoch_records(state: &State, now: Time) -> impl Iterator<Item = Record> {
 /// Permits rewinds to this leader's epoch once it has a checkpoint.
 ///
 /// Before a synchronous epoch is activated, diverged members may hold the only other replica of acknowledged commits, and an
-/// interrupted rewind would destroy it. Standbys that need no rewind therefore get the grace period to catch up first.
+/// interrupted rewind would destroy it. Standbys that need no rewind therefore get the grace period to catch up first. A leader that is
+/// leaving synchronous mode needs no standby for its activation, so rewinds wait for that.
 fn with_checkpoint(state: &State, record: EpochRecord, now: Time) -> EpochRecord {
     let own = state.lease.epoch() == Some(record.epoch);
     let written = matches!(state.instance(), Instance::Primary { checkpointed: true, .. });
     let unreplicated = replication::is_synchronous(state)
         && state.store.active_epoch() < record.epoch
-        && now < replication::grace_period_end(state);
+        && (now < replication::grace_period_end(state) || state.config().acks == 0);
     EpochRecord { checkpointed: record.checkpointed || (own && written && !unreplicated), ..record }
 }
 
