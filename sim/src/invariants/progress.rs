@@ -26,6 +26,9 @@ pub fn healthy(world: &World) -> Result<HostId, String> {
     if world.wants_standby_cluster() != world.is_standby_cluster() {
         return Err("the requested promotion or demotion of the cluster has not happened".into());
     }
+    if !world.paused && world.has_non_expiring_lease() {
+        return Err("the lease still never expires, although maintenance mode is off".into());
+    }
     let all = || (0u8..).zip(&world.hosts).filter(|(host, _)| !world.is_remote(*host));
     let mut primaries = all().filter(|(host, _)| serves(world, *host));
     let Some((primary, _)) = primaries.next() else {
