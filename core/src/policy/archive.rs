@@ -190,7 +190,10 @@ impl Ledger {
             for range in ledger.segments.ranges() {
                 merged.segments.insert(range.start..range.end.min(shared));
             }
-            merged.histories = merged.histories.max(ledger.histories.min(timeline));
+            // The leader of a later branch has not checked whose the history files of this one are.
+            if ledger.timeline <= timeline || common == timeline {
+                merged.histories = merged.histories.max(ledger.histories.min(timeline));
+            }
             // The other site has archived the WAL between this cluster's demotion and its next promotion.
             let since = ledger.since.filter(|_| Some(common) >= promoted);
             merged.since = merged.since.into_iter().chain(since).min();
