@@ -19,8 +19,17 @@ impl World {
         let before = self.record.forgotten.as_ref().filter(|_| !self.record.retaken);
         let nonce = |view: &View| view.reign.as_ref().map(|lease| lease.nonce);
         let activated_epoch = |view: &View| view.rule.as_ref().map(|quorum_record| quorum_record.epoch);
-        let is_unchanged =
-            |before: &View| nonce(before) == nonce(now) && activated_epoch(before) <= activated_epoch(now);
+        // A leader keeps its nonce when it resumes a lease that it has released, so a backup can bring that release back.
+        let is_released_again = |before: &View| {
+            before.reign.as_ref().zip(now.reign.as_ref()).is_some_and(|(lost, restored)| {
+                lost.released.is_none() && restored.released.is_some() && restored.revision < lost.revision
+            })
+        };
+        let is_unchanged = |before: &View| {
+            nonce(before) == nonce(now)
+                && activated_epoch(before) <= activated_epoch(now)
+                && !is_released_again(before)
+        };
         before.filter(|before| before.epoch() >= now.epoch() && !is_unchanged(before)).unwrap_or(now)
     }
 
