@@ -97,13 +97,21 @@ pub struct Topology {
     leader: Name,
     epoch: Epoch,
     members: BTreeMap<Name, Report>,
+    /// The number of standbys without which commits block.
+    required: usize,
 }
 
 impl Topology {
     /// The tree below `leader`, given the reports of the running members. The leader's own tags have no effect.
     pub fn new(leader: Name, epoch: Epoch, mut members: BTreeMap<Name, Report>) -> Topology {
         members.remove(&leader);
-        Topology { leader, epoch, members }
+        Topology { leader, epoch, members, required: 0 }
+    }
+
+    /// Lets [`route`](Self::route) send cascaded standbys to the leader while strict mode would otherwise block `commits`.
+    #[must_use]
+    pub fn with_commits(self, commits: Commits) -> Topology {
+        Topology { required: if commits.strict { commits.standbys } else { 0 }, ..self }
     }
 
     /// The upstream that `name` should use now. It is the leader while there is a [`problem`](Self::problem), and for
@@ -152,8 +160,24 @@ impl Topology {
         match self.configured(me) {
             Upstream::Member(named) if avoided == Some(&named) => Upstream::Leader,
             Upstream::Member(named) if self.is_draining(me, &named) => Upstream::Member(named),
+            Upstream::Member(_) if self.is_needed_by_leader(me, view) => Upstream::Leader,
             _ => self.upstream(me),
         }
+    }
+
+    /// Whether commits block unless the cascaded standby `me` streams from the leader. Other cascaded standbys that do so for the same
+    /// reason do not count, because they would each rely on the other.
+    pub fn is_needed_by_leader(&self, me: &Name, view: &View) -> bool {
+        let may_acknowledge = |name: &Name| view.members.get(name).is_some_and(|it| it.may_acknowledge());
+        let is_direct = |name: &&Name| {
+            *name != me
+                && may_acknowledge(name)
+                && self.is_following(name)
+                && self.upstream(name) == Upstream::Leader
+        };
+        self.required > 0
+            && may_acknowledge(me)
+            && self.members.keys().filter(is_direct).count() < self.required
     }
 
     /// Whether `me` cannot stream from `named` only because that member depends on the archive and has not reached the

@@ -201,3 +201,23 @@ fn attempts_to_return_back_off() {
     assert_eq!(periods, [20, 40, 80, 160, 320, 320, 10].map(Span::secs));
     assert_eq!(fallback.failed(&"c".into(), at(1_301)), Span::secs(10));
 }
+
+#[test]
+fn a_cascaded_standby_streams_from_a_strict_leader_that_has_too_few() {
+    let mut view = View::default();
+    for name in ["b", "c", "d"] {
+        let member = Member { name: name.into(), copy: DataDirId(1), priority: 1, sync_priority: 1 };
+        view.put(Record::Member(member), Revision(1));
+    }
+    let route = |strict, d_streams| {
+        let mut topology = cluster(&[("b", ""), ("c", "b"), ("d", "")]);
+        report(&mut topology, "d").receiving = d_streams;
+        topology.with_commits(Commits { standbys: 2, strict, remote_apply: false }).route(
+            &"c".into(),
+            &view,
+            None,
+        )
+    };
+    assert_eq!(route(true, false), Upstream::Leader);
+    assert_eq!([route(true, true), route(false, false)], [member("b"), member("b")]);
+}

@@ -13,6 +13,8 @@ use primacy_core::{Epoch, Lsn, Name};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 
+const NEEDED_BY_LEADER: &str = "tags.replicatefrom: too few standbys stream from the leader for synchronous_mode_strict, so this one does";
+
 const NO_ARCHIVE: &str =
     "tags.nostream needs a restore_command; set postgresql.recovery_conf.restore_command, or remove the tag";
 
@@ -83,7 +85,11 @@ impl Router {
         }
         let failed = failed
             .map(|name| format!("tags.replicatefrom: could not stream from {name}; see the agent's log"));
-        self.topic.update(|it| it.error = error.or(failed));
+        let is_needed = matches!(topology.configured(&settings.name), Upstream::Member(_))
+            && self.ctx.with_node(|node| topology.is_needed_by_leader(&settings.name, node.view()))
+                == Some(true);
+        self.topic
+            .update(|it| it.error = error.or(failed).or(is_needed.then(|| NEEDED_BY_LEADER.to_owned())));
         route
     }
 
@@ -114,7 +120,7 @@ impl Router {
         }
         let mut reports = self.ctx.directory.get().reports();
         reports.insert(settings.name.clone(), own);
-        Topology::new(leader.clone(), epoch, reports)
+        Topology::new(leader.clone(), epoch, reports).with_commits(Commits::new(&settings.core, false))
     }
 }
 
