@@ -7,7 +7,7 @@ use crate::protocol::instance::Instance;
 use crate::protocol::records::{Key, LeaseRecord, Member, Record};
 use crate::protocol::transaction::{Request, Response, Txn, TxnResult};
 use crate::protocol::view::View;
-use crate::query::{startup, timing};
+use crate::query::{lease, startup, timing};
 use crate::state::State;
 use crate::state::election::GivenGrant;
 use crate::state::store::StoreRequest;
@@ -96,12 +96,15 @@ pub(crate) fn on_timeout(state: &mut State, now: Time) {
 }
 
 /// Assumes that an earlier agent of this member has just given a failsafe grant, because grants are not
-/// persisted. This is only needed with early failover; otherwise the wait for lease expiry outlasts any such
-/// grant.
+/// persisted. This is only needed with early failover, which may also begin when maintenance mode ends. Otherwise the wait for lease
+/// expiry outlasts any such grant.
 fn assume_earlier_grant(state: &mut State, now: Time) {
-    if let Some(record) = state.store.lease_record().filter(|record| record.suspect_after > Span::ZERO) {
-        let grant = GivenGrant { epoch: record.epoch, until: now + record.ttl, end: Lsn(0) };
-        state.election.add_grant(grant);
+    let Some(record) = state.store.lease_record() else { return };
+    let suspect_after =
+        if record.ttl == FOREVER { state.config().suspect_after } else { record.suspect_after };
+    if suspect_after > Span::ZERO {
+        let until = now + lease::leader_timeout(state, record);
+        state.election.add_grant(GivenGrant { epoch: record.epoch, until, end: Lsn(0) });
     }
 }
 

@@ -46,5 +46,5 @@ pub(crate) fn judge(state: &State, found: &Examination) -> Result<u64, RecoveryR
 pub(crate) fn recovers_before_release(state: &State) -> bool {
     matches!(state.instance(), Instance::Stopped { clean: false, .. })
         && !state.local.is_disk_full()
-        && health::has_listed_successor(state)
+        && health::may_have_successor(state)
 }

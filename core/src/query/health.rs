@@ -43,6 +43,12 @@ pub(crate) fn has_listed_successor(state: &State) -> bool {
     })
 }
 
+/// Whether the store lists a successor, or may do so once a heartbeat with an unknown outcome is applied.
+pub(crate) fn may_have_successor(state: &State) -> bool {
+    let mut pending = state.lease.get().into_iter().flat_map(|lease| lease.unconfirmed_quorums());
+    has_listed_successor(state) || pending.any(|quorum| !quorum.members.is_empty())
+}
+
 /// Whether a successor has answered recently, and after the primary's health timeout expired.
 pub(crate) fn has_live_successor(state: &State, now: Time) -> bool {
     if !state.election.queries_peers() && !state.options().asks_peers {

@@ -353,6 +353,7 @@ impl LeaderLease {
         let Some(lease) = &mut self.lease else { return };
         lease.authority = deadline;
         lease.grants.clear();
+        lease.grant_ends.clear();
         lease.granted_since = None;
     }
 

@@ -70,7 +70,7 @@ fn switch_over_while_stopped(state: &mut State, out: &mut Output) {
 fn restart_in_place(state: &mut State, out: &mut Output) {
     // A server that is starting may already have accepted commits.
     let is_starting =
-        state.operations.running() == Some(&Op::StartInPlace) && health::has_listed_successor(state);
+        state.operations.running() == Some(&Op::StartInPlace) && health::may_have_successor(state);
     let must_start = is_starting
         || query::crash::recovers_before_release(state)
         || maintenance::must_start_before_exit(state);
