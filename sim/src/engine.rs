@@ -1,7 +1,7 @@
 //! Selects the code that drives the nodes in a run.
 
 use crate::plan::{self, Plan};
-use crate::reconfiguration::{self, Reconfiguration};
+use crate::reconfiguration::Reconfiguration;
 use crate::recording::Recording;
 use crate::run::{Outcome, Run};
 use crate::{checkout, run};
@@ -16,6 +16,9 @@ pub enum Engine {
     /// The agent's async driver loop calls the nodes, under madsim.
     Driver,
 }
+
+/// One of this many seeds also runs with nodes that are polled for their peer requests, as programs that embed the core may do.
+const POLLED_EVERY: u64 = 9;
 
 const NO_MADSIM: &str = "this build of primacy-sim lacks the madsim engine, which runs the agent's event loop. Use the one in \
     Primacy's packages, or install it with: RUSTFLAGS='--cfg madsim' cargo install --force --locked --git URL primacy-sim. In a \
@@ -33,10 +36,11 @@ impl Engine {
 
     /// Runs a plan to its end, or to the first violation.
     ///
-    /// One seed in four is then run a second time, with configuration changes for the running nodes, one in eight
-    /// with cascading standbys, and some with inquiries. If only such a run fails, its outcome is returned.
+    /// The first run is that of [`Engine::run_seed`]. It is followed by the runs of earlier releases, mostly with nodes that are polled
+    /// for their peer requests, so that a saved plan keeps the order of events with which it once failed. If only such a run fails,
+    /// its outcome is returned.
     pub fn run(self, seed: u64, plan: &Plan, with_trace: bool) -> Outcome {
-        self.run_both(seed, Run::new(seed, plan, self == Engine::Driver, with_trace))
+        self.run_all(seed, self.new_run(seed, plan, with_trace))
     }
 
     /// The same as [`Engine::run`].
@@ -45,57 +49,70 @@ impl Engine {
         self.run(seed, plan, with_trace)
     }
 
-    /// Runs a seed. Also returns its plan, which for a [biased](plan::BIASED_SEEDS) seed includes the faults that the run added.
+    /// Runs a seed with nodes that make inquiries, as in the agent. One seed in four has configuration changes for the running nodes,
+    /// and one in eight has cascading standbys.
+    ///
+    /// Also returns the plan, which for a [biased](plan::BIASED_SEEDS) or [burst](plan::BURST_SEEDS) seed includes the faults that the run added.
     /// [`Engine::run`] repeats the run from that plan.
     pub fn run_seed(self, seed: u64, length_ms: u64, with_trace: bool) -> (Plan, Outcome) {
         let mut plan = plan::from_seed(seed, length_ms);
-        if !plan::BIASED_SEEDS.contains(&seed) {
-            let outcome = self.run(seed, &plan, with_trace);
+        if !(plan::BIASED_SEEDS.start..plan::BURST_SEEDS.end).contains(&seed) {
+            let outcome = self.run_as_seed(seed, &plan, with_trace);
             return (plan, outcome);
         }
-        let new_run = |plan: &Plan| Run::new(seed, plan, self == Engine::Driver, with_trace);
-        let (run, added) = new_run(&plan).with_bias(seed);
-        let first = self.finish(seed, run);
+        let (run, added) = as_shipped(seed, self.new_run(seed, &plan, with_trace)).with_bias(seed);
+        let outcome = self.finish(seed, run);
         plan.troubles.append(&mut added.lock().expect("no holder of the lock panics"));
-        let outcome = self.run_variants(seed, variants(seed, &new_run(&plan)), first);
         (plan, outcome)
+    }
+
+    /// Performs the runs of [`Engine::run_seed`] for any plan.
+    pub(crate) fn run_as_seed(self, seed: u64, plan: &Plan, with_trace: bool) -> Outcome {
+        let run = self.new_run(seed, plan, with_trace);
+        let polled = (seed.is_multiple_of(POLLED_EVERY)).then(|| with_settings(seed, run.clone()));
+        self.run_each(seed, as_shipped(seed, run), polled)
     }
 
     /// Runs a plan and records it for a picture.
     pub fn record(self, seed: u64, plan: &Plan) -> Recording {
-        let mut run = Run::new(seed, plan, self == Engine::Driver, false);
+        let mut run = self.new_run(seed, plan, false);
         run.film = Some(Recording::default());
-        self.run_both(seed, run).film.unwrap_or_default()
+        self.run_all(seed, run).film.unwrap_or_default()
     }
 
-    /// Performs only the run with configuration changes, for any seed.
+    /// Runs a plan with configuration changes, for any seed.
     pub fn run_with_config_changes(self, seed: u64, plan: &Plan, with_trace: bool) -> Outcome {
-        self.finish(seed, Run::new(seed, plan, self == Engine::Driver, with_trace).with_config_changes(seed))
+        self.finish(seed, self.new_run(seed, plan, with_trace).with_config_changes(seed))
     }
 
-    fn run_both(self, seed: u64, run: Run) -> Outcome {
-        let variants = variants(seed, &run);
-        self.run_variants(seed, variants, self.finish(seed, run))
+    fn new_run(self, seed: u64, plan: &Plan, with_trace: bool) -> Run {
+        Run::new(seed, plan, self == Engine::Driver, with_trace)
     }
 
-    /// Performs the further runs of a seed, given the outcome of its first.
-    fn run_variants(self, seed: u64, variants: Vec<Run>, mut outcome: Outcome) -> Outcome {
-        for second in variants {
+    fn run_all(self, seed: u64, run: Run) -> Outcome {
+        let reconfigured = Reconfiguration::applies_to(seed).then(|| run.clone().with_config_changes(seed));
+        let cascade = run.with_cascade(seed);
+        let asking =
+            cascade.as_ref().map(|_| reconfigured.as_ref().unwrap_or(&run).clone().with_inquiries(seed));
+        let earlier = [Some(run.clone()), reconfigured, cascade, asking];
+        self.run_each(seed, as_shipped(seed, run), earlier.into_iter().flatten())
+    }
+
+    /// Returns the outcome of the first run that fails, or else that of `first` with the cost and the transitions of all.
+    fn run_each(self, seed: u64, first: Run, others: impl IntoIterator<Item = Run>) -> Outcome {
+        let mut outcome = self.finish(seed, first);
+        for other in others {
             if outcome.violation.is_some() {
                 break;
             }
-            let second = self.finish(seed, second);
-            if second.violation.is_some() {
-                return second;
+            let other = self.finish(seed, other);
+            if other.violation.is_some() {
+                return other;
             }
-            // Of the second run's events, count only those that the first cannot have. A sweep's minimum event counts
-            // assume one run per seed.
             let counts = &mut outcome.counts;
-            counts.told.extend(second.counts.told.get_key_value(reconfiguration::LABEL));
-            counts.told.extend(second.counts.told.get_key_value(run::CRASH_FAILOVER));
-            counts.virtual_us += second.counts.virtual_us;
-            counts.steps += second.counts.steps;
-            for (transition, count) in second.counts.moves {
+            counts.virtual_us += other.counts.virtual_us;
+            counts.steps += other.counts.steps;
+            for (transition, count) in other.counts.moves {
                 *counts.moves.entry(transition).or_default() += count;
             }
         }
@@ -123,11 +140,17 @@ impl Engine {
     }
 }
 
-/// The further runs of a seed, given its first one before the start.
-fn variants(seed: u64, run: &Run) -> Vec<Run> {
-    let reconfigured = Reconfiguration::applies_to(seed).then(|| run.clone().with_config_changes(seed));
-    let asking = reconfigured.as_ref().unwrap_or(run).with_inquiries(seed);
-    reconfigured.into_iter().chain(run.with_cascade(seed)).chain(asking).collect()
+/// Adds the seed's cascade or its configuration changes, if it has either, to a run that has not started yet.
+fn with_settings(seed: u64, run: Run) -> Run {
+    match run.with_cascade(seed) {
+        Some(cascade) => cascade,
+        None if Reconfiguration::applies_to(seed) => run.with_config_changes(seed),
+        None => run,
+    }
+}
+
+fn as_shipped(seed: u64, run: Run) -> Run {
+    with_settings(seed, run).with_inquiries(seed)
 }
 
 #[cfg(test)]
@@ -135,6 +158,7 @@ mod tests {
     use super::*;
     use crate::invariants::first_violation;
     use crate::plan::Knobs;
+    use crate::reconfiguration;
 
     #[test]
     fn plan_of_a_biased_seed_repeats_its_run() {
@@ -184,12 +208,11 @@ mod tests {
     }
 
     #[test]
-    fn second_run_leaves_the_first_unchanged() {
-        let seed = (0..).find(|seed| Reconfiguration::applies_to(*seed)).unwrap();
-        let plan = plan::from_seed(seed, 60_000);
-        let (both, first) = (Engine::World.run(seed, &plan, true), run::run(seed, &plan, true));
-        assert_eq!((both.fingerprint, &both.story), (first.fingerprint, &first.story));
-        assert!(both.counts.told.contains_key(reconfiguration::LABEL));
-        assert!(!first.counts.told.contains_key(reconfiguration::LABEL));
+    fn every_seed_makes_inquiries() {
+        for seed in 0..40 {
+            let (_, outcome) = Engine::World.run_seed(seed, 20_000, false);
+            let mut nodes = outcome.world.hosts.iter().filter_map(|machine| machine.node()).peekable();
+            assert!(nodes.peek().is_some() && nodes.all(|node| node.options().asks_peers), "seed {seed}");
+        }
     }
 }

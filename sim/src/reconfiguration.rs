@@ -1,8 +1,7 @@
 //! Configuration changes for running nodes, and invariant I27.
 //!
 //! An operator changes one setting at a time, and each host receives it at its own moment. The changes come from a
-//! separate random stream and are not part of the plan. A seed that has them is therefore run twice, first without and
-//! then with them, so that saved plans still replay their original events.
+//! separate random stream and are not part of the plan.
 //!
 //! I27: a delivered configuration is in effect at once (a leader's lease timings follow with a later heartbeat), causes no
 //! role change in a working cluster, and never shortens a lease that is held.
@@ -17,7 +16,7 @@ use primacy_core::pause::NEVER;
 use primacy_core::{Config, Input, Node, Role, Span, Time};
 use std::fmt;
 
-/// The share of seeds that get a second run with configuration changes, per thousand.
+/// The share of seeds that have configuration changes, per thousand.
 const SEEDS_PERMILLE: u32 = 250;
 
 /// The time for a change to take full effect in a healthy cluster, in microseconds. A lower TTL reaches the lease record
@@ -114,7 +113,7 @@ pub(crate) struct Reconfiguration {
 }
 
 impl Reconfiguration {
-    /// Whether this seed gets a second run with configuration changes.
+    /// Whether this seed has configuration changes.
     pub(crate) fn applies_to(seed: u64) -> bool {
         Rng::new(seed.rotate_left(40)).permille(SEEDS_PERMILLE)
     }

@@ -102,7 +102,8 @@ mod tests {
         let lines = include_str!("../regressions/seeds.txt").lines().filter(|line| !line.starts_with('#'));
         for line in lines {
             let seed = line.split(' ').next().and_then(|seed| seed.parse().ok()).expect(line);
-            assert_eq!(Engine::World.run_seed(seed, 300_000, false).1.violation, None, "{line}");
+            let (plan, _) = Engine::World.run_seed(seed, 300_000, false);
+            assert_eq!(Engine::World.run(seed, &plan, false).violation, None, "{line}");
         }
     }
 

@@ -4,9 +4,9 @@ use crate::engine::Engine;
 use crate::plan::{Plan, name};
 use crate::reconfiguration;
 use crate::run::{Counts, Outcome};
-use crate::world::World;
 use crate::world::host::{Agent, SimGuard};
 use crate::world::postgres::Process;
+use crate::world::{CHECKED_PROMOTION, EXCUSED_PROMOTION, FORCED_PROMOTION, World};
 use primacy_core::Time;
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -122,6 +122,16 @@ pub fn counts(counts: &Counts) -> String {
         list(&counts.told),
         list(&counts.troubles),
         list(&counts.roles)
+    )
+}
+
+/// The line of a sweep that says for how many promotions in synchronous mode some commits were exempt from invariant I4.
+pub fn excused_share(counts: &Counts) -> String {
+    let [checked, excused, forced] = [CHECKED_PROMOTION, EXCUSED_PROMOTION, FORCED_PROMOTION]
+        .map(|label| counts.told.get(label).copied().unwrap_or(0));
+    let (total, share) = (checked + excused, 100.0 * excused as f64 / (checked + excused).max(1) as f64);
+    format!(
+        "excused   {excused} of {total} synchronous promotions ({share:.1} %), and {forced} that an operator forced"
     )
 }
 

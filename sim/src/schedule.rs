@@ -1,5 +1,5 @@
 //! The event queue of a seeded run. It assigns a random time to each event that a step enables.
-use crate::plan::Knobs;
+use crate::plan::{BURST_SEEDS, Knobs};
 use crate::rng::Rng;
 use crate::world::World;
 use crate::world::event::{Event, Fault, HostId};
@@ -44,6 +44,8 @@ pub struct Schedule {
     /// slow.
     pub calm: bool,
     pub(crate) slow: Option<SlowPeriod>,
+    /// Whether writes other than plain heartbeats are often late, and probes of the leader often fail without a reason.
+    pub(crate) is_erratic: bool,
 }
 
 impl Schedule {
@@ -59,6 +61,7 @@ impl Schedule {
             blackouts: vec![[(0, 0); 2]; hosts],
             calm: false,
             slow: None,
+            is_erratic: BURST_SEEDS.contains(&seed),
         }
     }
 
@@ -176,6 +179,18 @@ impl Schedule {
         }
     }
 
+    /// An additional delay, during which other faults can meet a rare write or its response.
+    fn erratic_delay(&mut self, message: &Message) -> u64 {
+        let (chance, longest) = match message {
+            _ if self.calm || !self.is_erratic => return 0,
+            Message::Ask(_, Request::Transact(txn)) if !matches!(txn.put[..], [Record::Beat(_)]) => {
+                (300, 3_000_000)
+            }
+            _ => (100, 400_000),
+        };
+        if self.rng.permille(chance) { self.rng.between(0, longest) / self.rng.between(1, 10) } else { 0 }
+    }
+
     fn schedule_timer(&mut self, world: &World, host: HostId) {
         let machine = &world.hosts[usize::from(host)];
         let Agent::Up(node) = &machine.agent else { return };
@@ -219,7 +234,7 @@ impl Schedule {
                     let at = now + self.rng.between(1_000, 8_000_000);
                     return self.at(at, if lost { Event::Lose(id) } else { Event::Deliver(id) });
                 }
-                let at = now + self.message_delay(envelope.host, now);
+                let at = now + self.message_delay(envelope.host, now) + self.erratic_delay(&envelope.cargo);
                 self.at(at, Event::Deliver(id));
             }
             Message::News(_) | Message::Pause(_) => {

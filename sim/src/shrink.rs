@@ -18,7 +18,7 @@ pub fn shrink(engine: Engine, seed: u64, length_ms: u64) -> (Plan, Outcome) {
     while simpler && tries < TRIES {
         tries += 1;
         let candidate = tree.current();
-        let again = engine.run(seed, &candidate, false);
+        let again = engine.run_as_seed(seed, &candidate, false);
         simpler = if again.violation.as_ref().is_some_and(|violation| violation.id == id) {
             best = candidate;
             tree.simplify()
@@ -26,10 +26,11 @@ pub fn shrink(engine: Engine, seed: u64, length_ms: u64) -> (Plan, Outcome) {
             tree.complicate()
         };
     }
-    let fails =
-        |plan: &Plan| engine.run(seed, plan, false).violation.is_some_and(|violation| violation.id == id);
+    let fails = |plan: &Plan| {
+        engine.run_as_seed(seed, plan, false).violation.is_some_and(|violation| violation.id == id)
+    };
     let best = remove_unneeded_faults(best, fails);
-    let outcome = engine.run(seed, &best, true);
+    let outcome = engine.run_as_seed(seed, &best, true);
     (best, outcome)
 }
 

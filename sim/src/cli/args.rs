@@ -21,8 +21,8 @@ pub enum Command {
         /// The seed, which determines the settings, the faults and all timing.
         #[arg(long)]
         seed: u64,
-        /// Show the run in which the nodes also get configuration changes. Without this option, one seed in four has
-        /// that second run, and it is shown only if it fails.
+        /// Run with configuration changes and with nodes that are polled for their peer requests. Without this option, about one
+        /// seed in four has such changes.
         #[arg(long, conflicts_with = "picture")]
         reconfigure: bool,
         /// Print every fault and node event.

@@ -1,8 +1,8 @@
 //! `cargo sim bench`: the speed of both engines on one core.
 
 use primacy_sim::engine::Engine;
+use primacy_sim::report;
 use primacy_sim::run::Counts;
-use primacy_sim::{plan, report};
 use std::time::Instant;
 
 /// Runs the seeds `0..seeds` with each engine and prints its speed.
@@ -15,7 +15,7 @@ pub fn run(seeds: u64) {
         let started = Instant::now();
         let mut total = Counts::default();
         for seed in 0..seeds {
-            let outcome = engine.run(seed, &plan::from_seed(seed, 300_000), false);
+            let outcome = engine.run_seed(seed, 300_000, false).1;
             report::add(&mut total, &outcome.counts);
         }
         let (wall_s, virtual_s) = (started.elapsed().as_secs_f64(), total.virtual_us as f64 / 1e6);

@@ -33,7 +33,7 @@ const SAMPLED_SEEDS: u64 = 300;
 #[derive(Default)]
 struct Tally {
     counts: Counts,
-    /// The counts without wide and biased seeds, to which the coverage minimums apply.
+    /// The counts of ordinary seeds and of those with a second site, to which the coverage minimums apply.
     ordinary: Counts,
     /// The number of seeds, including added ones, by their number of hosts.
     sizes: BTreeMap<u8, u64>,
@@ -43,7 +43,7 @@ struct Tally {
 impl Tally {
     fn add(&mut self, seed: u64, plan: &Plan, outcome: Outcome) {
         report::add(&mut self.counts, &outcome.counts);
-        if !plan::WIDE_SEEDS.contains(&seed) && !plan::BIASED_SEEDS.contains(&seed) {
+        if !(plan::WIDE_SEEDS.start..plan::STANDBY_SEEDS).contains(&seed) {
             report::add(&mut self.ordinary, &outcome.counts);
         }
         *self.sizes.entry(plan.knobs.hosts()).or_default() += 1;
@@ -68,6 +68,7 @@ pub fn run(
     failed.sort_unstable();
     let (count, seconds) = (seeds.end - seeds.start, started.elapsed().as_secs_f64());
     print!("{}", report::counts(&counts));
+    println!("{}", report::excused_share(&counts));
     let by_size: Vec<_> = sizes.iter().map(|(hosts, seeds)| format!("{hosts} in {seeds} seeds")).collect();
     println!("nodes     {}", by_size.join(", "));
     println!("seeds     {count} in {seconds:.1} s, and {} added ones", sizes.values().sum::<u64>() - count);
@@ -104,7 +105,10 @@ pub fn run(
 /// The seed of another kind that is run after `seed`, if any. No seed has two.
 fn extra_seed(seed: u64, biased: bool) -> Option<u64> {
     let ordinary = plan::standby_seed(seed).or(restore_seed(seed)).filter(|_| seed < plan::WIDE_SEEDS.start);
-    ordinary.or(plan::wide_seed(seed)).or(plan::biased_seed(seed).filter(|_| biased))
+    ordinary
+        .or(plan::wide_seed(seed))
+        .or(plan::burst_seed(seed))
+        .or(plan::biased_seed(seed).filter(|_| biased))
 }
 
 /// Runs the seeds on all cores, and prints the progress.

@@ -128,7 +128,8 @@ impl Releases {
             // A recovery would be of no use, because no standby could connect to receive the WAL.
             Event::Released { .. } if !world.accepts_connections(host) => {}
             Event::Released { clean: false } if *can_recover && !machine.postgres.full => {
-                let view = machine.node()?.view();
+                // The agent may have exited in the same step.
+                let view = machine.node().map_or(&*world.store.view, |node| node.view());
                 let is_promotable = |name| view.members.get(name).is_some_and(|member| member.priority > 0);
                 let successor =
                     view.rule.as_ref()?.quorum.members.keys().find(|name| is_promotable(*name))?;

@@ -35,6 +35,7 @@
 //! | I43 | `run::lost_address` | A leader hands over if a change of its address has made it unreachable, and only then. |
 //! | I44 | `adjusted_lease` | A live upgrade extends the lease, and an exit waits for a standby. |
 //! | I45 | `run::slow_hosts` | A reachable leader is kept while its requests succeed within a quarter of `ttl`. |
+//! | I46 | `protocol` | Each message and operation of an agent is a legal step of the protocol. |
 
 pub(crate) mod adjusted_lease;
 pub(crate) mod crash_failover;
@@ -49,6 +50,7 @@ pub mod loss_bound;
 pub mod manual_promotion;
 pub(crate) mod needless_failover;
 pub mod progress;
+pub(crate) mod protocol;
 pub mod quiescence;
 pub mod quorum_intersection;
 mod readable_wal;

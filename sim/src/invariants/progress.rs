@@ -18,6 +18,15 @@ pub(crate) fn serves(world: &World, host: HostId) -> bool {
     }
 }
 
+/// Whether every member has all WAL of the leader, and the store has that leader's lease.
+pub(crate) fn is_replicated(world: &World, leader: HostId) -> bool {
+    let end = |host: HostId| world.hosts[usize::from(host)].postgres.data.as_ref().map(|data| data.end);
+    let mut members = (0..world.hosts.len() as HostId).filter(|host| !world.is_remote(*host));
+    let leads =
+        world.store.view.reign.as_ref().is_some_and(|lease| lease.holder == *world.setup.name(leader));
+    leads && members.all(|host| end(host) == end(leader))
+}
+
 /// Returns the primary or the standby leader if the cluster is healthy.
 ///
 /// # Errors

@@ -5,14 +5,16 @@
 use crate::world::event::HostId;
 use crate::world::postgres::Process;
 use crate::world::{DataViolation, World};
-use primacy_core::quorum::is_safe;
 
 /// Reports a state in which the two quorums might not intersect.
 pub fn check(world: &World) -> Option<String> {
     if let Some((host, DataViolation::Unelected)) = world.record.wrong {
-        return Some(format!("{} acquired the lease with too few WAL seals", world.setup.name(host)));
+        return Some(format!(
+            "{} acquired the lease without an election, or does not compare the records that elect it",
+            world.setup.name(host)
+        ));
     }
-    if world.record.loss_is_excused() {
+    if world.record.forgotten.is_some() {
         return None;
     }
     (0..world.hosts.len() as HostId).find_map(|host| {
@@ -25,7 +27,7 @@ pub fn check(world: &World) -> Option<String> {
 /// Reports a standby that an asynchronous quorum record makes eligible although it lacks a synchronous
 /// commit.
 fn electable_alone(world: &World, host: HostId) -> Option<String> {
-    let ((epoch, by), end) = world.record.promised.last_key_value()?;
+    let ((epoch, by), end) = world.record.promised.last_key_value().filter(|_| !world.record.consented)?;
     let quorum_record =
         world.store.view.rule.as_ref().filter(|quorum_record| quorum_record.quorum.acks == 0)?;
     let (machine, me) = (&world.hosts[usize::from(host)], world.setup.name(host));
@@ -40,7 +42,13 @@ fn uncovered_standbys(world: &World, host: HostId) -> Option<String> {
         (&world.hosts[usize::from(host)].postgres, world.store.view.rule.as_ref()?);
     let led =
         postgres.data.as_ref()?.timeline().is_some_and(|at| (at.epoch, at.by) == (quorum_record.epoch, host));
-    let safe = !led || !postgres.can_acknowledge() || is_safe(&postgres.acks, &quorum_record.quorum);
+    // An election hears from all listed members but `acks - 1`, so a commit must be on at least `acks` of them, or on all.
+    let (listed, standbys) = (&quorum_record.quorum.members, &postgres.acks);
+    let unlisted = standbys.members.iter().filter(|name| !listed.contains_key(*name)).count();
+    let reaches_enough =
+        standbys.needed.saturating_sub(unlisted) >= quorum_record.quorum.acks.min(listed.len());
+    let is_blocked = !postgres.can_acknowledge() || standbys.needed > standbys.members.len();
+    let safe = !led || is_blocked || reaches_enough;
     (!safe).then(|| {
         format!("{} can acknowledge commits that an election quorum would miss", world.setup.name(host))
     })

@@ -25,7 +25,8 @@ pub fn check(world: &World) -> Option<String> {
         }
         let led = (&record.leader, record.leader_copy) == (me, machine.saved.copy);
         let electable = led || record.quorum.members.get(me) == Some(&machine.saved.copy);
-        let data = machine.postgres.data.as_ref().filter(|_| electable && !world.record.loss_is_excused())?;
+        let data =
+            machine.postgres.data.as_ref().filter(|_| electable && !world.record.may_elect_any_member())?;
         let mut kept = world.record.promised.iter();
         kept.any(|((epoch, by), end)| !data.holds(*epoch, *by, *end))
             .then(|| format!("{me} can be elected, but lacks a commit from before the demotion"))

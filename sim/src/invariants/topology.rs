@@ -21,18 +21,37 @@ fn returns_to(world: &World, host: HostId, upstream: impl Fn(HostId) -> Option<H
     std::iter::successors(upstream(host), |host| upstream(*host)).take(world.hosts.len()).any(|it| it == host)
 }
 
-/// The host from which a standby of a healthy cluster streams.
-pub(super) fn expected_upstream(world: &World, host: HostId, primary: HostId) -> HostId {
+/// The upstream that the tags ask for.
+fn tagged_upstream(world: &World, host: HostId, primary: HostId) -> HostId {
     let named = |host| world.setup.replicates_from(host).filter(|_| host != primary);
     named(host).filter(|_| !returns_to(world, host, named)).unwrap_or(primary)
 }
 
+fn standbys(world: &World, primary: HostId) -> impl Iterator<Item = HostId> {
+    (0..world.hosts.len() as HostId).filter(move |host| *host != primary && !world.is_remote(*host))
+}
+
+/// The host from which a standby of a healthy cluster streams. It is the primary if the tags would leave strict mode too few standbys.
+pub(super) fn expected_upstream(world: &World, host: HostId, primary: HostId) -> HostId {
+    let Some(named) = Some(tagged_upstream(world, host, primary)).filter(|named| *named != primary) else {
+        return primary;
+    };
+    let may_acknowledge =
+        |host: HostId| Some(world.config_file(host)).is_some_and(|it| it.priority.min(it.sync_priority) > 0);
+    let is_direct =
+        |other: &HostId| tagged_upstream(world, *other, primary) == primary && may_acknowledge(*other);
+    let config = world.config_file(host);
+    let is_needed = config.strict
+        && may_acknowledge(host)
+        && standbys(world, primary).filter(is_direct).count() < config.acks;
+    if is_needed { primary } else { named }
+}
+
 /// The number of synchronous standbys in a healthy cluster that is configured for `wanted`.
 pub(super) fn expected_sync_standbys(world: &World, primary: HostId, wanted: usize) -> usize {
-    let standbys =
-        (0..world.hosts.len() as HostId).filter(|host| *host != primary && !world.is_remote(*host));
-    let direct = standbys.filter(|host| expected_upstream(world, *host, primary) == primary).count();
-    wanted.min(direct)
+    wanted.min(
+        standbys(world, primary).filter(|host| expected_upstream(world, *host, primary) == primary).count(),
+    )
 }
 
 /// Checks the role of a cascaded standby in an otherwise healthy cluster.

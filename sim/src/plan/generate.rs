@@ -3,7 +3,7 @@
 use super::definition::{Knobs, Plan};
 use super::fault::{FaultKind, HOSTS, PlannedFault};
 use super::standby_cluster::{STANDBY_SEEDS, with_remote_site};
-use super::wide;
+use super::{bursts, wide};
 use crate::world::event::{HostId, Site};
 use proptest::prelude::*;
 use proptest::strategy::ValueTree;
@@ -18,6 +18,10 @@ pub fn tree(seed: u64, length_ms: u64) -> Box<dyn ValueTree<Value = Plan>> {
     let mut runner = TestRunner::new_with_rng(Config::default(), rng);
     if seed >= STANDBY_SEEDS {
         let plans = with_remote_site(plan(length_ms, HOSTS), length_ms);
+        return Box::new(plans.new_tree(&mut runner).expect("the strategies reject nothing"));
+    }
+    if let Some(hosts) = bursts::hosts(seed) {
+        let plans = bursts::with_bursts(plan(length_ms, hosts), length_ms, hosts);
         return Box::new(plans.new_tree(&mut runner).expect("the strategies reject nothing"));
     }
     if let Some(hosts) = wide::hosts(seed) {

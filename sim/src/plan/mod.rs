@@ -1,5 +1,6 @@
 //! The plan of a run: its parameters and its list of faults, generated from a seed.
 
+mod bursts;
 mod definition;
 mod fault;
 mod generate;
@@ -8,6 +9,7 @@ mod standby_cluster;
 mod wide;
 
 pub use crate::world::event::name;
+pub use bursts::{BURST_SEEDS, burst_seed};
 pub use definition::{Knobs, Plan};
 pub use fault::{FaultKind, HOSTS, HOSTS_MAX, PlannedFault, all_faults, links};
 pub use generate::{from_seed, tree};

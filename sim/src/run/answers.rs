@@ -1,6 +1,4 @@
 //! Runs whose nodes make inquiries, and whose primaries crash often.
-//!
-//! They are further runs of a seed, so that the first run of each saved plan keeps the order of events with which it once failed.
 
 use super::inquiries::{Asker, Inquiries};
 use super::state::Run;
@@ -20,9 +18,8 @@ const CRASH_RECOVERY: &str = "crash_recovery";
 const PROMPT_US: u64 = 700_000;
 
 impl Run {
-    /// The same run, which has not started yet, with inquiries: if its cluster has enough synchronous standbys for a failover
-    /// in place of crash recovery, and for one in five of the other seeds.
-    pub(crate) fn with_inquiries(&self, seed: u64) -> Option<Run> {
+    /// Lets the nodes of a run that has not started yet make inquiries.
+    pub(crate) fn with_inquiries(self, seed: u64) -> Run {
         let hosts = vec![Asker::default(); usize::from(self.hosts())];
         let inquiries = Inquiries {
             rng: Rng::new(seed.rotate_left(41)),
@@ -32,9 +29,7 @@ impl Run {
             messages: Vec::new(),
             address_loss: None,
         };
-        let knobs = &self.plan.knobs;
-        let may_fail_over = knobs.acks > 0 && !knobs.chosen && usize::from(self.hosts()) > knobs.acks + 1;
-        (may_fail_over || seed.is_multiple_of(5)).then(|| Run { inquiries: Some(inquiries), ..self.clone() })
+        Run { inquiries: Some(inquiries), ..self }
     }
 
     /// Starts the inquiries that the last step has opened, and checks its decision about a crash.
@@ -66,6 +61,10 @@ impl Run {
             Answer::Unknown | Answer::Liveness(false) => inquiry.timeout.0,
             _ => rng.between(200, 50_000),
         };
+        let is_erratic = self.schedule.is_erratic && !self.schedule.calm;
+        if answer == Answer::Liveness(true) && is_erratic && rng.permille(400) {
+            answer = Answer::Liveness(false);
+        }
         let is_routine = matches!(inquiry.question, Question::Grant { .. } | Question::Liveness(..));
         if !is_routine && machine.node().is_some_and(has_crashed) {
             asker.crash.complete(&self.world, host, rng, &inquiry.question, &mut answer);

@@ -17,7 +17,7 @@ use std::sync::{Arc, Mutex};
 pub(crate) type AddedFaults = Arc<Mutex<Vec<PlannedFault>>>;
 
 /// The faults that may follow an event. Those that are listed twice are chosen more often.
-const KINDS: [fn(HostId) -> FaultKind; 25] = [
+const KINDS: [fn(HostId) -> FaultKind; 26] = [
     FaultKind::AgentDies,
     FaultKind::AgentDiesAfterOrder,
     FaultKind::AgentDiesRewinding,
@@ -43,6 +43,7 @@ const KINDS: [fn(HostId) -> FaultKind; 25] = [
     |_| FaultKind::StoreDown,
     |_| FaultKind::WalRecycled,
     FaultKind::StorageSlow,
+    |host| FaultKind::Failover(host, true),
 ];
 
 /// The most added faults that are pending or active at once. With more, the cluster only waits for their end.
@@ -69,7 +70,7 @@ impl Bias {
         let count = rng.between(2, 6);
         let mut kinds: Vec<_> =
             (0..count).map(|_| KINDS[rng.between(0, KINDS.len() as u64 - 1) as usize]).collect();
-        // Lost writes suspend the invariants on data loss for the rest of the run.
+        // Lost writes exempt the commits that they affect from the invariants.
         if rng.permille(50) {
             kinds.push(FaultKind::HostDiesForgetting);
         }

@@ -11,8 +11,6 @@ impl Run {
     pub(crate) fn with_cascade(&self, seed: u64) -> Option<Run> {
         let names = match seed % 32 {
             _ if self.world.setup.outside || self.hosts() < 3 => return None,
-            // Cascaded standbys acknowledge no commits, so the tags could leave strict mode too few.
-            _ if self.plan.knobs.strict && self.plan.knobs.acks > 1 => return None,
             5 => ["a", "b<c", "c<b"],
             13 | 21 => ["a", "b", "c<b"],
             29 => ["a<c", "b", "c<b"],

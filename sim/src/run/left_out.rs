@@ -1,19 +1,13 @@
 //! I8 after a rebuild of the store or a demotion of the cluster: an acknowledged commit that the leader lacks is discarded only after
 //! an operator's consent: for the member that has it, or in a manual failover away from a standby leader that has it.
 
-use super::state::{Commit, Run};
+use super::losses::Commit;
+use super::state::Run;
 use crate::invariants::{Violation, succession};
 use crate::world::World;
 use crate::world::event::{Event, HostId};
 use primacy_core::instance::Op;
 use primacy_core::{Command, Lsn};
-
-impl Commit {
-    fn is_on(&self, world: &World, host: HostId) -> bool {
-        let data = world.hosts[usize::from(host)].postgres.data.as_ref();
-        data.is_some_and(|data| !data.torn && data.holds(self.epoch, self.by, self.lsn))
-    }
-}
 
 /// The last acknowledged commit that `host` has of each timeline, if `other` lacks it.
 fn commits_missing_on(world: &World, host: HostId, other: HostId) -> impl Iterator<Item = Commit> {

@@ -3,7 +3,7 @@
 use super::state::Run;
 use crate::invariants::Violation;
 use crate::plan::name;
-use crate::reconfiguration::{LABEL, Reconfiguration, check_delivery};
+use crate::reconfiguration::{Change, LABEL, Reconfiguration, check_delivery};
 use crate::world::event::{HostId, Site};
 use primacy_core::{Config, Node, Time};
 use std::sync::Arc;
@@ -41,6 +41,9 @@ impl Run {
         let Some((at, host, change)) = changes.pop_due(next_event) else { return false };
         changes.unread[usize::from(host)] = true;
         self.world.now = self.world.now.max(at);
+        if matches!(change, Change::Replication { standbys: 0, .. }) {
+            self.world.keep_rewinds_permitted(host);
+        }
         let config = Arc::make_mut(&mut Arc::make_mut(&mut self.world.setup).configs[usize::from(host)]);
         change.apply(config, self.plan.knobs.rate_ppm);
         config.validate().expect("the simulator's settings must be valid");

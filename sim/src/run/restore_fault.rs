@@ -12,9 +12,16 @@ impl Run {
         let due = self.restores.as_mut().and_then(|restores| restores.advance(&self.world));
         let Some(Replacement { host, data, saved, loses_data }) = due else { return };
         self.step(&Event::Fault(Fault::HostDies(host)));
-        self.world.record.forgetful |= loses_data;
         self.excuse_reclones(host);
-        self.world.replace_data(host, data, saved);
+        self.lose_writes(host, |world| {
+            world.record.forgetful |= loses_data;
+            if let Some(before) = world.hosts[usize::from(host)].postgres.data.as_ref().filter(|_| loses_data)
+            {
+                world.record.excuse_lost_writes(before, &data);
+            }
+            world.replace_data(host, data, saved);
+            true
+        });
         self.is_steady = false;
         self.restores.iter_mut().for_each(|restores| restores.note_replaced(host));
         *self.counts.told.entry("data directory restored").or_default() += 1;

@@ -2,11 +2,13 @@
 
 use super::bias::Bias;
 use super::inquiries::Inquiries;
+use super::losses::{Commit, LostWrites};
 use super::outcome::{Counts, Outcome};
 use super::restores::Restores;
 use super::setup::setup;
 use super::transitions::TransitionCounts;
 use crate::archive::Archive;
+use crate::invariants::protocol::Protocol;
 use crate::invariants::{
     Violation, crash_failover, failover_settings, hung_primary, needless_failover, progress,
 };
@@ -16,7 +18,7 @@ use crate::recording::Recording;
 use crate::schedule::Schedule;
 use crate::world::event::{Event, Fault, HostId};
 use crate::world::{StepOutput, World};
-use primacy_core::{Config, Epoch, Input, Lsn};
+use primacy_core::{Config, Input};
 use std::sync::Arc;
 
 /// A run in progress. A clone continues exactly like the original.
@@ -42,6 +44,9 @@ pub struct Run {
     pub(super) left_out: Vec<Commit>,
     /// The commits whose loss an operator has accepted in a manual failover of a standby cluster.
     pub(super) accepted_losses: Vec<Commit>,
+    pub(super) lost_writes: LostWrites,
+    /// The time of the last restore of the store, in microseconds.
+    pub(super) restored_at: u64,
     pub(super) plan: Plan,
     pub(super) archive: Archive,
     pub(super) retention: crate::retention::Retention,
@@ -60,6 +65,7 @@ pub struct Run {
     pub(super) failover_history: needless_failover::History,
     pub(super) releases: crash_failover::Releases,
     pub(super) isolation: failover_settings::Isolation,
+    pub(super) protocol: Protocol,
     pub(super) switchover_attempts: hung_primary::SwitchoverAttempts,
     /// An empty output buffer, reused across steps to avoid allocations.
     pub(super) output: StepOutput,
@@ -71,15 +77,6 @@ pub struct Run {
     pub(super) is_steady: bool,
     /// The source of faults that follow rare events; `None` in a run that has only its plan's faults.
     pub(super) bias: Option<Bias>,
-}
-
-/// The last acknowledged commit that `host` has of one timeline.
-#[derive(Clone, Copy, Debug)]
-pub(super) struct Commit {
-    pub host: HostId,
-    pub epoch: Epoch,
-    pub by: HostId,
-    pub lsn: Lsn,
 }
 
 /// The phases of a run, in order.
@@ -127,6 +124,8 @@ impl Run {
             restores: Restores::new(seed, plan),
             left_out: Vec::new(),
             accepted_losses: Vec::new(),
+            lost_writes: LostWrites::default(),
+            restored_at: 0,
             plan: plan.clone(),
             archive: Archive::new(seed, hosts),
             retention: crate::retention::Retention::new(seed, hosts),
@@ -142,6 +141,7 @@ impl Run {
             failover_history: needless_failover::History::default(),
             releases: crash_failover::Releases::default(),
             isolation: failover_settings::Isolation::default(),
+            protocol: Protocol::default(),
             switchover_attempts: hung_primary::SwitchoverAttempts::default(),
             output: StepOutput::default(),
             unanswered_probes: [0; HOSTS_MAX as usize],

@@ -42,6 +42,7 @@ impl Run {
     /// to the model checker.
     fn probe(&mut self, host: HostId) {
         self.schedule.at(self.world.now + PROBE_US, Event::Contact(host, false));
+        self.end_excuses();
         if self.inquiries.is_some() {
             return self.tend_asker(host);
         }
@@ -76,7 +77,11 @@ impl Run {
     /// Applies one event and processes its output.
     pub(super) fn step(&mut self, event: &Event) {
         let scope = if self.is_steady { Scope::of(&self.world, event) } else { Scope::World };
-        if !self.world.apply(event, &mut self.output) {
+        let happened = match *event {
+            Event::Fault(Fault::WritesLost(host)) => self.lose_writes(host, |world| world.writes_lost(host)),
+            _ => self.world.apply(event, &mut self.output),
+        };
+        if !happened {
             return self.output.clear();
         }
         self.counts.steps += 1;
@@ -87,8 +92,10 @@ impl Run {
         if let Scope::Wal(..) | Scope::Heartbeat = scope {
             return self.process_without_input();
         }
-        if *event == Event::Fault(Fault::StoreRebuilt) {
-            self.note_rebuild();
+        match event {
+            Event::Fault(Fault::StoreRebuilt) => self.note_rebuild(),
+            Event::Fault(Fault::StoreRestored) => self.restored_at = self.world.now,
+            _ => {}
         }
         if let Event::Fault(_)
         | Event::GuardFires(_)
@@ -148,6 +155,7 @@ impl Run {
         }
         self.inputs.append(&mut self.output.inputs);
         let roles_may_differ = scope == Scope::World || !self.output.moves.is_empty();
+        let legality = self.protocol.advance(&self.world, &self.output.told, scope == Scope::World);
         self.output.clear();
         let violation = if let Scope::Agent(host, _) = scope {
             steady::agent_violation(&self.world, host)
@@ -161,6 +169,9 @@ impl Run {
         }
         if let Some(violation) = violation {
             self.record_violation(violation);
+        }
+        if let Err(description) = legality {
+            self.record_violation(Violation { id: "I46", what: format!("protocol: {description}") });
         }
         self.check_restores();
         self.check_left_out();
@@ -243,6 +254,7 @@ impl Run {
             self.add_trace_line(Some(Site::Host(*host)), format_args!("{} {event}", name(*host)));
         }
         for label in &output.written {
+            let label = self.audit_promotion(label);
             *self.counts.told.entry(label).or_default() += 1;
         }
         for (host, reply) in &output.replies {

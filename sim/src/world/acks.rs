@@ -12,6 +12,11 @@ use primacy_core::{Epoch, Lsn};
 use smallvec::SmallVec;
 use std::collections::BTreeMap;
 
+/// The labels of a promotion in synchronous mode: with every commit checked, with some excused, and forced by an operator.
+pub(crate) const CHECKED_PROMOTION: &str = "promotion checked";
+pub(crate) const EXCUSED_PROMOTION: &str = "promotion excused";
+pub(crate) const FORCED_PROMOTION: &str = "promotion forced";
+
 impl World {
     /// The synchronous standby setting of a newly started instance. In synchronous mode it blocks all
     /// commits.
@@ -50,9 +55,9 @@ impl World {
         let began = postgres.began;
         let seen =
             postgres.data.iter().flat_map(|data| &data.timelines).rfind(|timeline| timeline.start < began);
-        if let Some(key) = seen.map(|timeline| (timeline.epoch, timeline.by)) {
-            let known = self.record.promised.entry(key).or_default();
-            *known = began.max(*known);
+        // The leader cannot know that a standby has lost writes since it reported its position.
+        if let Some(timeline) = seen.filter(|_| !self.record.forgetful) {
+            self.record.require((timeline.epoch, timeline.by), began);
         }
     }
 
@@ -114,12 +119,29 @@ impl World {
         let acknowledged =
             if machine.postgres.hasty && *acks != SyncStandbys::block_commits() { data.end } else { end };
         raise(&mut self.record.acknowledged, acknowledged);
-        if acks.needed > 0 {
+        let is_synchronous = acks.needed > 0 || self.commits_alone(host, key.0);
+        if is_synchronous && !self.is_unknowingly_replaced(self.setup.name(host), key.0) {
             raise(&mut self.record.promised, end);
         }
         if end > start {
             self.audit_replaced_leader(host, key, end);
         }
+    }
+
+    /// Whether a primary that waits for no standby is configured for synchronous mode, so that its clients may expect to lose
+    /// nothing. A change to that mode is complete once the store neither holds nor can receive an asynchronous quorum with members.
+    fn commits_alone(&self, host: HostId, epoch: Epoch) -> bool {
+        let machine = &self.hosts[usize::from(host)];
+        let in_file = self.setup.configs[usize::from(host)].acks > 0 && !machine.trusting;
+        if !in_file || machine.node().is_some_and(|node| node.config().acks == 0) {
+            return false;
+        }
+        let is_asynchronous =
+            |record: &QuorumRecord| record.quorum.acks == 0 && !record.quorum.members.is_empty();
+        let mut pending = self.pending_writes().flat_map(|(_, txn)| &txn.put);
+        let stored = self.store.view.rule.as_ref();
+        stored.is_some_and(|record| record.epoch == epoch && !is_asynchronous(record))
+            && !pending.any(|record| matches!(record, Record::Rule(record) if is_asynchronous(record)))
     }
 
     /// Checks that a leader replaced before its lease expired acknowledges no commit that its successor
@@ -135,8 +157,14 @@ impl World {
         }
     }
 
-    /// Checks that a leader activated by these records has all synchronous commits of earlier epochs.
-    pub(crate) fn audit_activation(&mut self, records: &[Record]) {
+    /// Checks that a leader activated by these records has all synchronous commits of earlier epochs. `before` is the quorum record
+    /// that they have replaced.
+    pub(crate) fn audit_activation(
+        &mut self,
+        before: Option<&QuorumRecord>,
+        records: &[Record],
+        output: &mut StepOutput,
+    ) {
         let quorum_record = records.iter().find_map(|record| match record {
             Record::Rule(quorum_record) => Some(quorum_record),
             _ => None,
@@ -147,10 +175,56 @@ impl World {
             return;
         };
         let broken = self.missing_sync_commits(quorum_record, host);
-        if !broken.is_empty() && !self.record.loss_is_excused() {
+        let is_misled = self.is_rolled_back(before);
+        if !broken.is_empty() && !self.record.consented && !is_misled {
             self.record.wrong = Some((host, DataViolation::Forgotten));
         }
         self.record.promised.retain(|key, _| !broken.contains(key));
+        if before.is_some_and(|before| before.epoch < quorum_record.epoch) {
+            output.written.extend(self.promotion_label(host, is_misled).filter(|_| !self.setup.instant));
+            self.record.consented = false;
+        }
+    }
+
+    /// Whether an election under this quorum record may have been misled by a rollback of the store. It was not if the record is
+    /// newer than all lost epochs, or if the rollback has lost no later epoch, quorum record, withdrawal of a WAL seal or re-clone.
+    pub(super) fn is_rolled_back(&self, record: Option<&QuorumRecord>) -> bool {
+        let lost =
+            self.record.forgotten.as_ref().filter(|lost| record.is_none_or(|it| it.epoch <= lost.epoch()));
+        lost.is_some_and(|lost| {
+            let Some(last) = lost.rule.as_ref().filter(|last| Some(&*last.value) == record) else {
+                return true;
+            };
+            lost.pledges.values().any(|seal| !seal.held && seal.revision > last.revision)
+                || lost.members.values().any(|member| member.revision > last.revision)
+                || lost.epoch() > last.epoch
+        })
+    }
+
+    /// The label under which a sweep counts the activation of this host, if it is configured for synchronous mode.
+    fn promotion_label(&self, host: HostId, is_misled: bool) -> Option<&'static str> {
+        self.hosts[usize::from(host)].node().filter(|node| node.config().acks > 0)?;
+        Some(match (self.record.consented, is_misled) {
+            (true, _) => FORCED_PROMOTION,
+            (false, true) => EXCUSED_PROMOTION,
+            (false, false) => CHECKED_PROMOTION,
+        })
+    }
+
+    /// Ends all exemptions. The cluster must be healthy, with this leader.
+    pub(crate) fn end_excuses(&mut self, leader: HostId) {
+        if self.record.may_elect_any_member() {
+            // A standby leader is never activated.
+            self.excuse_commits_missing_on(leader);
+        }
+        (self.record.forgetful, self.record.consented, self.record.forgotten) = (false, false, None);
+    }
+
+    pub(crate) fn excuse_commits_missing_on(&mut self, host: HostId) {
+        let Some(data) = &self.hosts[usize::from(host)].postgres.data else { return };
+        self.record.promised.retain(|(epoch, by), end| {
+            data.reaches(*epoch, *by).inspect(|reached| *end = (*end).min(*reached)).is_some()
+        });
     }
 
     fn missing_sync_commits(&self, quorum_record: &QuorumRecord, host: HostId) -> Vec<(Epoch, HostId)> {

@@ -11,8 +11,8 @@ use super::state::World;
 use primacy_core::event::{Eligibility, NeedsOperator};
 use primacy_core::instance::{Op, Operation};
 use primacy_core::pause::FOREVER;
-use primacy_core::store::{QuorumRecord, Record, Request};
-use primacy_core::{DataDirId, Epoch, Event, Lsn, Name, Node, Role, lineage};
+use primacy_core::store::QuorumRecord;
+use primacy_core::{Epoch, Event, Lsn, Name, Node, Role, lineage};
 
 /// The allowance for a delayed watch event and a late timer, in microseconds.
 const NOTICE_US: u64 = 1_000_000;
@@ -112,6 +112,27 @@ impl World {
         let late = |opened: &u64| timeout.is_some_and(|timeout| self.now >= opened + timeout.0 * 9 / 10);
         self.activated_epoch() < operation.epoch
             && (self.setup.instant || self.record.opened.get(&operation.epoch).is_some_and(late))
+    }
+
+    /// Called before `host` leaves synchronous mode. If it is a leader that has permitted rewinds before its activation, it cannot
+    /// take that back, so the members that have diverged from it may still give up their data directories.
+    pub(crate) fn keep_rewinds_permitted(&mut self, host: HostId) {
+        let view = &self.store.view;
+        let record =
+            view.epochs.get(&view.epoch()).filter(|it| it.epoch > self.activated_epoch() && it.checkpointed);
+        let is_synchronous = self.setup.configs[usize::from(host)].acks > 0;
+        let Some(fork) =
+            record.filter(|it| is_synchronous && it.holder == *self.setup.name(host)).and_then(|it| it.fork)
+        else {
+            return;
+        };
+        let epoch = view.epoch();
+        for machine in &mut self.hosts {
+            let position = machine.postgres.data.as_ref().map(Data::position);
+            if position.is_some_and(|position| position > fork && position.epoch < epoch) {
+                machine.given_up = Some(machine.saved.copy);
+            }
+        }
     }
 
     /// Checks that an intact data directory is not quarantined once the node could know that there is no
@@ -231,6 +252,7 @@ impl World {
                 let (machine, sealed) = (self.host(host), *eligibility == Eligibility::Pledged);
                 machine.elected = if sealed { *epoch } else { Epoch(0) };
                 machine.doubts = if sealed { machine.doubts } else { Epoch(0) };
+                self.record.consented |= *eligibility == Eligibility::Consented;
                 self.audit_candidate(host, *epoch, *eligibility);
             }
             Event::HolderIsBack { .. } | Event::Lapsed { .. } => self.host(host).doubts = Epoch(0),
@@ -262,7 +284,6 @@ impl World {
                     self.record.retaken = true;
                 }
             }
-            Event::Consented { .. } if self.hosts[usize::from(host)].consents => self.record.consented = true,
             Event::Consented { .. } if !self.hosts[usize::from(host)].consents => {
                 self.record.wrong = Some((host, DataViolation::Unasked));
             }
@@ -312,30 +333,6 @@ impl World {
             let until = known.map_or(self.now + before.ttl.0 * 6 / 5, |(_, _, until)| *until);
             self.record.overruled = Some((before.holder.clone(), before.epoch, until));
         }
-    }
-
-    /// Whether this request claims an epoch by WAL seals while the store has too few valid ones. A seal is
-    /// valid if it is newer than the quorum record, comes from a listed data directory, and is not ahead of
-    /// the claimant.
-    pub(crate) fn lacks_seals(&self, host: HostId, request: &Request) -> bool {
-        let (view, elected) = (&self.store.view, self.hosts[usize::from(host)].elected);
-        let claims = |record: &Record| matches!(record, Record::Reign(lease) if lease.epoch == elected);
-        let Request::Transact(txn) = request else { return false };
-        let (Some(quorum_record), Some(lease)) = (&view.rule, &view.reign) else { return false };
-        if lease.epoch >= elected || !txn.put.iter().any(claims) {
-            return false;
-        }
-        let ours = view.pledges.get(self.setup.name(host)).map(|seal| seal.position);
-        let backs = |(name, data_dir): &(&Name, &DataDirId)| {
-            let same = view.members.get(*name).is_none_or(|member| member.copy == **data_dir);
-            same && view.pledges.get(*name).is_some_and(|seal| {
-                let present =
-                    seal.held && seal.epoch == lease.epoch && seal.revision > quorum_record.revision;
-                present && seal.copy == **data_dir && Some(seal.position) <= ours
-            })
-        };
-        let (members, acks) = (&quorum_record.quorum.members, quorum_record.quorum.acks);
-        acks > 0 && members.iter().filter(backs).count() + acks <= members.len()
     }
 
     /// Counts the consecutive probes at which an agent could have reported an epoch lost in a rollback and
@@ -457,10 +454,7 @@ impl World {
 #[cfg(test)]
 mod tests {
     use crate::world::fixtures::{epoch, lease_record, with_primary};
-    use primacy_core::quorum::Quorum;
-    use primacy_core::store::{LeaseRecord, QuorumRecord, Record, Request, Txn, WalSeal};
-    use primacy_core::{DataDirId, Epoch, Event, Incarnation, Lsn, Position, Revision, Span};
-    use std::sync::Arc;
+    use primacy_core::{Epoch, Event, Incarnation, Span};
 
     /// The response to a claim from before a store rollback may arrive after it.
     #[test]
@@ -492,32 +486,5 @@ mod tests {
         epoch(&mut world, 9, None);
         world.audit_event(1, &Event::Resumed { epoch: Epoch(2) });
         assert!(world.record.retaken, "the warning was written after the claim");
-    }
-
-    #[test]
-    fn claim_needs_enough_valid_seals() {
-        let mut world = with_primary();
-        epoch(&mut world, 1, None);
-        let mut quorum_record = QuorumRecord::clone(&world.store.view.rule.as_ref().unwrap().value);
-        quorum_record.quorum =
-            Quorum { members: [("b".into(), DataDirId(2)), ("c".into(), DataDirId(3))].into(), acks: 1 };
-        Arc::make_mut(&mut world.store.view).put(Record::Rule(quorum_record), Revision(9));
-        let lease = LeaseRecord { epoch: Epoch(2), ..world.lease_record().unwrap().clone() };
-        let request = Request::Transact(Txn { compare: vec![], put: vec![Record::Reign(lease)] });
-        world.host(1).elected = Epoch(2);
-        let mut lacks = |name: &str, data_dir, lsn, revision| {
-            let position = Position { epoch: Epoch(1), lsn: Lsn(lsn) };
-            let (member, data_dir) = (name.into(), DataDirId(data_dir));
-            let seal = WalSeal { member, epoch: Epoch(1), held: true, position, copy: data_dir };
-            Arc::make_mut(&mut world.store.view).put(Record::Pledge(seal), Revision(revision));
-            world.lacks_seals(1, &request)
-        };
-        assert!(lacks("b", 2, 5, 10), "both members must seal");
-        assert!(lacks("c", 4, 5, 11), "the seal is from another data directory");
-        assert!(lacks("c", 3, 6, 12), "the seal is ahead of the claimant");
-        assert!(!lacks("c", 3, 5, 13));
-        world.host(1).elected = Epoch(0);
-        Arc::make_mut(&mut world.store.view).pledges.clear();
-        assert!(!world.lacks_seals(1, &request), "the claim does not rely on seals");
     }
 }

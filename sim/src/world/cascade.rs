@@ -50,7 +50,8 @@ impl World {
             return leader;
         };
         let avoided = (!self.can_stream(host, named)).then(|| self.setup.name(named));
-        match self.topology(leader, epoch).route(self.setup.name(host), node.view(), avoided) {
+        let topology = self.topology(leader, epoch).with_commits(Commits::new(node.config(), false));
+        match topology.route(self.setup.name(host), node.view(), avoided) {
             Upstream::Member(_) => named,
             _ => leader,
         }

@@ -1,7 +1,7 @@
 //! Ghost state: history that is recorded only for the invariants.
 
 use super::event::HostId;
-use super::postgres::Timeline;
+use super::postgres::{Data, Timeline};
 use primacy_core::store::View;
 use primacy_core::{Epoch, Lsn, Name};
 use std::collections::{BTreeMap, BTreeSet};
@@ -20,13 +20,13 @@ pub struct GhostState {
     pub acknowledged: BTreeMap<(Epoch, HostId), Lsn>,
     /// The last synchronous commit of each timeline, which must never be lost.
     pub promised: BTreeMap<(Epoch, HostId), Lsn>,
-    /// An operator has accepted a loss.
+    /// An operator has forced a failover or a rebuild that may lose commits, and no leader has been activated since.
     pub consented: bool,
     /// A host that received WAL from an upstream with a diverged history.
     pub misjoined: Option<HostId>,
     /// The epoch and host of a candidate to which the leader is switching over.
     pub handed: Option<(Epoch, HostId)>,
-    /// The store's contents before it was wiped or restored, until an operator rebuilds it.
+    /// The store's contents before it was wiped or restored, until an operator rebuilds it or the cluster is healthy.
     pub forgotten: Option<Arc<View>>,
     /// Epochs acquired from a rolled-back store before any node that knew of the rollback could report it. No
     /// protocol can prevent this, so the invariants exempt them.
@@ -43,7 +43,7 @@ pub struct GhostState {
     pub kept_quiet: bool,
     /// The true time at which the store last committed a lease record or heartbeat.
     pub beaten: u64,
-    /// Storage has lost writes that it had confirmed.
+    /// Storage has lost writes that it had confirmed, and the cluster has not been healthy since.
     pub forgetful: bool,
     /// The last violation detected during a step, and the host that caused it.
     pub wrong: Option<(HostId, DataViolation)>,
@@ -56,10 +56,32 @@ impl GhostState {
         self.outvoted.is_some_and(|(loser, lost)| (loser, lost) == (host, epoch) || epoch < lost)
     }
 
-    /// Whether synchronous commits may legitimately be lost: storage lost writes, the store was rolled back,
+    /// Whether some synchronous commits may legitimately be lost now: storage lost writes, the store was rolled back,
     /// or an operator accepted data loss.
     pub fn loss_is_excused(&self) -> bool {
-        self.forgetful || self.consented || self.forgotten.is_some() || !self.unwarned.is_empty()
+        self.forgetful || self.may_elect_any_member()
+    }
+
+    /// Whether the next leader may lack commits in `promised`, because an operator or a rolled-back store chooses it.
+    pub(crate) fn may_elect_any_member(&self) -> bool {
+        self.consented || self.forgotten.is_some()
+    }
+
+    /// Records that no later primary may lack the timeline `key` up to `end`.
+    pub(crate) fn require(&mut self, key: (Epoch, HostId), end: Lsn) {
+        let known = self.promised.entry(key).or_default();
+        *known = end.max(*known);
+    }
+
+    /// Excuses the synchronous commits that a data directory loses when it changes from `before` to `after`. The next commit that
+    /// is acknowledged on top of them makes them required again.
+    pub(crate) fn excuse_lost_writes(&mut self, before: &Data, after: &Data) {
+        self.promised.retain(|&(epoch, by), end| {
+            let (had, has) = (before.reaches(epoch, by), after.reaches(epoch, by));
+            let is_lost = has < had.min(Some(*end));
+            *end = has.filter(|_| is_lost).unwrap_or(*end);
+            !is_lost || has.is_some()
+        });
     }
 }
 

@@ -121,11 +121,11 @@ impl World {
     pub(crate) fn record_notice(&mut self, host: HostId, notice: &Notice, output: &mut StepOutput) {
         output.effects.push(notice.name());
         if let Notice::CrashFailover { .. } = notice
+            && !self.record.forgetful
             && let Some(data) = &self.hosts[usize::from(host)].postgres.data
             && let Some(timeline) = data.timeline().filter(|timeline| timeline.epoch == self.epoch())
         {
-            let promised = self.record.promised.entry((timeline.epoch, timeline.by)).or_default();
-            *promised = data.end.max(*promised);
+            self.record.require((timeline.epoch, timeline.by), data.end);
         }
     }
 }

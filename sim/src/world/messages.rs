@@ -5,7 +5,7 @@ use super::ghost::DataViolation;
 use super::host::{Agent, Envelope, Message, UNAWAITED};
 use super::output::StepOutput;
 use super::state::World;
-use primacy_core::store::{Record, Request, Response, TxnResult, WatchEvent};
+use primacy_core::store::{Record, Request, Response, Txn, TxnResult, WatchEvent};
 use primacy_core::{Command, FailsafeGrant, Input, OpId, RequestId, Revision};
 
 /// The request ID of commands that come from the cluster's settings and get no reply.
@@ -147,13 +147,14 @@ impl World {
     /// Applies a request to the store and sends the response.
     fn apply_store_request(&mut self, host: HostId, op: OpId, request: &Request, output: &mut StepOutput) {
         let (before, last_heartbeat) = (self.store.view.reign.clone(), self.record.beaten);
-        let lacks_seals = self.lacks_seals(host, request);
+        let quorum_record = self.store.view.rule.clone();
+        let is_unelected = matches!(request, Request::Transact(txn) if self.is_unelected(host, txn));
         let kind = self.write_label(request);
         let was_standby = self.is_standby_cluster();
         let (response, written) = self.store.answer(request);
         self.audit_site_change(was_standby, host);
         output.written.extend(kind.filter(|_| written.is_some()));
-        if lacks_seals && written.is_some() && !self.record.loss_is_excused() {
+        if is_unelected && written.is_some() {
             self.record.wrong = Some((host, DataViolation::Unelected));
         }
         if !self.setup.instant
@@ -168,7 +169,7 @@ impl World {
             self.audit_lease_grant();
         }
         if let Some((_, records)) = &written {
-            self.audit_activation(records);
+            self.audit_activation(quorum_record.as_deref(), records, output);
         }
         if op != UNAWAITED && self.passes(Site::Store, Site::Host(host)) {
             self.send(host, Message::Answer(op, response), output);
@@ -176,6 +177,16 @@ impl World {
         if let Some((revision, records)) = written {
             self.notify_watches(revision, &records, output);
         }
+    }
+
+    /// The transactions in flight that the store would commit now, each with its sender.
+    pub(crate) fn pending_writes(&self) -> impl Iterator<Item = (HostId, &Txn)> {
+        self.flights.iter().filter_map(|envelope| match &envelope.cargo {
+            Message::Ask(_, Request::Transact(txn)) if self.store.would_commit(txn) => {
+                Some((envelope.host, txn))
+            }
+            _ => None,
+        })
     }
 
     /// Sends a write to every agent's watch.

@@ -12,6 +12,7 @@ mod apply;
 mod audit;
 mod bounds;
 mod cascade;
+mod claims;
 mod copies;
 pub mod enumerate;
 pub mod event;
@@ -39,6 +40,7 @@ mod sql;
 mod state;
 pub mod store;
 
+pub(crate) use acks::{CHECKED_PROMOTION, EXCUSED_PROMOTION, FORCED_PROMOTION};
 pub use ghost::{DataViolation, GhostState};
 pub use output::{StepOutput, Transition};
 pub use state::{Setup, World};

@@ -84,14 +84,18 @@ impl World {
     /// Loses WAL that the storage had confirmed as durable, as a volatile cache or a restored snapshot would.
     /// The start of a timeline is never lost: its history file is synced separately, and more than once.
     pub(crate) fn writes_lost(&mut self, host: HostId) -> bool {
-        let machine = self.host(host);
+        let machine = &mut self.hosts[usize::from(host)];
         let Some(data) = machine.postgres.data.as_mut().filter(|_| !machine.up) else { return false };
         let first = data.timeline().map_or(Lsn(0), |timeline| Lsn(timeline.start.0 + 1));
         let left = Lsn(data.end.0.saturating_sub(LOST_WRITES)).max(first).min(data.end);
-        let lost = std::mem::replace(&mut data.end, left) != left;
-        data.clean &= !lost;
-        self.record.forgetful |= lost;
-        lost
+        if left == data.end {
+            return false;
+        }
+        let before = data.clone();
+        (data.end, data.clean) = (left, false);
+        self.record.excuse_lost_writes(&before, data);
+        self.record.forgetful = true;
+        true
     }
 
     /// Frees disk space, so that the standby receives WAL again. A hung primary may have had no successor

@@ -41,7 +41,15 @@ impl World {
     }
 
     fn replace_store(&mut self, view: View, output: &mut StepOutput) {
-        self.record.forgotten = Some(Arc::new(self.history().clone()));
+        let mut lost = self.history().clone();
+        // The leader may still act on a quorum record that an earlier rollback has removed.
+        if let Some(earlier) =
+            self.record.forgotten.as_ref().filter(|earlier| earlier.epoch() == lost.epoch())
+            && self.is_rolled_back(lost.rule.as_deref())
+        {
+            (lost.rule, lost.pledges) = (earlier.rule.clone(), earlier.pledges.clone());
+        }
+        self.record.forgotten = Some(Arc::new(lost));
         self.record.retaken = false;
         self.store.view = Arc::new(view);
         for host in 0..self.hosts.len() as HostId {
@@ -79,9 +87,16 @@ impl World {
         if let Some((most, best)) = self.best_rebuilt() {
             let worst = self.rebuild_choices().min_by_key(|(position, _)| *position);
             let mistake = worst.filter(|(position, _)| *position < most && self.now.is_multiple_of(4));
-            // The next leader may lack WAL that only the other hosts have.
-            self.record.consented |= mistake.is_some() || self.hosts.iter().any(|machine| !machine.up);
+            let is_lossy = mistake.is_some()
+                || self.hosts.iter().any(|machine| !machine.up)
+                || !self.record.unwarned.is_empty();
             self.store.write(&mistake.map_or(best, |(_, records)| records));
+            let chosen = self.store.view.rule.as_ref().and_then(|record| self.setup.host(&record.leader));
+            if let Some(chosen) = chosen.filter(|_| is_lossy) {
+                // The operator gives up the WAL that only the other hosts have.
+                self.excuse_commits_missing_on(chosen);
+                self.record.consented = true;
+            }
             self.record.forgotten = None;
         }
         for host in 0..self.hosts.len() as HostId {

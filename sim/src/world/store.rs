@@ -27,13 +27,17 @@ impl Store {
         match request {
             Request::Read => (Response::Read(Some(View::clone(&self.view))), None),
             Request::Transact(txn) => {
-                if txn.compare.iter().any(|(key, revision)| self.view.revision(key) != *revision) {
+                if !self.would_commit(txn) {
                     return (Response::Transact(TxnResult::Refused(View::clone(&self.view))), None);
                 }
                 let written = self.commit(txn);
                 (Response::Transact(TxnResult::Committed(written.0)), Some(written))
             }
         }
+    }
+
+    pub(crate) fn would_commit(&self, txn: &Txn) -> bool {
+        txn.compare.iter().all(|(key, revision)| self.view.revision(key) == *revision)
     }
 
     fn commit(&mut self, txn: &Txn) -> (Revision, Vec<Record>) {

@@ -1,0 +1,74 @@
+//! Ends the exemptions from the durability invariants, and finds the promotions to which one applied.
+
+use super::losses::{Commit, LostWrites};
+use super::state::Run;
+use crate::invariants::{Violation, progress};
+use crate::world::event::HostId;
+use crate::world::host::Host;
+use crate::world::{CHECKED_PROMOTION, EXCUSED_PROMOTION, FORCED_PROMOTION, World};
+use primacy_core::Node;
+use primacy_core::store::Record;
+
+/// Whether as many listed members have a commit as must acknowledge one.
+fn is_on_quorum(world: &World, commit: &Commit) -> bool {
+    let Some(quorum) = world.store.view.rule.as_ref().map(|record| &record.quorum) else { return false };
+    let listed = quorum.members.iter().filter_map(|(name, copy)| {
+        world.setup.host(name).filter(|host| world.hosts[usize::from(*host)].saved.copy == *copy)
+    });
+    quorum.acks > 0 && listed.filter(|host| commit.is_on(world, *host)).count() >= quorum.acks
+}
+
+impl Run {
+    /// Applies a fault that may remove WAL from `host`, and notes the synchronous commits that it has removed.
+    pub(super) fn lose_writes(&mut self, host: HostId, fault: impl FnOnce(&mut World) -> bool) -> bool {
+        let before = self.world.record.promised.clone();
+        let happened = fault(&mut self.world);
+        let (world, lost) = (&self.world, &mut self.lost_writes);
+        let lowered = before.into_iter().filter(|(key, end)| world.record.promised.get(key) < Some(end));
+        lost.commits.extend(lowered.map(|((epoch, by), lsn)| Commit { host, epoch, by, lsn }));
+        lost.is_at_risk |= !lost.commits.iter().all(|commit| is_on_quorum(world, commit));
+        happened
+    }
+
+    /// The label under which a write is counted. For a promotion after lost writes, this also checks invariant I4: a commit that
+    /// enough members have kept may be missing only if a host that has lost it became leader again.
+    pub(super) fn audit_promotion(&mut self, label: &'static str) -> &'static str {
+        if ![CHECKED_PROMOTION, EXCUSED_PROMOTION, FORCED_PROMOTION].contains(&label) {
+            return label;
+        }
+        let (world, lost) = (&self.world, std::mem::take(&mut self.lost_writes));
+        let leader = world.store.view.rule.as_ref().and_then(|record| world.setup.host(&record.leader));
+        let Some(leader) = leader.filter(|_| label == CHECKED_PROMOTION) else { return label };
+        let has_led = |commit: &Commit| {
+            let later = world.store.view.epochs.range(commit.epoch.next()..);
+            later.map(|(_, record)| &record.holder).any(|holder| holder == world.setup.name(commit.host))
+        };
+        if lost.is_at_risk || lost.commits.iter().any(has_led) {
+            return EXCUSED_PROMOTION;
+        }
+        if !lost.commits.iter().all(|commit| commit.is_on(world, leader)) {
+            let name = world.setup.name(leader);
+            let what = format!("synchronous durability: {name} lacks a commit that enough members have kept");
+            self.record_violation(Violation { id: "I4", what });
+        }
+        label
+    }
+
+    /// Resumes all checks once the cluster has recovered from lost writes, a forced failover or a rollback that no node has detected.
+    pub(super) fn end_excuses(&mut self) {
+        let world = &self.world;
+        let is_claim = |record: &Record| matches!(record, Record::Reign(_));
+        // No node will detect a rollback any more once all have seen a heartbeat from after it.
+        let is_current = |node: &Node| !node.is_store_stale() && node.view().beat == world.store.view.beat;
+        if world.record.loss_is_excused()
+            && world.record.beaten > self.restored_at
+            && let Ok(leader) = progress::healthy(world)
+            && progress::is_replicated(world, leader)
+            && world.hosts.iter().filter_map(Host::node).all(is_current)
+            && !world.pending_writes().any(|(_, txn)| txn.put.iter().any(is_claim))
+        {
+            self.world.end_excuses(leader);
+            self.lost_writes = LostWrites::default();
+        }
+    }
+}
