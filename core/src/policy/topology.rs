@@ -17,6 +17,7 @@ pub use fallback::Fallback;
 pub use followers::Commits;
 
 use crate::protocol::view::View;
+use crate::rules::standby_cluster::is_standby_cluster;
 use crate::types::{DataDirId, Epoch, Lsn, Name};
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -176,6 +177,7 @@ impl Topology {
                 && self.upstream(name) == Upstream::Leader
         };
         self.required > 0
+            && !is_standby_cluster(view)
             && may_acknowledge(me)
             && self.members.keys().filter(is_direct).count() < self.required
     }

@@ -149,6 +149,17 @@ fn a_standby_assumes_an_earlier_grant_when_early_failover_is_turned_on() {
 }
 
 #[test]
+fn a_standby_that_starts_in_maintenance_mode_assumes_an_earlier_grant() {
+    let mut before = Host::standby();
+    let record = LeaseRecord { ttl: FOREVER, ..stored_lease(&before).clone() };
+    before.write_watched([Record::Reign(record)]);
+    let config = Config { suspect_after: ms(900), ..config("b") };
+    let mut b = Host::started(config, before.node.persistent_state().clone(), before.store, before.postgres);
+    b.settle();
+    assert_eq!(b.node.granted_until(), b.now + secs(5));
+}
+
+#[test]
 fn a_claim_keeps_the_ttl_that_it_was_sent_with() {
     let mut a = Host::last_leader(config("a"));
     a.settle_until("claiming");

@@ -204,12 +204,17 @@ fn attempts_to_return_back_off() {
 
 #[test]
 fn a_cascaded_standby_streams_from_a_strict_leader_that_has_too_few() {
-    let mut view = View::default();
-    for name in ["b", "c", "d"] {
-        let member = Member { name: name.into(), copy: DataDirId(1), priority: 1, sync_priority: 1 };
-        view.put(Record::Member(member), Revision(1));
-    }
-    let route = |strict, d_streams| {
+    let route = |strict, d_streams, epoch| {
+        let mut view = View::default();
+        for name in ["b", "c", "d"] {
+            let member = Member { name: name.into(), copy: DataDirId(1), priority: 1, sync_priority: 1 };
+            view.put(Record::Member(member), Revision(1));
+        }
+        let (leader_copy, quorum) = (DataDirId(1), Quorum::default());
+        view.put(
+            Record::Rule(QuorumRecord { epoch: Epoch(epoch), leader: "a".into(), leader_copy, quorum }),
+            Revision(1),
+        );
         let mut topology = cluster(&[("b", ""), ("c", "b"), ("d", "")]);
         report(&mut topology, "d").receiving = d_streams;
         topology.with_commits(Commits { standbys: 2, strict, remote_apply: false }).route(
@@ -218,6 +223,7 @@ fn a_cascaded_standby_streams_from_a_strict_leader_that_has_too_few() {
             None,
         )
     };
-    assert_eq!(route(true, false), Upstream::Leader);
-    assert_eq!([route(true, true), route(false, false)], [member("b"), member("b")]);
+    assert_eq!(route(true, false, 2), Upstream::Leader);
+    assert_eq!([route(true, true, 2), route(false, false, 2)], [member("b"), member("b")]);
+    assert_eq!(route(true, false, 0), member("b"), "no commit waits in a standby cluster");
 }

@@ -117,6 +117,7 @@ impl Router {
         own.no_stream = has_nostream(&settings) && settings.postgres.restore_command.is_some();
         if let Some(Instance::Standby { data, streaming, .. }) = instance {
             (own.upstream, own.receiving, own.end) = (self.upstream(), *streaming, data.position.lsn);
+            own.epoch = Some(epoch);
         }
         let mut reports = self.ctx.directory.get().reports();
         reports.insert(settings.name.clone(), own);
