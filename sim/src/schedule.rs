@@ -7,11 +7,14 @@ use crate::world::host::{Agent, Message, SimGuard};
 use crate::world::postgres::Postgres;
 use primacy_core::OpId;
 use primacy_core::instance::Op;
-use primacy_core::store::{Record, Request};
+use primacy_core::store::{Record, Request, WatchEvent};
 deprecated_aliases!(schedule);
 
 /// The entry of `wakes` for an agent with no timer queued.
 const NO_TIMER: (u64, u64) = (u64::MAX, u64::MAX);
+
+/// In an erratic run, the time after which an agent notices that a rollback of the store has broken its watch, in microseconds.
+const RECONNECT_US: u64 = 700_000;
 
 /// A period in which messages between agents, and to and from the store, take long.
 #[derive(Clone, Copy)]
@@ -240,6 +243,9 @@ impl Schedule {
             Message::News(_) | Message::Pause(_) => {
                 // A watch is a TCP stream: a blackout delays its events but loses none.
                 let heard = if self.calm { 0 } else { self.blackouts[host][1].1 };
+                let reconnects = self.is_erratic && !self.calm && world.record.forgotten.is_some();
+                let is_notice = matches!(envelope.cargo, Message::News(WatchEvent::Interrupted));
+                let heard = heard.max(if reconnects && is_notice { now + RECONNECT_US } else { 0 });
                 let at =
                     (now + self.message_delay(envelope.host, now)).max(self.watch_arrivals[host]).max(heard);
                 self.watch_arrivals[host] = at;

@@ -3,12 +3,14 @@
 //! Two writers or a lost commit need a wrong step and then several coincidences. These rules report the wrong step itself. They treat
 //! a transaction in flight as if the store applied it now, because it could.
 
+use crate::plan::HOSTS_MAX;
 use crate::world::World;
 use crate::world::event::{HostId, MessageId};
 use crate::world::host::{Envelope, Message};
+use primacy_core::event::Eligibility;
 use primacy_core::pause::{FOREVER, NEVER};
 use primacy_core::store::{Key, LeaseRecord, Record, Request, Txn, View};
-use primacy_core::{Command, Epoch, Event, FailsafeGrant, OpId, Span, Time};
+use primacy_core::{Command, Epoch, Event, FailsafeGrant, Node, OpId, Span, Time};
 
 /// A failsafe grant that a member has sent.
 #[derive(Clone, Copy)]
@@ -28,8 +30,10 @@ pub(crate) struct Protocol {
     /// The recent failsafe requests: the member, the time on the leader's clock, and the duration.
     requests: Vec<(HostId, Time, Span)>,
     grants: Vec<Grant>,
-    /// For each host, its last operation, and the true time of an operator's last consent to a failover.
-    hosts: Vec<(Option<OpId>, u64)>,
+    /// For each host, its last operation.
+    operations: [Option<OpId>; HOSTS_MAX as usize],
+    /// For each host, the true time of an operator's last consent to a failover, and the epoch that it may end.
+    consents: [Option<(u64, Epoch)>; HOSTS_MAX as usize],
 }
 
 /// The number of failsafe requests that are remembered, which exceeds the number that can be unanswered.
@@ -43,15 +47,15 @@ impl Protocol {
         told: &[(HostId, Event)],
         may_differ: bool,
     ) -> Result<(), String> {
-        self.hosts.resize(world.hosts.len(), (None, 0));
-        for (host, _) in told.iter().filter(|(_, event)| matches!(event, Event::Consented { .. })) {
-            self.hosts[usize::from(*host)].1 = world.now;
+        for (host, event) in told {
+            self.check_consent(world, *host, event)?;
         }
         let first = std::mem::replace(&mut self.next_message, world.next_flight);
         let sent = world.flights.iter().rev().take_while(|envelope| envelope.id >= first);
         for envelope in sent {
             self.check_message(world, envelope)?;
         }
+        self.shorten_forgotten_grants(world);
         let hasty = (0..world.hosts.len() as HostId)
             .filter(|_| may_differ)
             .find(|host| counts_too_early(world, *host));
@@ -74,6 +78,37 @@ impl Protocol {
             let problem = self.check_pending(world, host, txn);
             problem.map_or(Ok(()), |problem| Err(format!("a write of {} {problem}", world.setup.name(host))))
         })
+    }
+
+    /// The durability invariants exempt a forced failover, so an operator must have asked this member for it, in this epoch.
+    fn check_consent(&mut self, world: &World, host: HostId, event: &Event) -> Result<(), String> {
+        let Some(node) = world.hosts[usize::from(host)].node() else { return Ok(()) };
+        let (consent, epoch) = (&mut self.consents[usize::from(host)], node.view().epoch());
+        match event {
+            // The world has checked this event against the operator's request.
+            Event::Consented { .. } => *consent = Some((world.now, epoch)),
+            Event::Stands { right: Eligibility::Consented, .. }
+                if consent.is_none_or(|(_, ended)| ended != epoch) =>
+            {
+                return Err(format!("{} forces a failover that no operator has asked for", node.config().me));
+            }
+            _ => {}
+        }
+        Ok(())
+    }
+
+    /// A member that restarts in maintenance mode cannot know the leader's TTL, and assumes a grant of its own. The leader must not rely
+    /// on more.
+    fn shorten_forgotten_grants(&mut self, world: &World) {
+        for grant in &mut self.grants {
+            let machine = &world.hosts[usize::from(grant.member)];
+            let is_paused =
+                |node: &&Node| node.view().reign.as_ref().is_some_and(|lease| lease.ttl == FOREVER);
+            if let Some(node) = machine.node().filter(is_paused).filter(|node| !node.is_store_stale()) {
+                grant.duration =
+                    grant.duration.min(node.granted_until().since(machine.clock.at(grant.given)));
+            }
+        }
     }
 
     fn check_message(&mut self, world: &World, envelope: &Envelope) -> Result<(), String> {
@@ -190,7 +225,7 @@ impl Protocol {
     fn check_operation(&mut self, world: &World, host: HostId) -> Option<&'static str> {
         let machine = &world.hosts[usize::from(host)];
         let (id, operation) = machine.order.as_ref()?;
-        let is_new = self.hosts[usize::from(host)].0.replace(*id) != Some(*id);
+        let is_new = self.operations[usize::from(host)].replace(*id) != Some(*id);
         let lease = world.lease_record().filter(|_| is_new && operation.op.enables_writes())?;
         let ttl = if lease.ttl == FOREVER { machine.node()?.config().ttl } else { lease.ttl };
         (is_held_by(world, lease, host)
@@ -229,7 +264,9 @@ impl Protocol {
             && world.local(host) < machine.clock.at(world.record.beaten) + lease.ttl;
         if next.released.is_some() && is_held_by(world, lease, host) && starts {
             Some("can still release the lease, under which it starts PostgreSQL")
-        } else if is_forced && self.hosts[usize::from(host)].1 < world.record.beaten {
+        } else if is_forced
+            && self.consents[usize::from(host)].is_some_and(|(at, _)| at < world.record.beaten)
+        {
             Some(
                 "can replace an unfenced primary that has sent a heartbeat since the operator declared it stopped",
             )

@@ -252,7 +252,13 @@ impl World {
                 let (machine, sealed) = (self.host(host), *eligibility == Eligibility::Pledged);
                 machine.elected = if sealed { *epoch } else { Epoch(0) };
                 machine.doubts = if sealed { machine.doubts } else { Epoch(0) };
-                self.record.consented |= *eligibility == Eligibility::Consented;
+                // In a seeded run, invariant I46 checks the consent, because a later request may have changed `consents`.
+                let is_asked = self.hosts[usize::from(host)].consents || !self.setup.instant;
+                match eligibility {
+                    Eligibility::Consented if is_asked => self.record.consented = true,
+                    Eligibility::Consented => self.record.wrong = Some((host, DataViolation::Unasked)),
+                    _ => {}
+                }
                 self.audit_candidate(host, *epoch, *eligibility);
             }
             Event::HolderIsBack { .. } | Event::Lapsed { .. } => self.host(host).doubts = Epoch(0),

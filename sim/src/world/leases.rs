@@ -75,8 +75,8 @@ impl World {
         (fenced || machine.postgres.orphans) && machine.postgres.acks.needed > 0
     }
 
-    /// Records a forced failover against a leader in failsafe mode. The operator asserted that the old leader
-    /// was stopped, so the invariants exempt the overlap.
+    /// Records a forced failover. The operator gave up the commits that the new leader lacks, and asserted that the old one was
+    /// stopped, so the invariants exempt the overlap with one in failsafe mode.
     pub(crate) fn audit_forced_failover(&mut self, before: Option<&LeaseRecord>, by: HostId) {
         let Some(before) = before else { return };
         let consented = |role: &Role| matches!(role, Role::Claiming(claim) if claim.kind == ClaimKind::Takeover(Eligibility::Consented));
@@ -86,6 +86,9 @@ impl World {
         if forced && leader.is_some_and(Node::is_in_failsafe) {
             self.record.overruled =
                 Some((before.holder.clone(), before.epoch, self.now + before.ttl.0 * 6 / 5));
+        }
+        if forced {
+            self.excuse_commits_missing_on(by);
         }
     }
 
