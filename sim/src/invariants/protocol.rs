@@ -11,6 +11,7 @@ use primacy_core::event::Eligibility;
 use primacy_core::pause::{FOREVER, NEVER};
 use primacy_core::store::{Key, LeaseRecord, Record, Request, Txn, View};
 use primacy_core::{Command, Epoch, Event, FailsafeGrant, Node, OpId, Span, Time};
+use std::sync::Arc;
 
 /// A failsafe grant that a member has sent.
 #[derive(Clone, Copy)]
@@ -30,6 +31,8 @@ pub(crate) struct Protocol {
     /// The recent failsafe requests: the member, the time on the leader's clock, and the duration.
     requests: Vec<(HostId, Time, Span)>,
     grants: Vec<Grant>,
+    /// The store's contents before each rollback from which the cluster has not recovered.
+    lost_views: Vec<Arc<View>>,
     /// For each host, its last operation.
     operations: [Option<OpId>; HOSTS_MAX as usize],
     /// For each host, the true time of an operator's last consent to a failover, and the epoch that it may end.
@@ -49,6 +52,9 @@ impl Protocol {
     ) -> Result<(), String> {
         for (host, event) in told {
             self.check_consent(world, *host, event)?;
+        }
+        if world.record.forgotten.is_none() {
+            self.lost_views.clear();
         }
         let first = std::mem::replace(&mut self.next_message, world.next_flight);
         let sent = world.flights.iter().rev().take_while(|envelope| envelope.id >= first);
@@ -78,6 +84,11 @@ impl Protocol {
             let problem = self.check_pending(world, host, txn);
             problem.map_or(Ok(()), |problem| Err(format!("a write of {} {problem}", world.setup.name(host))))
         })
+    }
+
+    /// Called before a fault that may roll the store back.
+    pub(crate) fn note_rollback(&mut self, world: &World) {
+        self.lost_views.push(Arc::clone(&world.store.view));
     }
 
     /// The durability invariants exempt a forced failover, so an operator must have asked this member for it, in this epoch.
@@ -176,7 +187,7 @@ impl Protocol {
             return None;
         }
         // The leader may not know of a rollback yet.
-        let views = world.record.forgotten.iter().chain([&world.store.view]);
+        let views = self.lost_views.iter().chain([&world.store.view]);
         let safe_until = views.filter_map(|view| {
             let lease =
                 view.reign.as_ref().filter(|lease| is_held_by(world, lease, host) && lease.epoch == epoch)?;
@@ -213,7 +224,8 @@ impl Protocol {
                     && record.epoch > Epoch(0)
                     && record.leader == node.config().me
                     && record.quorum.acks == 0
-                    && record.quorum.members.keys().any(|name| !lists(world, name)) =>
+                    && record.quorum.members.keys().any(|name| !lists(world, name))
+                    && world.store.would_commit(txn) =>
             {
                 Some("lets another member be elected alone, although it is configured for synchronous mode")
             }

@@ -22,10 +22,14 @@ impl Run {
     /// Applies a fault that may remove WAL from `host`, and notes the synchronous commits that it has removed.
     pub(super) fn lose_writes(&mut self, host: HostId, fault: impl FnOnce(&mut World) -> bool) -> bool {
         let before = self.world.record.promised.clone();
+        // An earlier loss on another host may have lowered the required position below commits that this one has.
+        let earlier = self.lost_writes.commits.iter().map(|commit| Commit { host, ..*commit });
+        let held: Vec<_> = earlier.filter(|commit| commit.is_on(&self.world, host)).collect();
         let happened = fault(&mut self.world);
         let (world, lost) = (&self.world, &mut self.lost_writes);
         let lowered = before.into_iter().filter(|(key, end)| world.record.promised.get(key) < Some(end));
         lost.commits.extend(lowered.map(|((epoch, by), lsn)| Commit { host, epoch, by, lsn }));
+        lost.commits.extend(held.into_iter().filter(|commit| !commit.is_on(world, host)));
         lost.is_at_risk |= !lost.commits.iter().all(|commit| is_on_quorum(world, commit));
         happened
     }

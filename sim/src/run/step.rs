@@ -77,6 +77,9 @@ impl Run {
     /// Applies one event and processes its output.
     pub(super) fn step(&mut self, event: &Event) {
         let scope = if self.is_steady { Scope::of(&self.world, event) } else { Scope::World };
+        if let Event::Fault(Fault::StoreRestored | Fault::StoreWiped) = event {
+            self.protocol.note_rollback(&self.world);
+        }
         let happened = match *event {
             Event::Fault(Fault::WritesLost(host)) => self.lose_writes(host, |world| world.writes_lost(host)),
             _ => self.world.apply(event, &mut self.output),
