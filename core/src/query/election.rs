@@ -59,15 +59,19 @@ pub(crate) fn base_eligibility(state: &State) -> Option<(Eligibility, Time)> {
     }
     let newer =
         data.position.epoch > active.epoch && !standby_cluster::is_promoted_since(state, data.position.epoch);
-    if synchronous && newer && !led && is_in_active_history(state, data) {
+    // A manual failover may have left the active history, and the other members may have been rewound to follow it. If its leader
+    // fails before the activation, its timeline must remain electable.
+    let is_latest =
+        data.position.epoch == record.epoch && state.local.lineage_ends_with(record.epoch, record.nonce);
+    let has_history = || (newer && is_latest) || is_in_active_history(state, data);
+    if synchronous && newer && !led && has_history() {
         return Some((Eligibility::Complete, failover_time(state, record)));
     }
     if synchronous {
         return (listed && is_in_active_history(state, data))
             .then(|| (Eligibility::Pledged, seal_time(state, record)));
     }
-    ((listed || led || newer) && is_in_active_history(state, data))
-        .then(|| (Eligibility::Listed, failover_time(state, record)))
+    ((listed || led || newer) && has_history()).then(|| (Eligibility::Listed, failover_time(state, record)))
 }
 
 /// The eligibility in a standby cluster, where the quorum record is the only evidence of a member's history.
