@@ -12,6 +12,7 @@ use http_body_util::{BodyExt, Full};
 use hyper::body::{Bytes, Incoming};
 use hyper::client::conn::http1::{SendRequest, handshake};
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE, HOST};
+use hyper::http::request;
 use hyper::{Method, Request, Response};
 use hyper_util::rt::TokioIo;
 use primacy_tls::Client;
@@ -123,9 +124,26 @@ impl Connection {
 
     /// Like [`fetch`](Self::fetch) for a `GET`, but keeps the connection for another request.
     pub async fn get(&mut self, path: &str) -> Result<(u16, String), Error> {
-        let request = Request::get(path).header(HOST, &self.authority).body(Full::default());
+        let response = self.exchange(Request::get(path), String::new()).await?;
+        Ok((response.status().as_u16(), response.into_body()))
+    }
+
+    /// Sends any request and reads the whole response. The connection can then be used again.
+    pub async fn exchange(
+        &mut self,
+        request: request::Builder,
+        body: String,
+    ) -> Result<Response<String>, Error> {
+        let request = request.header(HOST, &self.authority).body(Full::from(body)).map_err(not_sent)?;
         self.sender.ready().await.map_err(not_sent)?;
-        read_response(self.sender.send_request(request.map_err(not_sent)?).await.map_err(unknown)?).await
+        let (head, body) = self.sender.send_request(request).await.map_err(unknown)?.into_parts();
+        let body = body.collect().await.map_err(unknown)?.to_bytes();
+        Ok(Response::from_parts(head, String::from_utf8_lossy(&body).into_owned()))
+    }
+
+    /// Whether the server has closed the connection.
+    pub fn is_closed(&self) -> bool {
+        self.sender.is_closed()
     }
 }
 

@@ -102,7 +102,9 @@ impl Key {
     }
 
     pub(super) fn other_store(self, name: &str) -> Key {
-        self.unsupported(&format!("{name} is not supported as a store; remove this and configure etcd3"))
+        self.unsupported(&format!(
+            "{name} is not supported as a store; remove this and configure etcd3, consul or zookeeper"
+        ))
     }
 
     /// Declares entries of a mapping.

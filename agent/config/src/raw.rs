@@ -84,11 +84,39 @@ sections! {
         Lenient.reload(Agent): proxy;
         Ignored: thread_pool_size, thread_stack_size;
         Ignored.unsupported("Citus clusters are not supported; keep this cluster on Patroni"): citus;
-        Ignored.other_store("Consul"): consul;
+        Consul: consul;
+        ZooKeeper: zookeeper;
         Ignored.other_store("Exhibitor"): exhibitor;
         Ignored.other_store("Kubernetes"): kubernetes;
         Ignored.other_store("Raft"): raft;
-        Ignored.other_store("ZooKeeper"): zookeeper;
+    }
+
+    /// The sections of the file for stores other than etcd.
+    #[non_exhaustive]
+    struct Stores {
+        pub Consul: consul;
+        pub ZooKeeper: zookeeper;
+    }
+
+    #[non_exhaustive]
+    struct Consul {
+        pub Text.env(): host, url, port, scheme = "http", cacert, cert, key, dc;
+        pub Flag.env(): verify = true;
+        pub CommaList.env(): checks;
+        pub Text.env().reload(Agent): token, service_check_interval = "5s", service_check_tls_server_name;
+        pub Flag.env().reload(Agent): register_service = false;
+        pub CommaList.env().reload(Agent): service_tags;
+    } without fields {
+        Ignored: consistency;
+    }
+
+    #[non_exhaustive]
+    struct ZooKeeper {
+        pub CommaList.env(): hosts;
+        pub Flag.env(): use_ssl = false, verify = true;
+        pub Text.env(): cacert, cert, key, key_password;
+        pub TextMap.env(): auth_data;
+        pub Lenient.env(): set_acls;
     }
 
     /// Settings that Patroni does not have.

@@ -16,7 +16,7 @@ Exit codes:
   1  refused or failed
   2  invalid command line
   3  outcome unknown: the request may have taken effect
-  4  neither etcd nor a member could be reached";
+  4  neither the store nor a member could be reached";
 
 /// The parsed command line.
 #[derive(Debug, Parser)]
@@ -164,7 +164,7 @@ pub struct Cluster {
     /// environment variables, then /etc/primacy/primacy.yml, then ~/.config/patroni/patronictl.yaml]
     #[arg(short = 'c', long = "config-file", env = "PRIMACY_CONFIG", value_name = "FILE")]
     pub config: Option<PathBuf>,
-    /// Use this etcd instead of the configured one, as etcd3://HOST:PORT/NAMESPACE
+    /// Use this store instead of the configured one, as etcd3://, consul:// or zookeeper://HOST:PORT/NAMESPACE
     #[arg(long, alias = "dcs", value_name = "URL")]
     pub dcs_url: Option<StoreUrl>,
     /// Do not verify the certificates of the members' REST APIs

@@ -5,7 +5,7 @@ use super::cluster::{has_role, no_matching_member, settings};
 use super::failure::Failure;
 use super::survey;
 use super::terminal::print_line;
-use crate::config::Settings;
+use crate::config::{STORE, Settings};
 use crate::store::snapshot::Snapshot;
 
 pub async fn run(args: &DsnArgs) -> Result<(), Failure> {
@@ -18,7 +18,9 @@ pub async fn find(settings: &Settings, args: &DsnArgs) -> Result<String, Failure
     if from_agents {
         let contents = &mut snapshot.contents;
         if contents.leader.is_none() && args.role == Role::Primary && args.member.is_none() {
-            return Err(Failure::not_done("etcd is unreachable, and no member answers as the primary"));
+            return Err(Failure::not_done(format!(
+                "{STORE} is unreachable, and no member answers as the primary"
+            )));
         }
         // Only its own answer shows that a member other than the leader is a standby.
         let leader = contents.leader.as_ref().map(|(name, _)| name);

@@ -5,6 +5,7 @@ use super::args::ExplainArgs;
 use super::cluster::settings;
 use super::failure::Failure;
 use super::terminal::{print, printable};
+use crate::config::STORE;
 use crate::status::wait_reason::wait_reason;
 use crate::telemetry::journal::WRITE_DELAY;
 use crate::telemetry::journal::reader::{Moment, moment};
@@ -97,7 +98,7 @@ fn reason(node: &Node, now: Time, prefix: &str) -> String {
     let valid_lease =
         node.view().reign.as_ref().filter(|lease| lease.released.is_none() && now < node.lease_expiry(lease));
     if let Some(why) = node.needs_operator() {
-        format!("needs an operator: {why}")
+        format!("needs an operator: {}", STORE.name_in(&why.to_string()))
     } else if node.is_leader(now) {
         match node.lease_deadline() {
             Some(end) if !node.is_paused() => {

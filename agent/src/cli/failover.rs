@@ -6,7 +6,7 @@ use super::failure::{Code, Failure};
 use super::survey::contact_members;
 use super::switchover::report;
 use super::terminal::confirm_loss;
-use crate::config::{Settings, tags};
+use crate::config::{STORE, Settings, tags};
 use crate::control::preconditions::ForcedFailover;
 use crate::http::{self, Answer, Outcome};
 use crate::peer::contact::{Contact, Contacts};
@@ -68,7 +68,7 @@ async fn read(settings: &Settings) -> Result<Snapshot, Failure> {
         Code::Unreachable => Failure(
             code,
             format!(
-                "{why}. No member can be promoted without etcd. Start the etcd members that are down; the cluster then \
+                "{why}. No member can be promoted without {STORE}. Start the {STORE} members that are down; the cluster then \
                  elects a leader by itself. `primacy doctor` shows their state"
             ),
         ),

@@ -4,6 +4,7 @@ use super::args::Members;
 use super::cluster::{read_cluster, settings_and_names, store_client};
 use super::failure::Failure;
 use super::terminal::print_line;
+use crate::config::STORE;
 use crate::store::hosts;
 
 pub async fn run(args: &Members) -> Result<(), Failure> {
@@ -15,7 +16,7 @@ pub async fn run(args: &Members) -> Result<(), Failure> {
     for name in &names {
         if snapshot.contents.members.contains_key(name) {
             return Err(Failure::not_done(format!(
-                "{name} is still registered in etcd; stop its agent, and wait until `primacy list` no longer shows it"
+                "{name} is still registered in {STORE}; stop its agent, and wait until `primacy list` no longer shows it"
             )));
         }
         if !snapshot.view.members.keys().any(|known| known.as_str() == name) {

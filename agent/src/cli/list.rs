@@ -6,7 +6,7 @@ use super::failure::Failure;
 use super::survey::{self, NO_ANSWER, Survey};
 use super::terminal::{self, cell, check_write, print, printable, tsv, yaml};
 use super::tree;
-use crate::config::{Address, Section, Settings, pause};
+use crate::config::{Address, STORE, Section, Settings, pause};
 use crate::patroni;
 use crate::status::advice::Available;
 use crate::status::progress::ProgressReport;
@@ -63,9 +63,14 @@ async fn render(args: &ListArgs, order: Order) -> Result<String, Failure> {
         Output::Pretty => {
             let scheduled = snapshot.contents.switchover.as_ref().map(switchover_footer).unwrap_or_default();
             let paused = snapshot.contents.section().map(pause_footer).unwrap_or_default();
-            let source = if from_agents { FROM_AGENTS } else { "" };
+            let source = match from_agents {
+                true => format!(
+                    "\n {STORE} is unreachable: each row is the member's own answer, and members may be missing"
+                ),
+                false => String::new(),
+            };
             let split = split_footer(&settings, Some(&snapshot));
-            table(&settings.scope, &rows, order) + source + &split + &problems(&rows) + &paused + &scheduled
+            table(&settings.scope, &rows, order) + &source + &split + &problems(&rows) + &paused + &scheduled
         }
         Output::Json => Value::Array(rows).to_string(),
         Output::Yaml => yaml(&rows)?,
@@ -74,9 +79,6 @@ async fn render(args: &ListArgs, order: Order) -> Result<String, Failure> {
     // Only newlines are trimmed: in TSV, a trailing tab stands for an empty value.
     Ok(time + text.trim_end_matches('\n'))
 }
-
-const FROM_AGENTS: &str =
-    "\n etcd is unreachable: each row is the member's own answer, and members may be missing";
 
 /// Corrects a row that was built without the store, in which only the member itself can tell its role.
 fn use_own_answer(row: &mut Value, snapshot: &Snapshot) {

@@ -4,8 +4,8 @@ use super::args::{Cluster, PauseArgs};
 use super::cluster::{read_cluster, settings};
 use super::failure::{Code, Failure};
 use super::terminal::print;
-use crate::config::Settings;
 use crate::config::pause::{disable, enable};
+use crate::config::{STORE, Settings};
 use primacy_core::pause::FOREVER;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -48,7 +48,7 @@ async fn wait_for_members(settings: &Settings, paused: bool) -> Result<(), Failu
         if Instant::now() >= deadline {
             let (mode, pending) = (if paused { "on" } else { "off" }, pending.join(", "));
             let message = format!(
-                "maintenance mode is set to {mode} in etcd, but these members have not confirmed it: {pending}; check \
+                "maintenance mode is set to {mode} in {STORE}, but these members have not confirmed it: {pending}; check \
                  their agents"
             );
             return Err(Failure(Code::Unknown, message));

@@ -26,7 +26,7 @@ pub struct ProxyArgs {
     /// The cluster's name, if no file gives it
     #[arg(long)]
     scope: Option<String>,
-    /// Use this etcd instead of the configured one, as etcd3://HOST:PORT/NAMESPACE
+    /// Use this store instead of the configured one, as etcd3://, consul:// or zookeeper://HOST:PORT/NAMESPACE
     #[arg(long, value_name = "URL")]
     dcs_url: Option<StoreUrl>,
     /// REST address of a member, which names the others; may be repeated. With it, etcd is optional
@@ -110,8 +110,8 @@ impl ProxyArgs {
         if !proxy.errors.is_empty() && (self.config.is_none() || !document.is_null()) {
             return Err(proxy.errors.join("\n"));
         }
-        let has_store =
-            self.dcs_url.is_some() || ["etcd", "etcd3"].iter().any(|key| !document[key].is_null());
+        let has_store = self.dcs_url.is_some()
+            || ["etcd", "etcd3", "consul", "zookeeper"].iter().any(|key| !document[key].is_null());
         let ((settings, _), use_store) = match read(self.dcs_url.clone()) {
             // Settings cannot be without a store, so they get one that is never used.
             Err(_) if !has_store && !proxy.members.is_empty() => (read(Some("".parse()?))?, false),

@@ -6,7 +6,7 @@ use super::failure::Failure;
 use super::offline::write_records;
 use super::survey::print_contacts;
 use super::terminal::{confirm_loss, print};
-use crate::config::{Settings, StandbyCluster};
+use crate::config::{STORE, Settings, StandbyCluster};
 use crate::control::stopped_demotion::Request;
 use crate::host::random;
 use crate::instance::archive;
@@ -38,7 +38,7 @@ pub async fn run(args: &RebuildArgs) -> Result<(), Failure> {
     let is_complete = stored >= saved.highest && has_current_lease && view.rule.is_some();
     if is_complete && !rebuild::corrects_last(view, saved, data) {
         return Err(Failure::not_done(format!(
-            "nothing to rebuild: etcd has the records of epoch {stored}, and {me} has seen no later epoch"
+            "nothing to rebuild: {STORE} has the records of epoch {stored}, and {me} has seen no later epoch"
         )));
     }
     let plan = Plan::new(&settings, &instance, &snapshot, &args.hosts).await?;
@@ -47,14 +47,14 @@ pub async fn run(args: &RebuildArgs) -> Result<(), Failure> {
         return Err(unknown_members());
     }
     let warning = format!(
-        "{}. It has seen epoch {}, and the highest epoch in etcd is {stored}",
+        "{}. It has seen epoch {}, and the highest epoch in {STORE} is {stored}",
         plan.warning, saved.highest
     );
     confirm_loss(args.accept_loss, &warning, "Rebuild the cluster's keys from this data directory?")?;
     plan.check_again(&settings, args.accept_loss).await?;
     plan.prepare(&settings, &instance).await?;
     write_records(&settings, &snapshot, &plan.records).await?;
-    print(&format!("rebuilt the cluster's keys in etcd; start the agent of {me} first, then the others"))
+    print(&format!("rebuilt the cluster's keys in {STORE}; start the agent of {me} first, then the others"))
 }
 
 /// The timeline number from which a rebuild skips ahead. A rebuild on another member skips equally far, so the archive may already

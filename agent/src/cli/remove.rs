@@ -6,7 +6,7 @@ use super::failure::{Code, Failure};
 use super::former::{self, LastLeader};
 use super::survey::print_contacts;
 use super::terminal::{notify, print_line, prompt};
-use crate::config::pause;
+use crate::config::{STORE, pause};
 use crate::peer::contact::Contacts;
 use crate::store::StoreClient;
 use crate::store::addresses::Addresses;
@@ -19,10 +19,10 @@ pub async fn run(args: &RemoveArgs) -> Result<(), Failure> {
     let keys = former::read_keys(&settings, &snapshot).await?;
     let mut members = former::members(&settings, &snapshot, &keys);
     if members.is_empty() && args.exclude.is_empty() {
-        return Err(Failure::not_done(
-            "etcd names no member of this cluster, so it cannot be verified that they are stopped. Stop them, and confirm \
-             that with --exclude NAME for each; nothing was done",
-        ));
+        return Err(Failure::not_done(format!(
+            "{STORE} names no member of this cluster, so it cannot be verified that they are stopped. Stop them, and confirm \
+             that with --exclude NAME for each; nothing was done"
+        )));
     }
     let require_stopped = |contacts: Contacts| {
         contacts.require_stopped(&args.exclude).map_err(|why| Failure::not_done(why + "; nothing was done"))
@@ -79,7 +79,7 @@ pub async fn run(args: &RemoveArgs) -> Result<(), Failure> {
         members.retain(|name, _| !args.exclude.contains(name));
         announce_restore(&client, &snapshot, &members, last).await?;
     }
-    print_line(&format!("removed cluster {scope} from etcd"))
+    print_line(&format!("removed cluster {scope} from {STORE}"))
 }
 
 async fn announce_restore(

@@ -104,7 +104,7 @@ async fn run(settings: &Settings, ignore_ports: bool, is_wanted: fn(AtStart) -> 
         }
     }
     let client = async { StoreClient::for_command(settings).map_err(|why| anyhow!("etcd3: {why}")) };
-    checks.run("etcd", Stops, client).await;
+    checks.run(settings.store.name(), Stops, client).await;
     checks.run("managed etcd", Later, async { managed::check_host(settings) }).await;
     if !ignore_ports {
         checks.run("etcd ports", Later, async { managed::check_ports(settings) }).await;

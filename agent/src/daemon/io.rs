@@ -3,6 +3,7 @@
 use super::callbacks::Callbacks;
 use super::cluster_mode;
 use super::reload::ConfigChange;
+use crate::config::STORE;
 use crate::config::live::LiveSettings;
 use crate::host::clock::{now, tick};
 use crate::host::tasks::receive;
@@ -208,10 +209,10 @@ impl AgentIo {
         let known = previous.as_deref().and_then(verified);
         if let Some(reason) = self.unreported.replace(verified(node).filter(|reason| known != Some(*reason)))
         {
-            tracing::warn!("needs an operator: {reason}");
+            tracing::warn!("needs an operator: {}", STORE.name_in(&reason.to_string()));
         }
         if !status.is_in_failsafe && self.failsafe_logged.take() && status.is_leader {
-            tracing::info!("etcd confirmed a heartbeat again; failsafe mode ended");
+            tracing::info!("{STORE} confirmed a heartbeat again; failsafe mode ended");
         }
         if self.resuming.get() {
             return;
@@ -293,7 +294,7 @@ impl ExternalIo for AgentIo {
         let message = is_standby
             .then(|| event.standby_cluster_message())
             .flatten()
-            .unwrap_or_else(|| event.to_string());
+            .unwrap_or_else(|| STORE.name_in(&event.to_string()));
         if !self.is_repetition(now, event) {
             telemetry::log_event(event, &message);
             self.failsafe_logged.set(self.failsafe_logged.get() || *event == Event::LivesOnPromises);

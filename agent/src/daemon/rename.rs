@@ -5,7 +5,7 @@
 
 use super::unique_name;
 use super::upgrade::Held;
-use crate::config::Settings;
+use crate::config::{STORE, Settings};
 use crate::host::machine;
 use crate::instance::state_file;
 use crate::store::backend::Backend as _;
@@ -79,7 +79,7 @@ async fn leader_on(client: &StoreClient, machine: MachineId) -> Option<Name> {
 
 async fn transfer(client: &StoreClient, old: &Name, new: &Name, id: DataDirId) -> anyhow::Result<()> {
     let (store, deadline) = (client.strict(), Instant::now() + RENAME_TIMEOUT);
-    tracing::info!("this member was named {old}; renaming it to {new} in etcd");
+    tracing::info!("this member was named {old}; renaming it to {new} in {STORE}");
     loop {
         let error = match Snapshot::read(&store).await {
             Ok(snapshot) => {
@@ -110,7 +110,7 @@ async fn transfer(client: &StoreClient, old: &Name, new: &Name, id: DataDirId) -
             Err(error) => error.to_string(),
         };
         if Instant::now() >= deadline {
-            bail!("etcd is needed for that: {error}");
+            bail!("{STORE} is needed for that: {error}");
         }
         sleep(RETRY_INTERVAL).await;
     }

@@ -5,6 +5,7 @@
 pub mod adopt;
 pub mod archive;
 pub mod clone_source;
+pub mod document;
 pub mod etcd;
 pub mod pooler;
 pub mod quarantine;

@@ -14,12 +14,20 @@ use std::ops::Range;
 /// The seeds whose faults come in bursts. Three in four of their clusters have three hosts, and the others four.
 pub const BURST_SEEDS: Range<u64> = 400_000_000_000..500_000_000_000;
 
+/// The seeds with bursts whose watches also merge updates, as on Consul and ZooKeeper.
+pub const DOCUMENT_SEEDS: Range<u64> = 460_000_000_000..BURST_SEEDS.end;
+
 /// The longest time from the start of a burst to that of its last fault, in milliseconds.
 const BURST_MS: u64 = 12_000;
 
 /// The seed with bursts that a sweep runs after `seed`. One in four has one.
 pub fn burst_seed(seed: u64) -> Option<u64> {
     (seed < WIDE_SEEDS.start && seed.is_multiple_of(4)).then_some(BURST_SEEDS.start + seed / 4)
+}
+
+/// The seed with merged updates that a sweep runs after `seed`. One in eight has one.
+pub fn document_seed(seed: u64) -> Option<u64> {
+    (seed < WIDE_SEEDS.start && seed % 8 == 5).then_some(DOCUMENT_SEEDS.start + seed / 8)
 }
 
 /// The number of hosts, if this seed has bursts.

@@ -3,6 +3,7 @@
 //! The checks only observe the world, so they add no states to the model checker.
 
 mod clone_source;
+mod document;
 mod retry;
 mod routing;
 mod schedule;
@@ -20,6 +21,7 @@ const INTERVAL_US: u64 = 2_000_000;
 #[derive(Clone, Debug)]
 pub(crate) struct Policies {
     clone_source: clone_source::Check,
+    document: document::Check,
     retry: retry::Check,
     routing: routing::Check,
     schedule: schedule::Check,
@@ -34,6 +36,7 @@ impl Policies {
     pub(crate) fn new(seed: u64) -> Policies {
         Policies {
             clone_source: clone_source::Check::default(),
+            document: document::Check::new(seed),
             retry: retry::Check::default(),
             routing: routing::Check::new(seed),
             schedule: schedule::Check::default(),
@@ -61,6 +64,7 @@ impl Policies {
         self.slots.advance(world, rng).map_err(violated("I23", "replication slots"))?;
         self.supervision.advance(world, rng).map_err(violated("I24", "supervision"))?;
         self.schedule.advance(world, rng).map_err(violated("I25", "schedule"))?;
+        self.document.advance().map_err(violated("I47", "document"))?;
         self.retry.advance(world, rng).map_err(violated("I26", "peer requests"))
     }
 }

@@ -15,6 +15,7 @@ mod labels;
 mod left_out;
 mod losses;
 mod lost_address;
+mod merged_updates;
 mod outcome;
 mod phases;
 mod reconfigure;

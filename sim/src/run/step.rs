@@ -33,6 +33,7 @@ impl Run {
                 let fails = self.schedule.fails();
                 self.step(&if fails { Event::LookFails(host) } else { Event::Look(host) });
             }
+            event if self.withhold_update(&event) => {}
             event => self.step(&event),
         }
     }
@@ -43,6 +44,7 @@ impl Run {
     fn probe(&mut self, host: HostId) {
         self.schedule.at(self.world.now + PROBE_US, Event::Contact(host, false));
         self.end_excuses();
+        self.tend_watch(host);
         if self.inquiries.is_some() {
             return self.tend_asker(host);
         }

@@ -11,11 +11,13 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
 use crate::cluster::{Cluster, member_config};
+use crate::host::store;
 use crate::lab::{EtcdOptions, Lab, Options};
 use crate::network::{CLIENT, Host, NODES};
 use crate::patroni::install::Installation;
 use crate::system::command::capture;
 use crate::system::packages;
+use crate::system::stores::Store;
 
 /// A program that manages PostgreSQL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, clap::ValueEnum)]
@@ -94,7 +96,7 @@ impl Setup<'_> {
             eprintln!("cannot raise the priority of the lab's network, so load delays packets: {error:#}");
         }
         for node in &nodes {
-            node.replace_config(self.file(node.host, node.directory())?);
+            node.replace_config(self.file(lab.store(), node.host, node.directory())?);
         }
         let mut version = Command::new(lab.agent());
         if self.system == System::Patroni {
@@ -111,12 +113,13 @@ impl Setup<'_> {
         Ok((cluster, version))
     }
 
-    fn file(&self, host: Host, directory: &Path) -> Result<Value> {
+    fn file(&self, store: Store, host: Host, directory: &Path) -> Result<Value> {
         let mut dcs = self.settings();
         dcs["postgresql"] = json!({ "use_pg_rewind": true, "parameters": self.parameters() });
         let mut file = member_config::common(host, directory)?;
         file["namespace"] = "/service/".into();
-        file["etcd3"] = json!({ "hosts": NODES.map(|node| format!("{}:2379", node.address())) });
+        let (name, section) = store::section(store, &NODES, host);
+        file[name] = section;
         file["bootstrap"] = json!({ "dcs": dcs, "initdb": [{ "encoding": "UTF8" }, { "locale": "C.UTF-8" }, "data-checksums"] });
         file["postgresql"]["pgpass"] = json!(directory.join("postgres/pgpass"));
         if self.uses_init {

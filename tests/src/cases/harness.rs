@@ -4,6 +4,7 @@ pub use crate::cluster::{Cluster, Node, TIMEOUT, member_config};
 pub use crate::lab::backup::{Archive, Tool};
 pub use crate::lab::shell::{Job, Output, Shell, wait_for, wait_until};
 pub use crate::system::processes::{Signal, Target};
+pub use crate::system::stores::Store;
 
 /// One regression case. It fails by returning an error or by panicking.
 #[derive(Clone, Copy, Debug)]
@@ -12,17 +13,24 @@ pub struct Case {
     pub name: &'static str,
     /// Whether the default `cargo verify` runs it.
     pub quick: bool,
+    /// The store that it needs, if it does not use the lab's.
+    pub(super) store: Option<Store>,
     pub(super) run: fn(&Cluster) -> anyhow::Result<()>,
 }
 
 impl Case {
     /// A case for every `cargo verify`.
     pub const fn quick(name: &'static str, run: fn(&Cluster) -> anyhow::Result<()>) -> Case {
-        Case { name, quick: true, run }
+        Case { name, quick: true, store: None, run }
     }
 
     /// A case for `cargo verify --full` only.
     pub const fn full(name: &'static str, run: fn(&Cluster) -> anyhow::Result<()>) -> Case {
-        Case { name, quick: false, run }
+        Case { name, quick: false, store: None, run }
+    }
+
+    /// Runs the case on `store`.
+    pub const fn on(self, store: Store) -> Case {
+        Case { store: Some(store), ..self }
     }
 }

@@ -33,7 +33,11 @@ fn join_conflicts(cluster: &Cluster) -> Result<()> {
     second.configure(json!({ "name": own_name }));
     ensure!(is_alone()?);
 
-    let on_second = Etcd { namespace: cluster.lab().namespace(second.host)?, http: Default::default() };
+    let on_second = Etcd {
+        namespace: cluster.lab().namespace(second.host)?,
+        http: Default::default(),
+        ..cluster.etcd().clone()
+    };
     let other_program = on_second.block_on(async { TcpListener::bind("0.0.0.0:2380") })??;
     second.start()?;
     second.wait_log("primacy.etcd.peer_port")?;

@@ -42,6 +42,7 @@ mod slots;
 mod sql;
 mod standby_cluster;
 mod storage;
+mod stores;
 mod synchronous;
 mod topology;
 mod upgrade;
@@ -79,6 +80,7 @@ pub const AREAS: &[(&str, &[Case])] = &[
     ("procedures", procedures::CASES),
     ("standby-cluster", standby_cluster::CASES),
     ("storage", storage::CASES),
+    ("stores", stores::CASES),
     ("setup", setup::CASES),
     ("sql", sql::CASES),
     ("synchronous", synchronous::CASES),
@@ -132,7 +134,9 @@ pub fn run(cases: &[Case], options: &Options, keep_logs: bool) -> Tally {
     let mut tally = Tally::default();
     for case in cases {
         let start = Instant::now();
-        let result = Cluster::run(case.name, options, keep_logs, case.run);
+        let mut options = options.clone();
+        options.etcd.store = case.store.unwrap_or(options.etcd.store);
+        let result = Cluster::run(case.name, &options, keep_logs, case.run);
         tally.log(case.name, result.map(|()| format!("{:.1} s", start.elapsed().as_secs_f64())));
     }
     tally

@@ -1,4 +1,7 @@
 //! A client for etcd's JSON gateway: reports the members' status, moves the leader, and reads and changes keys.
+//! [`other_stores`] does the same for Consul and ZooKeeper.
+
+mod other_stores;
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -7,10 +10,12 @@ use anyhow::{Context, Result, bail};
 use base64::prelude::{BASE64_STANDARD, Engine as _};
 use serde_json::json;
 
+use self::other_stores::Request;
 use super::http::{self, Http};
 use crate::lab::Lab;
 use crate::lab::shell::{poll, poll_until};
 use crate::network::{CLIENT, Host, NODES, enter};
+use crate::system::stores::Store;
 
 const PORT: u16 = 2379;
 const STATUS_TIMEOUT: Duration = Duration::from_millis(500);
@@ -25,6 +30,10 @@ pub struct Etcd {
     pub namespace: PathBuf,
     /// The HTTP client.
     pub http: Http,
+    /// The store that the lab runs.
+    pub store: Store,
+    /// The name of the lab.
+    pub lab: String,
 }
 
 /// A member's report about itself.
@@ -49,7 +58,12 @@ pub struct Member {
 impl Etcd {
     /// A client on the client host.
     pub fn new(lab: &Lab) -> Result<Etcd> {
-        Ok(Etcd { namespace: lab.namespace(CLIENT)?, http: Http::new(lab) })
+        Ok(Etcd {
+            namespace: lab.namespace(CLIENT)?,
+            http: Http::new(lab),
+            store: lab.store(),
+            lab: lab.name.clone(),
+        })
     }
 
     /// Waits until etcd has a leader, and returns its host.
@@ -84,6 +98,9 @@ impl Etcd {
         if from == to {
             return Ok(());
         }
+        if self.store != Store::Etcd {
+            return self.elect(from, to);
+        }
         let members = self.members()?;
         let target =
             members.iter().find(|member| member.host == to).with_context(|| format!("{to} has no etcd"))?;
@@ -100,6 +117,9 @@ impl Etcd {
 
     /// Deletes all keys with this prefix.
     pub fn delete_prefix(&self, prefix: &str) -> Result<()> {
+        if self.store != Store::Etcd {
+            return self.request(prefix, Request::DeleteAll).map(drop);
+        }
         let response = self.range_request("/v3/kv/deleterange", prefix)?;
         if response.code != 200 { bail!("etcd did not delete {prefix}: {}", response.text) } else { Ok(()) }
     }
@@ -114,6 +134,9 @@ impl Etcd {
 
     /// Returns all keys with this prefix and their values, as text.
     pub fn values(&self, prefix: &str) -> Result<Vec<(String, String)>> {
+        if self.store != Store::Etcd {
+            return self.request(prefix, Request::List);
+        }
         let response = self.range_request("/v3/kv/range", prefix)?;
         let found = response.body["kvs"].as_array().cloned().unwrap_or_default();
         let text = |value: &serde_json::Value| -> Option<String> {
@@ -124,6 +147,9 @@ impl Etcd {
 
     /// Writes a key through the member on `host`.
     pub fn put(&self, host: Host, key: &str, value: &[u8]) -> Result<()> {
+        if self.store != Store::Etcd {
+            return self.request(key, Request::Put(value)).map(drop);
+        }
         let body = json!({ "key": BASE64_STANDARD.encode(key), "value": BASE64_STANDARD.encode(value) });
         let response =
             self.block_on(self.http.call(host, PORT, "/v3/kv/put", Some(&body), Duration::from_secs(5)))??;
@@ -161,6 +187,9 @@ impl Etcd {
 
     /// The members that respond.
     pub fn members(&self) -> Result<Vec<Member>> {
+        if self.store != Store::Etcd {
+            return self.block_on(other_stores::members(self.store));
+        }
         self.block_on(async {
             let mut members = Vec::new();
             for host in NODES {

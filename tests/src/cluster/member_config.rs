@@ -6,8 +6,10 @@ use anyhow::Result;
 use serde_json::{Value, json};
 
 use crate::client::REST_PORT;
+use crate::host::store;
 use crate::network::{CLIENT, Host, SUBNET};
 use crate::system::postgres;
+use crate::system::stores::Store;
 
 /// The name, addresses, directories and roles of `host`, whose files are in `directory`. The caller adds `etcd3` and `bootstrap`.
 ///
@@ -40,10 +42,11 @@ pub fn common(host: Host, directory: &Path) -> Result<Value> {
     }))
 }
 
-/// The file of a member whose etcd runs on the client host.
-pub(super) fn with_client_etcd(host: Host, directory: &Path) -> Result<Value> {
+/// The file of a member whose store runs on the client host.
+pub(super) fn with_client_store(store: Store, host: Host, directory: &Path) -> Result<Value> {
     let mut config = common(host, directory)?;
-    config["etcd3"] = json!({ "hosts": format!("{}:2379", CLIENT.address()) });
+    let (name, section) = store::section(store, &[CLIENT], host);
+    config[name] = if store == Store::Etcd { json!({ "hosts": section["hosts"][0] }) } else { section };
     config["watchdog"] = json!({ "mode": "off" });
     config["bootstrap"] = json!({
         "dcs": { "postgresql": { "use_pg_rewind": true, "parameters": { "shared_buffers": "32MB" } } },

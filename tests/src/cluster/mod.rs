@@ -24,6 +24,7 @@ use crate::network::{CLIENT, Host, NODES};
 use crate::supervisor::protocol::Request;
 use crate::system::paths;
 use crate::system::processes::Target;
+use crate::system::stores::Store;
 
 /// The refusal of a switchover to a standby that is not streaming, as worded by the current and the released agent.
 const NOT_STREAMING: [&str; 2] = ["is not streaming", "doesn't stream"];
@@ -55,13 +56,20 @@ impl Cluster {
         cluster.lab.power(CLIENT, true)?;
         for node in &cluster.nodes {
             cluster.lab.power_on_idle(node.host)?;
-            node.replace_config(member_config::with_client_etcd(node.host, node.directory())?);
+            node.replace_config(member_config::with_client_store(
+                options.etcd.store,
+                node.host,
+                node.directory(),
+            )?);
             node.install_tested_agent()?;
         }
         for (key, value) in &options.dynamic {
             cluster.dcs(json!({ key: serde_json::from_str(value).unwrap_or_else(|_| json!(value)) }));
         }
-        wait_until("etcd is up", TIMEOUT, || cluster.etcdctl(&["get", "/"]).map(|_| true))?;
+        wait_until("the store is up", TIMEOUT, || match options.etcd.store {
+            Store::Etcd => cluster.etcdctl(&["get", "/"]).map(|_| true),
+            _ => cluster.etcd.values("/service").map(|_| true),
+        })?;
         Ok(cluster)
     }
 

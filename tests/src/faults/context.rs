@@ -15,8 +15,8 @@ use crate::network::{Action, Host, NODES, Peer, Rule};
 use crate::system::processes::{Signal, Target};
 use crate::system::time::Timestamp;
 
-/// etcd's client and peer ports.
-pub const ETCD_PORTS: [u16; 2] = [2379, 2380];
+/// The store's client and peer ports.
+pub const ETCD_PORTS: [u16; 3] = [2379, 2380, 2381];
 
 /// The port of PostgreSQL.
 const POSTGRES_PORT: u16 = 5432;

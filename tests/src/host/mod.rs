@@ -8,6 +8,7 @@ pub mod init;
 pub mod managed_etcd;
 mod service;
 pub mod settings;
+pub mod store;
 pub mod volume;
 
 pub use service::{InitCommand, Service, Unit};

@@ -8,8 +8,10 @@ use anyhow::{Context, Result};
 
 use super::managed_etcd::{self, ManagedEtcd};
 use super::service::{Service, Unit};
+use super::store;
 use crate::network::{CLIENT, Host, NODES, SUBNET};
 use crate::system::paths;
+use crate::system::stores::Store;
 
 /// The settings of all hosts of a lab.
 #[derive(Clone, Debug)]
@@ -40,6 +42,10 @@ impl Settings {
             [("", "root"), ("etcd", etcd_user()), ("postgres", "postgres"), ("run", "postgres")]
         {
             owned_directory(&directory.join(name), owner)?;
+        }
+        if store::of(&self.root) == Store::ZooKeeper {
+            store::server(&self.root, host).configure_zookeeper("")?;
+            owned_directory(&directory.join("etcd/data"), etcd_user())?;
         }
         if let Some(etcd) = self.managed_etcd(host) {
             etcd.install()?;
@@ -75,7 +81,7 @@ impl Settings {
     pub fn unit(&self, host: Host, service: Service, cgroup: Option<&Path>) -> Unit {
         let directory = self.directory(host);
         let (user, command, log) = match service {
-            Service::Etcd => (etcd_user(), self.etcd_command(host), "etcd.log"),
+            Service::Etcd => (etcd_user(), self.store_command(host), "etcd.log"),
             Service::Agent => ("postgres", self.agent_command(host), "agent.log"),
         };
         let home = directory.join("postgres").display().to_string();
@@ -99,6 +105,14 @@ impl Settings {
             Some(self.directory(host).join("primacy")).filter(|host_specific| host_specific.exists());
         let program = host_specific.unwrap_or_else(|| self.root.join("bin/primacy")).display().to_string();
         vec![program, "agent".into(), self.agent_file(host).display().to_string()]
+    }
+
+    fn store_command(&self, host: Host) -> Vec<String> {
+        match store::of(&self.root) {
+            Store::Etcd => self.etcd_command(host),
+            Store::Consul => store::server(&self.root, host).consul_command(""),
+            Store::ZooKeeper => store::server(&self.root, host).zookeeper_command(),
+        }
     }
 
     fn etcd_command(&self, host: Host) -> Vec<String> {
@@ -128,6 +142,7 @@ impl Settings {
     fn agent_yaml(&self, host: Host) -> String {
         let (address, directory) = (host.address(), self.directory(host).display().to_string());
         let managed = self.managed_etcd(host).map(|etcd| format!("primacy:\n  etcd: {}\n", etcd.section()));
+        let (section, store) = store::section(store::of(&self.root), &NODES, host);
         let dynamic: String =
             self.dynamic.iter().map(|(key, value)| format!("    {key}: {value}\n")).collect();
         format!(
@@ -137,8 +152,7 @@ name: {host}
 restapi:
   listen: {address}:8008
   connect_address: {address}:8008
-etcd3:
-  hosts: [{endpoints}]
+{section}: {store}
 {managed}bootstrap:
   dcs:
 {dynamic}    postgresql:
@@ -169,7 +183,6 @@ postgresql:
     max_connections: 60
     log_line_prefix: '%m [%p] '
 ",
-            endpoints = ManagedEtcd::endpoints().join(", "),
             managed = managed.unwrap_or_default(),
             programs = self.postgres_programs.display(),
         )

@@ -5,10 +5,14 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result};
 
 use crate::system::paths;
+use crate::system::stores::Store;
 
 /// How a lab runs etcd.
 #[derive(Clone, Debug, Default, clap::Args)]
 pub struct EtcdOptions {
+    /// The store to run in place of etcd. Cases for a store choose it themselves.
+    #[arg(long, global = true, default_value = "etcd", conflicts_with_all = ["is_managed", "uses_init"])]
+    pub store: Store,
     /// Lets each host's agent run etcd, instead of the host's service manager. Cases choose for themselves.
     #[arg(long = "managed-etcd", global = true)]
     pub is_managed: bool,

@@ -14,12 +14,13 @@ use anyhow::{Context, Result, anyhow, bail};
 use super::etcd_options::EtcdOptions;
 use super::provision;
 use crate::host::managed_etcd::{self, ManagedEtcd};
-use crate::host::{Service, init};
+use crate::host::{Service, init, store};
 use crate::network::{CLIENT, Host, NODES, Rule};
 use crate::supervisor::protocol::{HostStatus, Reply, Request, Status};
 use crate::supervisor::{self, cleanup};
 use crate::system::command::{can_sudo, is_root};
 use crate::system::processes::{Signal, Target};
+use crate::system::stores::Store;
 use crate::system::time::Timestamp;
 use crate::system::{paths, postgres, released};
 
@@ -89,6 +90,7 @@ impl Lab {
         let root = paths::lab_dir(&options.name);
         install_programs(&root, &options.agent)?;
         options.etcd.install(&root.join("bin"))?;
+        store::choose(&root, options.etcd.store)?;
         if options.etcd.is_managed {
             managed_etcd::enable(&root, options.etcd.uses_init)?;
         }
@@ -110,6 +112,11 @@ impl Lab {
             self.managed_etcd(NODES[0]).allow_bootstrap()?;
         }
         Ok(self)
+    }
+
+    /// The store that the hosts run.
+    pub fn store(&self) -> Store {
+        store::of(&paths::lab_dir(&self.name))
     }
 
     /// Whether the lab was started with managed etcd.

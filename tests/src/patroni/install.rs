@@ -13,8 +13,12 @@ use crate::system::command::capture;
 use crate::system::packages::{self, Requirement};
 use crate::system::paths;
 
-const PACKAGES: [&str; 4] =
-    ["patroni[etcd3]==4.1.*", "psycopg2-binary", "check-patroni==2.2.*", "prometheus-client==0.21.*"];
+const PACKAGES: [&str; 4] = [
+    "patroni[etcd3,consul,zookeeper]==4.1.*",
+    "psycopg2-binary",
+    "check-patroni==2.2.*",
+    "prometheus-client==0.21.*",
+];
 
 /// Installs the packages into `target/tools` unless they are there, and returns that directory.
 pub(crate) fn python_tools() -> Result<PathBuf> {

@@ -16,9 +16,17 @@ pub struct ClientOptions {
     pub insecure: bool,
 }
 
-/// patronictl's `[etcd3://][HOST][:PORT][/NAMESPACE]`.
+impl ClientOptions {
+    /// Whether the store's address comes from these options.
+    pub(super) fn names_store(&self, is_client_file: bool) -> bool {
+        is_client_file && (self.store.is_some() || self.store_variable.is_some())
+    }
+}
+
+/// patronictl's `[STORE://][HOST][:PORT][/NAMESPACE]`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StoreUrl {
+    scheme: String,
     host: String,
     namespace: Option<String>,
 }
@@ -28,19 +36,25 @@ impl FromStr for StoreUrl {
 
     fn from_str(text: &str) -> Result<StoreUrl, String> {
         let (scheme, rest) = text.split_once("://").unwrap_or(("etcd3", text));
-        if !["etcd", "etcd3"].contains(&scheme) {
-            return Err(format!("{scheme} is not supported as a store; use etcd3://HOST:PORT/NAMESPACE"));
+        if !["etcd", "etcd3", "consul", "zookeeper"].contains(&scheme) {
+            return Err(format!(
+                "{scheme} is not supported as a store; use etcd3://, consul:// or zookeeper://HOST:PORT/NAMESPACE"
+            ));
         }
         let (host, namespace) = rest.split_once('/').unwrap_or((rest, ""));
         let default = if host.is_empty() || host.starts_with(':') { "localhost" } else { "" };
         let namespace = Some(namespace.to_owned()).filter(|namespace| !namespace.is_empty());
-        Ok(StoreUrl { host: format!("{default}{host}"), namespace })
+        Ok(StoreUrl { scheme: scheme.to_owned(), host: format!("{default}{host}"), namespace })
     }
 }
 
 /// Applies the options, and returns whether `file` is a client configuration. Such a file gets placeholders for the keys
 /// that only a member has; [`Settings::client_only`](super::Settings::client_only) keeps commands from using them.
-pub(super) fn apply(file: &mut raw::File, options: &ClientOptions) -> Result<bool, String> {
+pub(super) fn apply(
+    file: &mut raw::File,
+    stores: &mut raw::Stores,
+    options: &ClientOptions,
+) -> Result<bool, String> {
     if options.insecure {
         file.ctl.insecure = Some(true);
     }
@@ -52,8 +66,12 @@ pub(super) fn apply(file: &mut raw::File, options: &ClientOptions) -> Result<boo
     let from_variable = || options.store_variable.as_deref().map(StoreUrl::from_str).transpose();
     let store = options.store.clone().map_or_else(from_variable, |store| Ok(Some(store)));
     if let Some(store) = store.map_err(|why| format!("DCS_URL: {why}"))? {
-        file.etcd = raw::Etcd::default();
-        file.etcd3 = raw::Etcd { host: Some(store.host), ..raw::Etcd::default() };
+        (file.etcd, file.etcd3, *stores) = Default::default();
+        match store.scheme.as_str() {
+            "consul" => stores.consul.host = Some(store.host),
+            "zookeeper" => stores.zookeeper.hosts = Some(raw::OneOrMany::One(store.host)),
+            _ => file.etcd3.host = Some(store.host),
+        }
         file.namespace = store.namespace.or(file.namespace.take());
     }
     file.scope = options.scope.clone().or(file.scope.take());
@@ -110,6 +128,8 @@ mod tests {
         for (url, endpoint, prefix) in [
             ("etcd3://b:2/my/space", "b:2", "/my/space/shop/"),
             ("etcd://:2399/", "localhost:2399", "/service/shop/"),
+            ("consul://b", "b:8500", "/service/shop/"),
+            ("zookeeper://b/space", "b:2181", "/space/shop/"),
             ("[::1]", "[::1]:2379", "/service/shop/"),
         ] {
             let options = ClientOptions { store: Some(url.parse().expect(url)), ..ClientOptions::default() };
@@ -119,8 +139,6 @@ mod tests {
                 (endpoint, prefix, None)
             );
         }
-        assert!(
-            "consul://a".parse::<StoreUrl>().is_err_and(|why| why.starts_with("consul is not supported"))
-        );
+        assert!("raft://a".parse::<StoreUrl>().is_err_and(|why| why.starts_with("raft is not supported")));
     }
 }

@@ -2,7 +2,7 @@
 
 use super::known::{self, Key};
 use super::programs::RENAMED;
-use super::raw::{Etcd, File, OneOrMany};
+use super::raw::{Etcd, File, OneOrMany, Stores};
 use super::yaml::read;
 use serde_json::Value;
 use std::any::Any;
@@ -25,12 +25,13 @@ pub(super) struct Applied {
     pub ignored: Vec<String>,
 }
 
-/// Overrides keys of `file` with the variables. Empty variables are ignored.
+/// Overrides keys of `file` and `stores` with the variables. Empty variables are ignored.
 ///
 /// # Errors
 /// Lists each variable with an invalid value.
 pub(super) fn apply(
     file: &mut File,
+    stores: &mut Stores,
     variables: impl Iterator<Item = (OsString, OsString)>,
 ) -> Result<Applied, Vec<String>> {
     let readable =
@@ -49,8 +50,9 @@ pub(super) fn apply(
                 if key != "LOGLEVEL"
                     || ["DEBUG", "INFO", "WARNING", "ERROR", "CRITICAL"].contains(&value.as_str())
                 {
-                    errors
-                        .extend(set(file, declared, value).err().map(|it| format!("{name}: expected {it}")));
+                    errors.extend(
+                        set(file, stores, declared, value).err().map(|it| format!("{name}: expected {it}")),
+                    );
                 }
             } else if !rename_program(file, key, value) {
                 applied.ignored.push(name.clone());
@@ -70,7 +72,11 @@ fn key_of(variable: &str) -> Option<&'static Key> {
 }
 
 /// Parses `text` according to the type of `key`. The error describes the expected value.
-fn set(file: &mut File, key: &Key, text: &str) -> Result<(), &'static str> {
+fn set(file: &mut File, stores: &mut Stores, key: &Key, text: &str) -> Result<(), &'static str> {
+    if let Some(field) = known::store_field(stores, &key.path()) {
+        // Kubernetes sets such a `PATRONI_CONSUL_PORT` for a service named `patroni-consul`.
+        return if text.starts_with("tcp://") { Ok(()) } else { set_field(field, key, text) };
+    }
     let etcd = known::field(file, &key.section).and_then(|section| section.downcast_mut::<Etcd>());
     match (etcd, key.name) {
         (Some(etcd), "host" | "hosts") => etcd.without_hosts().host = Some(unquoted(text)),
@@ -95,7 +101,7 @@ fn set_field(field: &mut dyn Any, key: &Key, text: &str) -> Result<(), &'static 
     } else if let Some(field) = field.downcast_mut::<Value>() {
         *field = match key.path().as_str() {
             "log.format" => log_format(text),
-            "log.static_fields" | "log.loggers" => entries(text, field),
+            "log.static_fields" | "log.loggers" | "zookeeper.set_acls" => entries(text, field),
             _ => text.into(),
         };
     } else {
@@ -208,7 +214,9 @@ postgresql: {listen: '127.0.0.1:5432', data_dir: /data}
             let Some(variable) = key.variable() else { continue };
             assert_eq!(key_of(&variable).map(Key::path), Some(key.path()));
             assert!(
-                ["1", "a: b"].iter().any(|text| set(&mut File::default(), key, text).is_ok()),
+                ["1", "a: b"]
+                    .iter()
+                    .any(|text| set(&mut File::default(), &mut Stores::default(), key, text).is_ok()),
                 "{variable}"
             );
         }

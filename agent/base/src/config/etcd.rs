@@ -5,52 +5,8 @@ use super::errors::Errors;
 use super::lenient::Notes;
 use super::managed_etcd::ManagedEtcd;
 use super::raw;
+use super::store::{Srv, StoreKind, StoreSettings, StoreUser};
 use primacy_tls::{Client, Files, Secret, ServerVerification};
-
-/// How to connect to the store.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct StoreSettings {
-    /// The store's members, as `host:port`.
-    pub endpoints: Vec<String>,
-    /// Whether to ask the store for further members. It is false behind a proxy.
-    pub discover_members: bool,
-    /// The TLS client; `None` for unencrypted connections.
-    pub tls: Option<Client>,
-    /// The credentials, if the store requires authentication.
-    pub user: Option<StoreUser>,
-    /// Whether the section is `etcd` instead of `etcd3`, so that Patroni would keep this cluster in the v2 keyspace.
-    pub patroni_uses_v2: bool,
-    /// The TLS client for the v2 API, which uses HTTP/1.1.
-    pub v2_tls: Option<Client>,
-    /// The files of `tls`.
-    pub tls_files: Option<Files>,
-    /// The etcd member that the agent runs on this host, if any.
-    pub managed: Option<ManagedEtcd>,
-    /// The DNS records that name further members. `endpoints` may then be empty.
-    pub srv: Option<Srv>,
-}
-
-/// The DNS SRV records of the store.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Srv {
-    /// The domain below which the records are.
-    pub domain: String,
-    /// The suffix of the service name, without its hyphen.
-    pub suffix: Option<String>,
-    /// Whether the members use TLS; `None` if the records decide.
-    pub tls: Option<bool>,
-    /// The certificate files in case they do.
-    pub files: Files,
-}
-
-/// A user of the store.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct StoreUser {
-    /// The user name.
-    pub name: String,
-    /// The password, hidden from debug output.
-    pub password: Secret,
-}
 
 /// Reads `etcd3`, or `etcd` if only that section has hosts. The agent uses API v3 in both cases.
 pub(super) fn config(
@@ -68,7 +24,7 @@ pub(super) fn config(
     let hosts = given.hosts();
     let records = srv_records(section, &given, managed.is_some(), notes);
     if hosts.is_empty() && records.is_none() {
-        errors.push("etcd3.hosts: missing; list at least one etcd member as host:port");
+        errors.push("etcd3.hosts: missing; list at least one etcd member as host:port, or configure consul or zookeeper");
     }
     let https = |host: &String| host.trim().starts_with("https://");
     let discover_members = given.proxy.is_none() && !given.use_proxies();
@@ -85,7 +41,8 @@ pub(super) fn config(
     if encrypted && hosts.iter().any(|host| host.contains("http://")) {
         errors.push(format!("{section}.hosts: mixes http and https; use the same scheme for all hosts"));
     }
-    let endpoints = hosts.iter().map(|host| endpoint(section, host, errors)).collect();
+    let endpoints =
+        hosts.iter().map(|host| endpoint(&format!("{section}.hosts"), host, 2379, errors)).collect();
     let some = |text: Option<String>| text.filter(|text| !text.is_empty());
     let user = match (some(given.username), some(given.password)) {
         (Some(name), Some(password)) => Some(StoreUser { name, password: Secret(password) }),
@@ -114,6 +71,7 @@ pub(super) fn config(
     let tls = encrypted.then(|| Client::new(files, ServerVerification::Names, "h2"));
     let tls = tls.and_then(|tls| tls.map_err(|error| errors.push(format!("{section}: TLS: {error}"))).ok());
     StoreSettings {
+        kind: StoreKind::Etcd,
         endpoints,
         discover_members,
         tls,
@@ -152,14 +110,14 @@ fn srv_records(
 }
 
 /// Normalizes a host to `host:port`. Credentials and paths are rejected.
-fn endpoint(section: &str, host: &str, errors: &mut Errors) -> String {
+pub(super) fn endpoint(key: &str, host: &str, default_port: u16, errors: &mut Errors) -> String {
     let text = host.trim().trim_start_matches("https://");
-    let endpoint = parse_address(text, 2379).map(|address| address.to_string()).unwrap_or_default();
+    let endpoint = parse_address(text, default_port).map(|address| address.to_string()).unwrap_or_default();
     if !endpoint.parse::<Endpoint>().is_ok_and(|parsed| parsed.to_string() == endpoint) {
         // Do not quote a host that contains `@` in the message: the part before it may be a password.
         let found =
             if text.contains('@') { "a URL with credentials".to_owned() } else { format!("{text:?}") };
-        errors.push(format!("{section}.hosts: expected host:port, found {found}"));
+        errors.push(format!("{key}: expected host:port, found {found}"));
     }
     endpoint
 }

@@ -5,6 +5,7 @@ mod address;
 mod allowlist;
 mod client;
 mod commands;
+mod consul;
 mod environment;
 mod etcd;
 pub mod hba;
@@ -33,17 +34,22 @@ mod slots;
 mod source;
 mod standby_cluster;
 mod storage;
+mod store;
+mod store_choice;
+mod store_name;
+#[cfg(test)]
+mod store_tests;
 #[cfg(test)]
 mod tests;
 pub mod unsupported;
 mod watchdog;
+mod zookeeper;
 
 use primacy_config::{core_config, errors, files, known, parsed, raw, section, time, timing, unknown, yaml};
 
 pub use address::{Address, Endpoint};
 pub use allowlist::Allowlist;
 pub use client::{ClientOptions, StoreUrl};
-pub use etcd::{Srv, StoreSettings};
 pub use files::is_yaml;
 pub use log::{Log, LogFiles};
 pub use managed_etcd::ManagedEtcd;
@@ -60,6 +66,8 @@ pub use section::{Section, changed, patch};
 pub use settings::{Settings, refuse};
 pub use source::{DEFAULT_PATH, Source};
 pub use standby_cluster::StandbyCluster;
+pub use store::{Consul, ConsulService, Permission, Srv, StoreKind, StoreSettings, ZooKeeper};
+pub use store_name::STORE;
 pub use time::{parse_duration, parse_future_time, parse_time};
 pub use timing::TTL_SECONDS;
 pub use unknown::{KeyWarning, similar};

@@ -6,13 +6,15 @@ use std::collections::BTreeSet;
 const PAGE: &str = include_str!("../../../../docs/reference/configuration.md");
 
 /// The headings above the tables of keys, and the prefix of their keys.
-const TABLES: [(&str, &str); 10] = [
+const TABLES: [(&str, &str); 12] = [
     ("Member", ""),
     ("Dynamic configuration", "bootstrap.dcs."),
     ("`bootstrap`", "bootstrap."),
     ("`postgresql`", "postgresql."),
     ("`restapi` and `ctl`", ""),
     ("`etcd3`", "etcd3."),
+    ("`consul`", "consul."),
+    ("`zookeeper`", "zookeeper."),
     ("`tags`", "tags."),
     ("`primacy`", "primacy."),
     ("`primacy.etcd`", "primacy.etcd."),

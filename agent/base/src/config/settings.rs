@@ -4,7 +4,6 @@ use super::address::Endpoint;
 use super::client::{self, ClientOptions};
 use super::commands::{self, CallbackCommands};
 use super::errors::{Errors, Invalid};
-use super::etcd::{self, StoreSettings};
 use super::lenient::Notes;
 use super::log::{self, Log};
 use super::methods::{self, Method, Methods};
@@ -17,11 +16,12 @@ use super::rest::{self, Rest};
 use super::section::Section;
 use super::slots::{self, Slots};
 use super::standby_cluster::StandbyCluster;
+use super::store::StoreSettings;
 use super::time::{DURATION_SYNTAX, parse_duration};
 use super::unknown::KeyWarning;
 use super::unsupported::{self, Prevents, Unsupported};
 use super::watchdog::{self, WatchdogPolicy};
-use super::{core_config, environment, literals, managed_etcd, passwords, raw, storage};
+use super::{core_config, environment, etcd, literals, managed_etcd, passwords, raw, storage, store_choice};
 use primacy_core::{Config, Name, Options, Span};
 use primacy_guard::watchdog::WatchdogConfig;
 use primacy_postgres::RetentionPolicy;
@@ -176,11 +176,13 @@ impl Settings {
             Parsed::read(yaml, dynamic)?;
         let in_file = unsupported::in_dynamic(&written["bootstrap"]["dcs"]);
         let misspelled = unsupported::misspelled(&unknown_as_written);
-        let applied = environment::apply(&mut file, variables).map_err(Invalid)?;
+        let mut stores: raw::Stores = super::yaml::read(if written == json!({}) { "{}" } else { yaml })?;
+        let applied = environment::apply(&mut file, &mut stores, variables).map_err(Invalid)?;
         let alternative =
             passwords::apply(&mut file, command.is_some(), &mut ignored).map_err(Invalid::one)?;
-        let client_only =
-            command.map_or(Ok(false), |it| client::apply(&mut file, it)).map_err(Invalid::one)?;
+        let client_only = command
+            .map_or(Ok(false), |it| client::apply(&mut file, &mut stores, it))
+            .map_err(Invalid::one)?;
         let mut unsupported = unsupported::in_document(&document);
         unsupported.extend(applied.ignored.iter().filter_map(|name| unsupported::in_variable(name)));
         // An unsupported key in the file's `bootstrap.dcs` prevents a bootstrap even if the dynamic
@@ -193,19 +195,25 @@ impl Settings {
             }
         }
         ignored.extend(applied.ignored);
-        let mut settings = build(file, &document, ignored).map_err(|Invalid(mut errors)| {
-            let joining = unsupported.iter().filter(|key| key.prevents == Prevents::Joining);
-            errors.splice(..0, joining.map(ToString::to_string));
-            // A misspelled key may be the reason why another one is missing.
-            errors.extend(unknown.iter().filter(|key| key.is_mistake).map(ToString::to_string));
-            if !applied.used.is_empty() {
-                errors.push(format!(
-                    "(these environment variables override the file: {})",
-                    applied.used.join(", ")
-                ));
-            }
-            Invalid(errors)
-        })?;
+        let mut errors = Errors::default();
+        // An address from the command line replaces the file's sections.
+        let sections =
+            if command.is_some_and(|it| it.names_store(client_only)) { &Value::Null } else { &document };
+        let store = store_choice::other_than_etcd(&file, stores, sections, &mut unsupported, &mut errors);
+        let mut settings =
+            build(file, store, &document, ignored, errors).map_err(|Invalid(mut errors)| {
+                let joining = unsupported.iter().filter(|key| key.prevents == Prevents::Joining);
+                errors.splice(..0, joining.map(ToString::to_string));
+                // A misspelled key may be the reason why another one is missing.
+                errors.extend(unknown.iter().filter(|key| key.is_mistake).map(ToString::to_string));
+                if !applied.used.is_empty() {
+                    errors.push(format!(
+                        "(these environment variables override the file: {})",
+                        applied.used.join(", ")
+                    ));
+                }
+                Invalid(errors)
+            })?;
         settings.rest.complete(&document["restapi"], alternative);
         settings.unknown = unknown;
         settings.proxy.require_source(&document, &settings.postgres.connect);
@@ -218,15 +226,23 @@ impl Settings {
     }
 }
 
-fn build(mut file: raw::File, document: &Value, mut ignored: Vec<String>) -> Result<Settings, Invalid> {
-    let (mut errors, mut notes) = (Errors::default(), Notes::default());
+/// `store` is `None` for etcd.
+fn build(
+    mut file: raw::File,
+    store: Option<StoreSettings>,
+    document: &Value,
+    mut ignored: Vec<String>,
+    mut errors: Errors,
+) -> Result<Settings, Invalid> {
+    let mut notes = Notes::default();
     let managed = managed_etcd::prepare(&mut file, document, &mut errors);
     let callbacks = commands::config(&file, &mut errors);
     let (scope, name) = scope_and_name(&file, &mut errors);
     let prefix = prefix(file.namespace(), &scope);
     let core = core_config::config(&name, &file, &mut errors);
     let rest = rest::config(file.restapi, file.ctl, &mut errors, &mut notes);
-    let store = etcd::config(file.etcd3, file.etcd, managed, &mut errors, &mut notes);
+    let store =
+        store.unwrap_or_else(|| etcd::config(file.etcd3, file.etcd, managed, &mut errors, &mut notes));
     let loop_wait = file.bootstrap.dcs.loop_wait().max(1);
     let sections = [&file.postgresql.basebackup, &file.bootstrap.dcs.postgresql.basebackup];
     let basebackup = basebackup_options(sections, &mut ignored);
@@ -291,7 +307,7 @@ fn build(mut file: raw::File, document: &Value, mut ignored: Vec<String>) -> Res
 fn scope_and_name(file: &raw::File, errors: &mut Errors) -> (String, String) {
     let scope = errors.required("scope", file.scope.clone());
     if scope.contains('/') {
-        errors.push("scope: must not contain a slash, because it is part of the etcd keys");
+        errors.push("scope: must not contain a slash, because it is part of the keys in the store");
     }
     let name = member_name(file, errors);
     if name.eq_ignore_ascii_case(primacy_postgres::PLACEHOLDER_STANDBY) {

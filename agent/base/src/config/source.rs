@@ -68,7 +68,8 @@ impl Source {
     /// Names the source, followed by one line for each error.
     pub fn read(&self, dynamic: Option<&Section>) -> Result<(Settings, Value), String> {
         let parse = |text: &str, variables: Vec<_>| {
-            Settings::read_for(text, dynamic, variables.into_iter(), self.command.as_ref())
+            let read = Settings::read_for(text, dynamic, variables.into_iter(), self.command.as_ref());
+            read.inspect(|(settings, _)| super::STORE.set(settings.store.name()))
         };
         if let Some(path) = &self.path {
             let text = self.text.clone().map_or_else(|| text_at(path), Ok)?;

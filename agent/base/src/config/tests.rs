@@ -1,7 +1,7 @@
 use super::address::parse_address;
 use super::errors::Invalid;
-use super::etcd::StoreUser;
 use super::parsed::is_member_name;
+use super::store::StoreUser;
 use super::yaml::read;
 use super::*;
 use primacy_core::Span;
@@ -217,7 +217,7 @@ fn errors_name_their_key() {
         (
             "scope: batman",
             "scope: bat/man",
-            "scope: must not contain a slash, because it is part of the etcd keys",
+            "scope: must not contain a slash, because it is part of the keys in the store",
         ),
         (
             "  hosts: 127.0.0.1:2379,127.0.0.1:22379",
@@ -824,6 +824,6 @@ fn keys_that_decide_the_data_are_found_in_each_source() {
     assert!(keys("consul:", "{standby_cluster: {host: ''}}", "PATRONI_CONSUL_SERVICE_HOST").is_empty());
     assert_eq!(
         keys("citus: {group: 0}", "{standby_cluster: {port: 1}}", "PATRONI_ZOOKEEPER_HOSTS"),
-        ["citus", "PATRONI_ZOOKEEPER_HOSTS"]
+        ["citus", "zookeeper"]
     );
 }

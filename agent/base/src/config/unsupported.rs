@@ -36,8 +36,12 @@ fn found(key: impl Into<String>, prevents: Prevents, reason: impl Into<String>) 
     Unsupported { key: key.into(), prevents, reason: reason.into() }
 }
 
+pub(super) fn prevents_joining(key: &str, reason: String) -> Unsupported {
+    found(key, Prevents::Joining, reason)
+}
+
 /// Whether a value has content. Templates often leave a key, or all keys of a section, empty.
-fn is_set(value: &Value) -> bool {
+pub(super) fn is_set(value: &Value) -> bool {
     match value {
         Value::Null | Value::Bool(false) => false,
         Value::String(text) => !text.is_empty(),
@@ -106,7 +110,7 @@ pub(super) fn in_variable(variable: &str) -> Option<Unsupported> {
     let lowercase = variable.to_ascii_lowercase();
     let (name, key) = lowercase.split_once('_')?.1.split_once('_')?;
     // Variables with `SERVICE` or `PORT` in their name are not settings: Kubernetes sets them for each
-    // service, for example for one named `patroni-consul`.
+    // service, for example for one named `patroni-raft`.
     if key.split('_').any(|word| ["service", "port"].contains(&word)) {
         return None;
     }

@@ -1,5 +1,7 @@
 //! Keeps `list` and `doctor` from recommending a command that cannot work in the cluster's present state.
 
+use crate::config::STORE;
+
 /// The commands that need a primary, and etcd too.
 const NEED_PRIMARY: &[&str] = &["switchover", "reinit", "restart --rolling"];
 
@@ -33,10 +35,13 @@ impl Available {
         let (commands, first) = match self {
             Available { etcd: false, .. } => (
                 [NEED_PRIMARY, NEED_ETCD].concat(),
-                "restore etcd before any other step (docs/operations/runbook.md, \"etcd has no quorum\")",
+                match STORE.get() {
+                    "etcd" => "restore etcd before any other step (docs/operations/runbook.md, \"etcd has no quorum\")".to_owned(),
+                    name => format!("restore {name} before any other step"),
+                },
             ),
             Available { primary: false, .. } => {
-                (NEED_PRIMARY.to_vec(), "check again when the cluster has a primary")
+                (NEED_PRIMARY.to_vec(), "check again when the cluster has a primary".to_owned())
             }
             Available { .. } => return text.to_owned(),
         };
@@ -45,7 +50,7 @@ impl Available {
         };
         match ["; ", ". "].iter().filter_map(|end| text[..at].rfind(end)).max() {
             Some(end) => format!("{}; {first}", &text[..end]),
-            None => first.to_owned(),
+            None => first,
         }
     }
 }

@@ -21,6 +21,7 @@ pub mod wait_reason;
 
 pub use topic::{Shared, Topic};
 
+use crate::config::STORE;
 use crate::status::archive::ArchiveStatus;
 use crate::status::events::Events;
 use crate::status::progress::ProgressReport;
@@ -238,7 +239,7 @@ impl Overview {
     /// The reason why this member needs an operator, with the remedy.
     pub fn needs_operator(&self) -> Option<String> {
         let reason = self.node.as_deref().and_then(Node::needs_operator);
-        reason.map(|reason| reason.to_string()).or_else(|| self.kept_wal.commits.clone())
+        reason.map(|reason| STORE.name_in(&reason.to_string())).or_else(|| self.kept_wal.commits.clone())
     }
 
     /// Whether this member needs an operator and has a database, even a damaged one or one of another major version.

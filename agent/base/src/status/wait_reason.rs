@@ -1,5 +1,6 @@
 //! Explains to operators why a member is blocked, and how to unblock it.
 
+use crate::config::STORE;
 use primacy_core::status::Blocked;
 use primacy_core::{Name, Node, Time};
 
@@ -12,12 +13,11 @@ pub fn wait_reason(node: &Node, now: Time, prefix: &str) -> Option<String> {
             if node.is_primary(now) { "commits" } else { "clients" }
         ),
         // The cached records are outdated, and no command can change them.
-        _ if node.is_store_stale() => "this member cannot read from etcd, and no leader can be elected without it. Start \
-             the etcd members that are down, or restore the connection; `primacy doctor` shows their state"
-            .to_owned(),
+        _ if node.is_store_stale() => format!("this member cannot read from {STORE}, and no leader can be elected without it. Start \
+             the {STORE} members that are down, or restore the connection; `primacy doctor` shows their state"),
         Blocked::QuorumRecordMissing => format!(
             "needs an operator: there is no leader, and no election is possible because {prefix}primacy/rule is missing \
-             from etcd. Stop all agents, run `primacy rebuild-store` on the member with the most WAL, and start them again"
+             from {STORE}. Stop all agents, run `primacy rebuild-store` on the member with the most WAL, and start them again"
         ),
         Blocked::NoLeader { last_leader, .. } if last_leader == node.config().me && has_other_data_dir(node) =>
             "there is no leader; this member has led last, but with another data directory. Stop the agent and put that directory \

@@ -10,7 +10,7 @@ use std::io::{self, Write};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock, PoisonError};
 use std::time::Duration;
 use tracing::Dispatch;
-use tracing_subscriber::filter::Targets;
+use tracing_subscriber::filter::{LevelFilter, Targets};
 use tracing_subscriber::fmt::format::JsonFields;
 use tracing_subscriber::layer::SubscriberExt;
 use tracing_subscriber::{Registry, fmt, registry, reload};
@@ -92,7 +92,9 @@ impl Logger {
 fn levels(log: &Log) -> Targets {
     let paths =
         |(name, level): &(String, _)| super::target::paths(name).into_iter().zip(std::iter::repeat(*level));
-    Targets::new().with_default(log.level).with_targets(log.modules.iter().flat_map(paths))
+    // The ZooKeeper client logs each attempt to connect.
+    let defaults = Targets::new().with_default(log.level).with_target("zookeeper_client", LevelFilter::OFF);
+    defaults.with_targets(log.modules.iter().flat_map(paths))
 }
 
 /// The log's present destination.

@@ -2,7 +2,7 @@
 
 use super::datadir::state_file;
 use super::{adapter, convert};
-use crate::config::{Settings, pause};
+use crate::config::{STORE, Settings, pause};
 use crate::host::directories;
 use crate::host::files::if_exists;
 use crate::store::backend::Backend;
@@ -123,12 +123,12 @@ fn open(settings: &Settings) -> anyhow::Result<(Postgres, PathBuf, PathBuf)> {
 /// # Errors
 /// Names the step that is missing.
 pub async fn check_start(store: &impl Backend, settings: &Settings, run_dir: &Path) -> anyhow::Result<()> {
-    const UNREACHABLE: &str = "could not check in etcd that the adoption is complete";
+    let unreachable = || format!("could not check in {STORE} that the adoption is complete");
     if !run_dir.join(MARKER).exists() {
         return Ok(());
     }
     ensure!(
-        adoption::is_taken_over(store).await.context(UNREACHABLE)?,
+        adoption::is_taken_over(store).await.with_context(unreachable)?,
         "the adoption is not complete; run `primacy adopt --running` on all standbys and then on the primary"
     );
     let (postgres, _, _) = open(settings)?;
@@ -140,7 +140,7 @@ pub async fn check_start(store: &impl Backend, settings: &Settings, run_dir: &Pa
             is_own && postgres.identity().is_some(),
             "the adoption of this member was interrupted or undone; stop Patroni and repeat `primacy adopt --running`"
         );
-        let dynamic = dynamic_config::read(store, TIMEOUT).await.context(UNREACHABLE)?;
+        let dynamic = dynamic_config::read(store, TIMEOUT).await.with_context(unreachable)?;
         let Some(dynamic) = dynamic.filter(|stored| pause::details(&stored.section).is_some()) else {
             bail!(
                 "the cluster was resumed before this agent had taken over its running PostgreSQL; run `primacy pause`, \

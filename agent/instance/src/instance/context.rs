@@ -1,7 +1,7 @@
 //! The handles that all components of the instance layer share.
 
-use crate::config::Settings;
 use crate::config::live::LiveSettings;
+use crate::config::{STORE, Settings};
 use crate::status::{CloneOptions, Shared, StatusHandle, Work};
 use crate::store::directory::Directory;
 use primacy_core::instance::{Failure, PersistentState};
@@ -80,7 +80,7 @@ impl Context {
     /// The PostgreSQL address that `member` last published.
     pub fn upstream(&self, member: &Name) -> Result<Upstream, Failure> {
         let address = self.directory.get().last_seen.get(member.as_str()).and_then(|key| key.upstream());
-        let unknown = || Failure::Other(format!("{member} has not published its address in etcd").into());
+        let unknown = || Failure::Other(format!("{member} has not published its address in {STORE}").into());
         address.ok_or_else(unknown)
     }
 

@@ -3,6 +3,7 @@
 use super::request::{Fields, OptionalBody, RequiredBody, parse_schedule};
 use super::response::{ApiResponse, ApiResult};
 use super::state::Api;
+use crate::config::STORE;
 use crate::control::switchover::{Requested, execute};
 use crate::http::{Answer, Outcome};
 use crate::store::directory::Directory;
@@ -64,10 +65,10 @@ pub(super) async fn run(api: &Api, body: &[u8]) -> ApiResult {
         Ok(()) => Ok(ApiResponse::text(StatusCode::ACCEPTED, "Switchover scheduled")),
         Err(error) if error.may_be_applied() => {
             let text = "Switchover status unknown: it may have been scheduled; check GET /cluster";
-            Err(Answer::unavailable(Outcome::Unknown, format!("{text}. etcd error: {error}")).into())
+            Err(Answer::unavailable(Outcome::Unknown, format!("{text}. {STORE} error: {error}")).into())
         }
         Err(error) => {
-            Err(ApiResponse::unavailable(format!("could not schedule the switchover in etcd: {error}")))
+            Err(ApiResponse::unavailable(format!("could not schedule the switchover in {STORE}: {error}")))
         }
     }
 }
@@ -76,7 +77,7 @@ pub(super) async fn run(api: &Api, body: &[u8]) -> ApiResult {
 pub(super) async fn delete(State(api): State<Api>, _: OptionalBody) -> ApiResult {
     let client = api.connect_to_store()?;
     let failed = |error| {
-        ApiResponse::unavailable(format!("could not delete the scheduled switchover in etcd: {error}"))
+        ApiResponse::unavailable(format!("could not delete the scheduled switchover in {STORE}: {error}"))
     };
     let Some(scheduled) = switchover::read(&client).await.map_err(failed)? else {
         return Err(ApiResponse::text(StatusCode::NOT_FOUND, "no switchover is scheduled"));

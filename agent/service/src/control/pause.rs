@@ -4,7 +4,7 @@
 
 use super::Handles;
 use super::schedule::wall_time;
-use crate::config::{Section, parse_time, pause};
+use crate::config::{STORE, Section, parse_time, pause};
 use crate::host::clock::tick;
 use crate::store::dynamic_config::{Change, ChangeError, Stored, change};
 use jiff::Timestamp;
@@ -40,7 +40,7 @@ pub async fn run(agent: Handles, mut paused: bool) {
             // A conflict usually means that another member removed the keys first.
             Ok(_) | Err(ChangeError::Conflict) => {}
             Err(error) => {
-                tracing::warn!(%error, "could not remove the expired maintenance mode keys from etcd; retrying");
+                tracing::warn!(%error, "could not remove the expired maintenance mode keys from {STORE}; retrying");
             }
         }
     }

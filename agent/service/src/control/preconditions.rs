@@ -1,6 +1,7 @@
 //! Checks the members' own answers before a forced failover or a re-clone. The core decides from the store alone, which does
 //! not show a primary that is cut off from it, or a leader that has stopped in maintenance mode.
 
+use crate::config::STORE;
 use crate::peer::contact::{Contact, Contacts, Port};
 use primacy_core::Position;
 
@@ -74,7 +75,7 @@ impl ForcedFailover<'_> {
             if self.last_leader == Some(name) && member.postgres != Port::Closed && member.status.is_null() {
                 risks.push(format!(
                     "If {name} is only cut off, there will be two primaries: it can keep accepting writes for as long as it \
-                     cannot reach etcd, without a time limit, and all those writes will be lost"
+                     cannot reach {STORE}, without a time limit, and all those writes will be lost"
                 ));
             }
         }

@@ -4,6 +4,7 @@
 //! repeated until the restart is overdue.
 
 use super::schedule::{describe, report, wall_time};
+use crate::config::STORE;
 use crate::host::clock::{IDLE_TICK, now, tick};
 use crate::http::{Answer, Outcome};
 use crate::patroni;
@@ -227,7 +228,7 @@ pub async fn execute(status: &StatusHandle) -> Result<String, Answer> {
         Some(Reply::Restarted) => return Ok("restarted successfully".to_owned()),
         Some(Reply::NotStarted(error)) => format!("restart failed: {error}"),
         Some(Reply::NoStore) => {
-            "etcd is unreachable; in maintenance mode, restarting the primary requires etcd".to_owned()
+            format!("{STORE} is unreachable; in maintenance mode, restarting the primary requires {STORE}")
         }
         Some(Reply::Refused(_)) => match status.node().as_deref().and_then(Node::needs_operator) {
             Some(reason) => format!("this member needs an operator: {reason}"),

@@ -5,7 +5,7 @@
 
 use super::schedule::{describe, report, wall_time};
 use super::{Handles, pooled_clients};
-use crate::config::Settings;
+use crate::config::{STORE, Settings};
 use crate::host::clock::now;
 use crate::http::{Answer, Outcome};
 use crate::status::StatusHandle;
@@ -157,7 +157,7 @@ impl SwitchoverScheduler {
         if let Some(lost) = state.maybe_deleted.take_if(|deleted| request.as_ref() != Some(deleted)) {
             report(
                 status,
-                &format!("{lost}: cancelled: an etcd request failed as it was due; schedule it again"),
+                &format!("{lost}: cancelled: a request to {STORE} failed as it was due; schedule it again"),
             );
         }
         let Some(request) = request else { return };
@@ -173,7 +173,7 @@ impl SwitchoverScheduler {
             // The key was changed or deleted, which the watch will deliver shortly.
             Ok(false) => return,
             Err(error) => {
-                tracing::warn!(%error, "{request}: could not delete its key from etcd; retrying");
+                tracing::warn!(%error, "{request}: could not delete its key from {STORE}; retrying");
                 if error.may_be_applied() {
                     state.maybe_deleted = Some(request);
                 }

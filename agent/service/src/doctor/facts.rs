@@ -1,5 +1,6 @@
 //! The observations that the rules judge.
 
+use crate::store::backend::Server;
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -27,6 +28,8 @@ pub struct Facts {
     pub hosts: Vec<Host>,
     /// The number of standing errors of each witness.
     pub witnesses: Vec<(String, Fact<u64>)>,
+    /// The servers of a store other than etcd, as far as they are known. `etcd` then has only the latency.
+    pub servers: Option<Vec<Server>>,
     /// The etcd cluster.
     pub etcd: Etcd,
 }

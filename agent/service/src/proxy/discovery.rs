@@ -2,7 +2,7 @@
 
 use super::sources::{Observation, follow_agent, follow_store};
 use crate::config::live::LiveSettings;
-use crate::config::{Address, Endpoint};
+use crate::config::{Address, Endpoint, STORE};
 use crate::host::clock::{instant, now};
 use crate::status::proxies::ProxyReport;
 use crate::status::routing::{MemberUrls, RoutingReport};
@@ -130,15 +130,16 @@ impl Discovery {
         match observation {
             Observation::Store(result) => {
                 match (self.store_reachable.replace(result.is_ok()), &result) {
-                    (Some(false), Ok(_)) => tracing::info!("routing: etcd answers again"),
+                    (Some(false), Ok(_)) => tracing::info!("routing: {STORE} answers again"),
                     (None | Some(true), Err(error)) => {
                         tracing::warn!(
                             error,
-                            "routing: etcd does not answer; using only the known agents. If this persists, check etcd3.hosts and its TLS settings"
+                            "routing: {STORE} does not answer; using only the known agents. If this persists, check the section {}",
+                            self.settings.get().store.section()
                         );
                     }
                     (None, Ok(found)) if found.is_empty() => tracing::warn!(
-                        "routing: etcd has no member below {}; check scope and namespace",
+                        "routing: {STORE} has no member below {}; check scope and namespace",
                         self.settings.get().prefix
                     ),
                     _ => {}

@@ -123,7 +123,7 @@ impl Monitor {
         for (name, reachable) in &destinations.agents_reachable {
             page.sample(&[("member", name.as_str())], u8::from(*reachable));
         }
-        page.begin("store_reachable", "1 if etcd answers; absent if the proxy does not use etcd");
+        page.begin("store_reachable", "1 if the store answers; absent if the proxy does not use one");
         destinations.store_reachable.into_iter().for_each(|reachable| page.sample(&[], u8::from(reachable)));
         page.put("epoch", "Epoch of the newest known leader", destinations.epoch);
         page.put("max_connections", "Connection limit in effect", self.proxy.max_connections());

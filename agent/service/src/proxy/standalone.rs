@@ -64,7 +64,7 @@ pub async fn run(
 fn apply(new: Settings, settings: &LiveSettings, service: &Service) {
     let running = settings.get();
     if (&new.prefix, &new.store) != (&running.prefix, &running.store) {
-        tracing::warn!("changes of scope, namespace and etcd3 need a restart");
+        tracing::warn!("changes of scope, namespace and {} need a restart", running.store.section());
     }
     service.reload(&new.proxy.ports);
     telemetry::reconfigure(&new.log);

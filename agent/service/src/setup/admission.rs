@@ -98,7 +98,7 @@ pub async fn admit(
     let managed = settings.store.managed.as_ref();
     if request.witness && managed.is_none() {
         return Err(Denial::Conflict(
-            "a witness only runs etcd, and this cluster uses external etcd".to_owned(),
+            "a witness only runs etcd, and this cluster uses an external store".to_owned(),
         ));
     }
     let etcd = if managed.is_some() {

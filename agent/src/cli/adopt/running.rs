@@ -10,7 +10,7 @@ use crate::cli::failure::Failure;
 use crate::cli::former;
 use crate::cli::survey::print_contacts;
 use crate::cli::terminal::print;
-use crate::config::Settings;
+use crate::config::{STORE, Settings};
 use crate::host::random;
 use crate::instance::adoption::{self, Candidate, step_deadline};
 use crate::instance::{archive, preflight, state_file};
@@ -103,7 +103,7 @@ async fn plan(cluster: &Cluster, args: &AdoptArgs, checks: Checks) -> Result<Pla
     if source.dynamic.is_none() {
         let prefix = &source.settings.prefix;
         report.blockers.push(format!(
-            "there is no Patroni cluster below {prefix}; check scope and namespace, and name the section etcd or etcd3 as \
+            "there is no Patroni cluster below {prefix}; check scope and namespace, and name the section for {STORE} as \
              under Patroni"
         ));
     }

@@ -6,7 +6,7 @@ use crate::cli::args::Cluster;
 use crate::cli::cluster::{read_store, settings, source};
 use crate::cli::failure::Failure;
 use crate::cli::former;
-use crate::config::{Section, Settings, pause};
+use crate::config::{STORE, Section, Settings, pause};
 use crate::daemon::checks;
 use crate::instance::adoption::{Candidate, step_deadline};
 use crate::instance::{preflight, try_parameters};
@@ -103,7 +103,7 @@ impl Source {
     pub fn explain(&self, refusal: Refusal, local: &Candidate) -> String {
         match refusal {
             Refusal::OtherSystem(cluster) => format!(
-                "the data directory has system identifier {}, but the cluster in etcd has {cluster}; correct scope or \
+                "the data directory has system identifier {}, but the cluster in {STORE} has {cluster}; correct scope or \
                  postgresql.data_dir",
                 local.data.system
             ),
@@ -111,8 +111,8 @@ impl Source {
                 if self.system().is_none() && !cluster_exists(&self.snapshot.view) =>
             {
                 format!(
-                    "this data directory belonged to a Primacy cluster, of which etcd has no keys. Check scope and etcd3. If \
-                     etcd has lost its data, run `primacy rebuild-store`. To start a new cluster from it, first run: rm -f {0}/{IDENTITY} {0}/{RECOVERED} {1}/{IDENTITY}",
+                    "this data directory belonged to a Primacy cluster, of which {STORE} has no keys. Check scope and namespace. If \
+                     {STORE} has lost its data, run `primacy rebuild-store`. To start a new cluster from it, first run: rm -f {0}/{IDENTITY} {0}/{RECOVERED} {1}/{IDENTITY}",
                     local.data_dir().display(),
                     local.run_dir().display()
                 )

@@ -5,7 +5,7 @@
 
 use super::job::{Changes, Job, Trigger, read};
 use crate::config::live::LiveSettings;
-use crate::config::{KeyWarning, Section, Settings, Source};
+use crate::config::{KeyWarning, STORE, Section, Settings, Source};
 use crate::host::clock::{now, tick};
 use crate::instance::{desired_config, reload_postgres, skipped_by};
 use crate::status::StatusHandle;
@@ -208,7 +208,7 @@ impl PostgresReloader {
         if let Some(dynamic) = &self.dynamic
             && let Err(error) = save_copy(dynamic, &self.settings.get().prefix, &self.run_dir).await
         {
-            tracing::warn!(%error, "could not save the dynamic configuration; a start without etcd would use an older one");
+            tracing::warn!(%error, "could not save the dynamic configuration; a start without {STORE} would use an older one");
         }
         if !std::mem::replace(&mut self.confirmed_by_store, true) {
             self.catch_up().await;

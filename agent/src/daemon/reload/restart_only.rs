@@ -10,7 +10,7 @@ pub(super) fn keep_restart_only(new: &Settings, running: &Settings) -> Settings 
     settings.scope.clone_from(&running.scope);
     settings.name = running.name.clone();
     settings.prefix.clone_from(&running.prefix);
-    settings.store = running.store.clone();
+    settings.store = running.store.reloaded(&new.store);
     settings.witness = running.witness;
     settings.rest.listen = running.rest.listen.clone();
     settings.rest.connect = running.rest.connect.clone();

@@ -1,6 +1,7 @@
 //! The steps of an upgrade that concern the node, its lease and the guard.
 
 use super::handover::Predecessor;
+use crate::config::STORE;
 use crate::config::live::LiveSettings;
 use crate::daemon::io::AgentIo;
 use crate::host::clock::{now, sleep};
@@ -39,11 +40,11 @@ impl Member<'_> {
     pub(super) async fn prepare(&self, needed: Span) -> Option<String> {
         // A new agent that cannot read etcd neither resumes the lease nor gives failsafe grants.
         let unreachable = dynamic_config::read(&self.store, STORE_TIMEOUT).await.is_err();
-        let obstacle = unreachable.then(|| "etcd is unreachable".to_owned()).or_else(|| self.activity());
+        let obstacle = unreachable.then(|| format!("{STORE} is unreachable")).or_else(|| self.activity());
         let extends = obstacle.is_none() && self.has_expiring_lease();
         self.status.tell(Message::Absence(extends.then_some(needed)));
         if extends && !self.is_lease_extended(needed).await {
-            return Some("etcd has not confirmed a longer lease yet".to_owned());
+            return Some(format!("{STORE} has not confirmed a longer lease yet"));
         }
         obstacle
     }

@@ -1,7 +1,7 @@
 //! The checks that the new executable makes, as a separate process, before the agent is replaced with it.
 
 use super::handover;
-use crate::config::{Settings, Source, refuse};
+use crate::config::{STORE, Settings, Source, refuse};
 use crate::daemon::checks;
 use crate::store::{StoreClient, dynamic_config, managed};
 use anyhow::{Context as _, anyhow, bail, ensure};
@@ -55,7 +55,7 @@ pub async fn answer(source: &Source) -> anyhow::Result<String> {
     managed::check_host(&settings)?;
     if !settings.witness {
         let stored = dynamic_config::read(&StoreClient::for_command(&settings)?, STORE_TIMEOUT).await;
-        if let Some(stored) = stored.context("cannot read from etcd")? {
+        if let Some(stored) = stored.with_context(|| format!("cannot read from {STORE}"))? {
             source.read(Some(&stored.section)).map_err(anyhow::Error::msg)?;
         }
     }

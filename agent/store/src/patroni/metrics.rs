@@ -51,14 +51,14 @@ const FROM_DOCUMENT: &[(&str, &str, &str)] = &[
     ("patroni_pending_restart", "1 if a changed parameter needs a restart", "/pending_restart"),
     (
         "patroni_failsafe_mode_is_active",
-        "1 if etcd is unreachable and this member stays primary in failsafe mode",
+        "1 if the store is unreachable and this member stays primary in failsafe mode",
         "/failsafe_mode_is_active",
     ),
     ("patroni_is_paused", "1 if maintenance mode is on and automatic failover is disabled", "/pause"),
-    ("patroni_dcs_last_seen", "Time of the last response from etcd, in Unix seconds", "/dcs_last_seen"),
+    ("patroni_dcs_last_seen", "Time of the last response from the store, in Unix seconds", "/dcs_last_seen"),
 ];
 
-/// Renders all metrics. `last_contact` is the time of the last response from etcd, in Unix seconds.
+/// Renders all metrics. `last_contact` is the time of the last response from the store, in Unix seconds.
 pub fn metrics(snapshot: &Overview, settings: &Settings, last_contact: u64, now: Time) -> String {
     let (node, status) = (snapshot.status(now), status(snapshot, settings, last_contact, now));
     let state = state(snapshot, node.as_ref());
@@ -218,7 +218,7 @@ fn primacy_metrics(page: &mut Page, snapshot: &Overview, node: Option<&Status>, 
         let help = "Data pages that failed their checksum since PostgreSQL's statistics were reset";
         page.put("primacy_checksum_failures_total", help, checksums.failures);
     }
-    let help = "Members whose failsafe grants keep this member primary while etcd is unreachable";
+    let help = "Members whose failsafe grants keep this member primary while the store is unreachable";
     page.put("primacy_promises", help, node.map_or(0, |node| node.failsafe_grantors.len()));
     if let Some(node) = node {
         page.begin("primacy_role", "Current role of the agent's state machine");

@@ -2,6 +2,7 @@
 
 use super::client::PeerClient;
 use super::{failsafe, leader_probe, successor};
+use crate::config::STORE;
 use crate::host::clock::now;
 use crate::store::directory::Directory;
 use crate::telemetry::rate_limit::LogRateLimiter;
@@ -59,7 +60,7 @@ impl Peers {
             return Answer::Granted;
         };
         if warnings.entry(member.clone()).or_default().is_due(now(), &why).is_some() {
-            tracing::warn!(%member, %why, "etcd is unreachable and {member} gave no failsafe grant; retrying");
+            tracing::warn!(%member, %why, "{STORE} is unreachable and {member} gave no failsafe grant; retrying");
         }
         Answer::Unknown
     }

@@ -85,6 +85,8 @@ pub struct Server {
 pub(super) enum Cause {
     /// The lease of a [`Write::PutExpiring`] has expired, so nothing was written.
     LeaseExpired,
+    /// Only an operator can remove the cause, which the message names.
+    Lasting,
     /// The store is full. The text tells an operator what to do.
     Full(&'static str),
 }
@@ -109,7 +111,8 @@ impl StoreError {
     }
 }
 
-/// Access to the keys of one cluster. Reads are linearizable, and all keys share one increasing revision counter.
+/// Access to the keys of one cluster. Reads are linearizable. The core's records share one increasing revision counter,
+/// which is the revision of a read. That of any other key orders only its own versions.
 ///
 /// A call retries until its `timeout` has passed; on a slow store, the attempt in progress may take longer.
 #[expect(async_fn_in_trait, reason = "tasks are spawned only with a concrete store")]

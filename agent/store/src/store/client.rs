@@ -1,9 +1,12 @@
 //! The client for the configured store.
 
 use super::backend::{Backend, Entry, Health, LeaseId, News, Outcome, StoreError, Write};
+use super::consul::ConsulKeys;
+use super::document::DocumentClient;
 use super::etcd::{BootstrapCheck, EtcdClient};
 use super::paths::Paths;
-use crate::config::Settings;
+use super::zookeeper::ZooKeeperNodes;
+use crate::config::{Settings, StoreKind};
 use primacy_core::Span;
 use std::path::Path;
 use std::time::Duration;
@@ -13,6 +16,10 @@ use std::time::Duration;
 pub enum StoreClient {
     /// External or managed etcd.
     Etcd(EtcdClient),
+    /// Consul.
+    Consul(DocumentClient<ConsulKeys>),
+    /// ZooKeeper.
+    ZooKeeper(DocumentClient<ZooKeeperNodes>),
 }
 
 impl StoreClient {
@@ -21,7 +28,10 @@ impl StoreClient {
     /// # Errors
     /// If a configured endpoint is invalid, or DNS is the only source of endpoints and has none.
     pub fn for_agent(settings: &Settings, run_dir: &Path) -> anyhow::Result<StoreClient> {
-        EtcdClient::for_agent(settings, run_dir).map(StoreClient::Etcd)
+        match settings.store.kind {
+            StoreKind::Etcd => EtcdClient::for_agent(settings, run_dir).map(StoreClient::Etcd),
+            _ => Ok(StoreClient::for_command(settings)?),
+        }
     }
 
     /// Creates a client for a command. If the agent on this host has saved the store's identity, it accepts only that store.
@@ -29,7 +39,32 @@ impl StoreClient {
     /// # Errors
     /// As for [`StoreClient::for_agent`].
     pub fn for_command(settings: &Settings) -> Result<StoreClient, StoreError> {
-        EtcdClient::for_command(settings).map(StoreClient::Etcd)
+        Ok(match &settings.store.kind {
+            StoreKind::Etcd => EtcdClient::for_command(settings)?.into(),
+            StoreKind::Consul(consul) => {
+                DocumentClient::new(ConsulKeys::new(settings, consul), settings).into()
+            }
+            StoreKind::ZooKeeper(zookeeper) => {
+                DocumentClient::new(ZooKeeperNodes::new(settings, zookeeper), settings).into()
+            }
+        })
+    }
+
+    /// The name of the store, for messages.
+    pub fn name(&self) -> &'static str {
+        match self {
+            StoreClient::Etcd(_) => "etcd",
+            StoreClient::Consul(_) => "Consul",
+            StoreClient::ZooKeeper(_) => "ZooKeeper",
+        }
+    }
+
+    /// Applies the settings that a reload can change.
+    pub fn reconfigure(&self, settings: &Settings) {
+        self.set_timeouts(&settings.core);
+        if let (StoreClient::Consul(client), StoreKind::Consul(consul)) = (self, &settings.store.kind) {
+            client.native.set_token(consul.token.clone());
+        }
     }
 
     /// A test, to be polled, that the store has no such cluster in a place that [`Backend`] does not show.
@@ -41,9 +76,19 @@ impl StoreClient {
 
 /// Evaluates an expression with the store's own client.
 macro_rules! dispatch {
+    // The futures of all stores would otherwise enlarge every task that uses one.
+    ($client:expr, await $inner:ident => $call:expr) => {
+        match $client {
+            StoreClient::Etcd($inner) => $call.await,
+            StoreClient::Consul($inner) => Box::pin($call).await,
+            StoreClient::ZooKeeper($inner) => Box::pin($call).await,
+        }
+    };
     ($client:expr, $inner:ident => $call:expr) => {
         match $client {
             StoreClient::Etcd($inner) => $call,
+            StoreClient::Consul($inner) => $call,
+            StoreClient::ZooKeeper($inner) => $call,
         }
     };
 }
@@ -70,15 +115,15 @@ impl Backend for StoreClient {
     }
 
     async fn health(&self, settings: &Settings) -> Health {
-        dispatch!(self, it => it.health(settings).await)
+        dispatch!(self, await it => it.health(settings))
     }
 
     async fn get(&self, key: String, timeout: Duration) -> Result<Option<Entry>, StoreError> {
-        dispatch!(self, it => it.get(key, timeout).await)
+        dispatch!(self, await it => it.get(key, timeout))
     }
 
     async fn get_all(&self, timeout: Duration) -> Result<(Vec<Entry>, i64), StoreError> {
-        dispatch!(self, it => it.get_all(timeout).await)
+        dispatch!(self, await it => it.get_all(timeout))
     }
 
     async fn compare_and_swap(
@@ -87,7 +132,7 @@ impl Backend for StoreClient {
         writes: Vec<Write>,
         timeout: Duration,
     ) -> Result<bool, StoreError> {
-        dispatch!(self, it => it.compare_and_swap(expected, writes, timeout).await)
+        dispatch!(self, await it => it.compare_and_swap(expected, writes, timeout))
     }
 
     async fn transact(
@@ -96,7 +141,7 @@ impl Backend for StoreClient {
         writes: Vec<Write>,
         timeout: Duration,
     ) -> Result<Outcome, StoreError> {
-        dispatch!(self, it => it.transact(expected, writes, timeout).await)
+        dispatch!(self, await it => it.transact(expected, writes, timeout))
     }
 
     async fn watch(
@@ -106,20 +151,32 @@ impl Backend for StoreClient {
         timeout: Duration,
         report: impl FnMut(News),
     ) -> StoreError {
-        dispatch!(self, it => it.watch(position, quiet, timeout, report).await)
+        dispatch!(self, await it => it.watch(position, quiet, timeout, report))
     }
 
     async fn grant_lease(&self, ttl: Duration, timeout: Duration) -> Result<LeaseId, StoreError> {
-        dispatch!(self, it => it.grant_lease(ttl, timeout).await)
+        dispatch!(self, await it => it.grant_lease(ttl, timeout))
     }
 
     async fn renew_lease(&self, lease: LeaseId, timeout: Duration) -> Result<bool, StoreError> {
-        dispatch!(self, it => it.renew_lease(lease, timeout).await)
+        dispatch!(self, await it => it.renew_lease(lease, timeout))
     }
 }
 
 impl From<EtcdClient> for StoreClient {
     fn from(client: EtcdClient) -> StoreClient {
         StoreClient::Etcd(client)
+    }
+}
+
+impl From<DocumentClient<ConsulKeys>> for StoreClient {
+    fn from(client: DocumentClient<ConsulKeys>) -> StoreClient {
+        StoreClient::Consul(client)
+    }
+}
+
+impl From<DocumentClient<ZooKeeperNodes>> for StoreClient {
+    fn from(client: DocumentClient<ZooKeeperNodes>) -> StoreClient {
+        StoreClient::ZooKeeper(client)
     }
 }

@@ -1,7 +1,7 @@
 //! Starts the tasks through which a member takes part in its cluster.
 
-use super::backend::Backend as _;
 use super::client::StoreClient;
+use super::consul::services;
 use super::directory::{Directory, Member};
 use super::latency;
 use super::lease::SharedLease;
@@ -11,6 +11,7 @@ use super::record_store::RecordStore;
 use super::status_key;
 use crate::config::Settings;
 use crate::config::live::LiveSettings;
+use futures_util::future::OptionFuture;
 use std::sync::Arc;
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -33,18 +34,26 @@ impl StoreClient {
         let (published, receiver) = watch::channel(Published { member, ..Published::default() });
         let publisher = Publisher::new(self.clone(), settings.clone(), directory.clone(), lease.clone());
         tokio::spawn(status_key::run(self.clone(), directory.clone(), receiver.clone()));
-        let publisher = tokio::spawn(publisher.run(receiver));
-        self.set_timeouts(&settings.get().core);
-        tokio::spawn(follow_timeouts(self.clone(), settings.subscribe()));
+        let registrar = match self {
+            StoreClient::Consul(client) => {
+                Some(tokio::spawn(services::register(client.clone(), settings.clone(), receiver.clone())))
+            }
+            _ => None,
+        };
+        let publisher = tokio::spawn(async move {
+            publisher.run(receiver).await;
+            OptionFuture::from(registrar).await;
+        });
+        self.reconfigure(&settings.get());
+        tokio::spawn(follow_settings(self.clone(), settings.subscribe()));
         tokio::spawn(latency::recover(self.clone(), settings.clone(), directory.clone()));
         let store = RecordStore::new(self.clone(), settings.clone(), directory.clone(), lease);
         Membership { store, published, publisher }
     }
 }
 
-/// Updates the client's timeouts whenever the settings change.
-async fn follow_timeouts(client: StoreClient, mut settings: watch::Receiver<Arc<Settings>>) {
+async fn follow_settings(client: StoreClient, mut settings: watch::Receiver<Arc<Settings>>) {
     while settings.changed().await.is_ok() {
-        client.set_timeouts(&settings.borrow_and_update().core);
+        client.reconfigure(&settings.borrow_and_update());
     }
 }

@@ -1,14 +1,18 @@
 //! The cluster's state in the distributed configuration store.
 //!
-//! Only [`etcd`] and [`managed`] know the store's protocol. The other modules are written against [`backend::Backend`], and the
-//! rest of the agent uses [`StoreClient`]. The commands and checks that exist only for etcd use those two directly.
+//! Only [`etcd`], [`managed`], [`consul`] and [`zookeeper`] know a store's protocol. The other modules are written against [`backend::Backend`], and the
+//! rest of the agent uses [`StoreClient`]. The commands and checks that exist only for etcd use the first two directly.
 
 pub mod addresses;
 pub mod adoption;
 pub mod backend;
 pub mod bootstrap_edits;
 mod client;
+#[cfg(test)]
+mod conformance;
+mod consul;
 pub mod directory;
+mod document;
 pub mod dynamic_config;
 pub mod etcd;
 pub mod hosts;
@@ -31,6 +35,7 @@ mod status_key;
 pub mod switchover;
 mod transaction;
 mod watch;
+mod zookeeper;
 
 pub use backend::{StoreError, timeout_limit};
 pub use client::StoreClient;

@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 /// The newest results of the watch and of complete reads. Clones share them.
 ///
 /// Only a result that has arrived after a read was sent can overtake it. An earlier one with a higher revision is from a store that has
-/// been restored since.
+/// been restored since. The same revision overtakes too, because keys outside a document change without it.
 #[derive(Clone, Debug, Default)]
 pub(super) struct Newest(Arc<Mutex<Results>>);
 
@@ -32,7 +32,7 @@ impl Newest {
 
     /// The entries of a read that was sent at `sent`, with the later changes applied. `None` if a later read has overtaken it.
     pub fn complete(&self, entries: &[Entry], sent: Time, arrival: Arrival) -> Option<Vec<Entry>> {
-        let overtakes = |other: &Arrival| other.at >= sent && other.revision > arrival.revision;
+        let overtakes = |other: &Arrival| other.at >= sent && other.revision >= arrival.revision;
         let mut results = self.results();
         if results.read.as_ref().is_some_and(overtakes) {
             return None;

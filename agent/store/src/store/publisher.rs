@@ -3,7 +3,7 @@
 //! The first two keys are attached to the member's store lease, so they expire after the agent has stopped. No
 //! failover decision depends on them.
 
-use super::backend::{Backend, LeaseId, StoreError, Write};
+use super::backend::{Backend, Cause, LeaseId, StoreError, Write};
 use super::directory::{Directory, Member};
 use super::lease::SharedLease;
 use super::patroni_keys::{self, Published};
@@ -67,6 +67,8 @@ pub(super) struct Publisher<B> {
     /// The revision of the quorum record for which `sync` was last written, and whether a synchronous mode was configured.
     written_sync: Option<(Revision, bool)>,
     reported_duplicate: Option<(Endpoint, std::time::Instant)>,
+    /// The last failure that needed an operator.
+    reported_failure: Option<StoreError>,
 }
 
 /// A completed write of the member key.
@@ -92,6 +94,7 @@ impl<B: Backend> Publisher<B> {
             written_notes: Notes::new(),
             written_sync: None,
             reported_duplicate: None,
+            reported_failure: None,
         }
     }
 
@@ -107,7 +110,7 @@ impl<B: Backend> Publisher<B> {
             let mut delay = match self.publish(&desired).await {
                 Ok(()) => (self.renewed_at + self.lease_ttl / 2).saturating_duration_since(Instant::now()),
                 Err(error) => {
-                    tracing::debug!(target: LOG, %error, "could not publish this member's state; retrying");
+                    self.note_failure(&error);
                     RETRY_DELAY
                 }
             };
@@ -124,6 +127,19 @@ impl<B: Backend> Publisher<B> {
             let last = state.borrow().member.clone();
             // If this write fails, the outdated key still expires with the lease.
             let _ = self.put_member(&last, lease).await;
+        }
+    }
+
+    fn note_failure(&mut self, error: &StoreError) {
+        if error.cause == Some(Cause::LeaseExpired) {
+            self.lease.clear(self.lease.get());
+        }
+        if error.cause == Some(Cause::Lasting)
+            && self.reported_failure.replace(error.clone()).as_ref() != Some(error)
+        {
+            tracing::warn!(target: LOG, %error, "could not publish this member's state; retrying");
+        } else {
+            tracing::debug!(target: LOG, %error, "could not publish this member's state; retrying");
         }
     }
 
@@ -199,7 +215,7 @@ impl<B: Backend> Publisher<B> {
         Ok(())
     }
 
-    /// Returns a live lease. etcd cannot change the lifetime of a lease, so a changed `ttl` needs a new one; the keys
+    /// Returns a live lease. A store cannot change the lifetime of a lease, so a changed `ttl` needs a new one; the keys
     /// then move to it, and the old lease expires unused.
     async fn renew_lease(&mut self) -> Result<LeaseId, StoreError> {
         let (now, ttl) = (Instant::now(), duration(self.settings.get().core.ttl.max(self.node_ttl)));
@@ -247,7 +263,8 @@ impl<B: Backend> Publisher<B> {
         if dynamic_config::put(&self.client, &section, None).await? && last.is_some() {
             tracing::warn!(
                 target: LOG,
-                "the config key in etcd was deleted or invalid; restored the last dynamic configuration"
+                "the config key in {} was deleted or invalid; restored the last dynamic configuration",
+                self.settings.get().store.name()
             );
         }
         Ok(())

@@ -34,6 +34,7 @@ enum Availability {
     Available,
     Failing,
     OutOfSpace,
+    NeedsOperator,
 }
 
 /// The driver's [`Store`].
@@ -132,24 +133,25 @@ impl RecordStore {
         let availability = match error {
             None => Availability::Available,
             Some(error) if matches!(error.cause, Some(Cause::Full(_))) => Availability::OutOfSpace,
+            Some(error) if error.cause == Some(Cause::Lasting) => Availability::NeedsOperator,
             Some(_) => Availability::Failing,
         };
         if availability == Availability::Available {
             self.directory.note_contact();
         }
-        let changed = last.replace(availability) != availability;
+        let (changed, store) = (last.replace(availability) != availability, self.client.name());
         match (error, error.and_then(|error| error.cause)) {
             (None, _) if changed => {
-                tracing::info!(target: LOG, endpoint = %self.client.endpoint(), "etcd {requests} succeed again");
+                tracing::info!(target: LOG, endpoint = %self.client.endpoint(), "{store} {requests} succeed again");
             }
             (None, _) => {}
             (Some(error), Some(Cause::Full(remedy))) if changed => {
                 tracing::error!(target: LOG, %error, "{remedy}")
             }
             (Some(error), _) if changed => {
-                tracing::warn!(target: LOG, %error, "etcd {requests} are failing; retrying")
+                tracing::warn!(target: LOG, %error, "{store} {requests} are failing; retrying")
             }
-            (Some(error), _) => tracing::debug!(target: LOG, %error, "etcd {requests} are still failing"),
+            (Some(error), _) => tracing::debug!(target: LOG, %error, "{store} {requests} are still failing"),
         }
     }
 }

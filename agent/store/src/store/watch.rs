@@ -51,7 +51,7 @@ impl Watcher {
             };
             let reason = self.client.watch(&mut position, quiet, REQUEST_TIMEOUT, report).await.to_string();
             if is_open {
-                tracing::debug!(target: "primacy::store::etcd::watch", reason, "etcd watch interrupted; reopening it");
+                tracing::debug!(target: "primacy::store::etcd::watch", reason, "{} watch interrupted; reopening it", self.client.name());
                 send(WatchEvent::Interrupted);
             } else {
                 tokio::time::sleep(RETRY_DELAY).await;

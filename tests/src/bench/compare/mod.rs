@@ -35,6 +35,7 @@ use super::load;
 use super::system::{Setup, System};
 use crate::cluster::Cluster;
 use crate::lab::Options;
+use crate::system::stores::Store;
 use crate::system::{paths, postgres};
 
 /// The options of the comparison.
@@ -139,7 +140,8 @@ impl Comparison<'_> {
     fn measure_system(&mut self, system: System, options: &Options) -> Result<bool> {
         let arguments = self.arguments;
         let overrides = if system == System::Patroni { &arguments.patroni_set } else { &options.dynamic };
-        let uses_init = system == System::Primacy && !arguments.external_etcd;
+        let uses_init =
+            system == System::Primacy && !arguments.external_etcd && options.etcd.store == Store::Etcd;
         let setup = Setup {
             system,
             overrides,

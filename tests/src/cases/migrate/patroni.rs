@@ -64,6 +64,11 @@ impl Patroni {
         Ok(())
     }
 
+    /// Runs `patronictl edit-config`, which writes to the store itself.
+    pub fn edit_config(&self, node: &Node, args: &str) -> Result<()> {
+        self.installation.ctl(node, &format!("edit-config --force --quiet {args}")).map(drop)
+    }
+
     /// Stops Patroni on one node as its service does, with SIGTERM to the main process.
     pub fn stop(&mut self, node: &Node) -> Result<()> {
         for (_, job) in self.running.extract_if(.., |(other, _)| other == node) {

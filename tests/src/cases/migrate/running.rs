@@ -141,6 +141,43 @@ pub fn back_to_patroni(cluster: &Cluster) -> Result<()> {
     a.wait_sql(ROWS, &rows)
 }
 
+/// Patroni's keys are in Consul or ZooKeeper. patronictl keeps working after the takeover.
+pub fn on_other_store(cluster: &Cluster) -> Result<()> {
+    let mut patroni = Patroni::install(cluster)?;
+    cluster.dcs(json!({ "synchronous_mode": true }));
+    let [a, b, c] = cluster.nodes();
+    patroni.start(&[&a, &b])?;
+    c.start()?;
+    c.wait_log(&format!("has initialized this scope in {}", cluster.etcd().store.name()))?;
+    c.stop()?;
+    ensure!(!c.data().join("PG_VERSION").exists(), "h3 has run initdb in Patroni's scope");
+    wait_until("h3's member key expires", TIMEOUT, || {
+        Ok(cluster.etcd().values("/service/lab/members/h3")?.is_empty())
+    })?;
+    wait_until("a synchronous standby", TIMEOUT, || Ok(b.is_ok("/sync")))?;
+
+    load::create_tables(cluster, &a)?;
+    let (load, before) = (Load::start(cluster, &a)?, postmasters(&[&a, &b])?);
+    refused(&a, "is not paused")?;
+    patroni.pause_and_stop(&[&a, &b])?;
+    b.cli(&["adopt", "--running"])?.checked()?;
+    a.cli(&["adopt", "--running", "--exclude", "h3"])?.checked()?;
+    start_and_resume(cluster, &[&a, &b])?;
+    let rows = load.finish(&a)?.to_string();
+    ensure!(postmasters(&[&a, &b])? == before, "a server was restarted");
+
+    c.start()?;
+    cluster.wait_healthy()?;
+    patroni.ctl(&b, "pause --wait")?;
+    patroni.ctl(&b, "resume --wait")?;
+    patroni.edit_config(&b, "-s ttl=5 -p work_mem=9MB")?;
+    c.wait_sql("SHOW work_mem", "9MB")?;
+    patroni.ctl(&a, "switchover --force --candidate h2")?;
+    ensure!(cluster.wait_healthy()? == b, "h2 is not the primary");
+    b.crash()?;
+    cluster.wait_primary()?.wait_sql(ROWS, &rows)
+}
+
 fn adopt(primary: &Node, standbys: &[&Node]) -> Result<()> {
     standbys
         .iter()

@@ -8,4 +8,5 @@ pub mod paths;
 pub mod postgres;
 pub mod processes;
 pub mod released;
+pub mod stores;
 pub mod time;

@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 /// A kind of process that a fault can target.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub enum Target {
-    /// The host's etcd member.
+    /// The host's etcd member, or its server of another store.
     Etcd,
     /// The Primacy agent.
     Agent,
@@ -150,7 +150,8 @@ fn classify(name: &str, args: &[&str]) -> Option<Target> {
     let program = Path::new(args.first()?).file_name()?.to_str()?;
     match name {
         "sh" | "setpriv" => None,
-        "etcd" => Some(Target::Etcd),
+        "etcd" | "consul" => Some(Target::Etcd),
+        "java" if args.iter().any(|arg| arg.ends_with("/zoo.cfg")) => Some(Target::Etcd),
         "postgres" if args[0].starts_with("postgres:") && args[0].contains(": checkpointer") => {
             Some(Target::Checkpointer)
         }

@@ -3,6 +3,7 @@
 //! A file of the same format in the run directory holds the highest epoch seen, which must survive the loss
 //! of the data directory.
 
+use crate::config::STORE;
 use primacy_core::DataDirId;
 use primacy_core::instance::PersistentState;
 use primacy_postgres::{files, format, is_unidentified_backup, layout, names};
@@ -149,7 +150,7 @@ fn remedy(path: &Path) -> String {
         }
         return format!(
             "If the data directory is intact, remove {file}; the highest epoch is then read from the data directory \
-             and from etcd"
+             and from {STORE}"
         );
     }
     let data = match path.ancestors().nth(3).filter(|dir| path.starts_with(layout::work_dir(dir))) {

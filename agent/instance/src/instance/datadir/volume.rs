@@ -60,10 +60,11 @@ pub fn check_mounted(ctx: &Context) -> Result<(), Failure> {
     let current = ctx.postgres.mount_point().map_err(|error| Failure::Other(error.to_string().into()))?;
     let Some(unmounted) = record.unmounted(&ctx.data_dir, &current) else { return Ok(()) };
     let message = format!(
-        "{} was on the file system at {}, which is not mounted. Mount it, or run `etcdctl del {full_key}` to let this \
+        "{} was on the file system at {}, which is not mounted. Mount it, or run `{}` to let this \
          member create a new data directory on the file system at {}",
         record.data_dir.display(),
         unmounted.display(),
+        ctx.settings().store.delete_command(&full_key),
         current.display(),
     );
     Err(Failure::Other(message.into()))

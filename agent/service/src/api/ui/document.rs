@@ -22,7 +22,7 @@ pub(super) fn build(settings: &Settings, facts: &Facts) -> Value {
         "age_ms": facts.answers_age.as_millis() as u64,
         "read_only": settings.witness,
         "needs_password": settings.rest.authentication.is_some(),
-        "store": {"is_current": facts.is_store_current, "age_seconds": facts.store_age},
+        "store": {"name": settings.store.name(), "is_current": facts.is_store_current, "age_seconds": facts.store_age},
         "leader": members::leader(facts),
         "members": members::all(facts),
         "replication": replication(facts, &dynamic),

@@ -2,7 +2,7 @@
 
 use super::observation::Observation;
 use super::selection::{Selection, pending_parameters};
-use crate::config::Settings;
+use crate::config::{STORE, Settings};
 use crate::control::unreplicated::{is_unknown, uncopied_slots, unready_copies, with_unlogged_tables};
 use crate::http::{self, Outcome};
 use crate::store::StoreClient;
@@ -98,7 +98,7 @@ impl<'a> Rollout<'a> {
         let mut reported = String::new();
         loop {
             let obstacle = match Observation::read(self.store, &self.settings.rest).await {
-                Err(error) => format!("etcd cannot be read: {error}"),
+                Err(error) => format!("{STORE} cannot be read: {error}"),
                 Ok(seen) if self.automatic && seen.leader() != Some(self.settings.name.as_str()) => {
                     return Ok(steps);
                 }

@@ -2,7 +2,7 @@
 
 use super::host::{self, Diagnostics};
 use super::limits::no_answer;
-use crate::config::{Endpoint, Rest, Section, Settings};
+use crate::config::{Endpoint, Rest, STORE, Section, Settings};
 use crate::doctor::facts::{Fact, Host, HostReport, Member};
 use crate::http::{self, Connection};
 use crate::store::hosts;
@@ -125,7 +125,7 @@ async fn ask(
     endpoint: Option<Endpoint>,
     is_registered: Option<bool>,
 ) -> (Member, Host) {
-    let endpoint = endpoint.ok_or_else(|| "its agent is not running or cannot reach etcd".to_owned());
+    let endpoint = endpoint.ok_or_else(|| format!("its agent is not running or cannot reach {STORE}"));
     let status = async { get(rest, endpoint.as_ref()?, "/patroni").await };
     let diagnostics = async {
         let sent = host::clock_ms();

@@ -11,7 +11,7 @@ mod services;
 
 use self::limits::no_answer;
 use super::facts::{ClusterConfig, Etcd, Fact, Facts, Timing};
-use crate::config::{Section, Settings, Source, pause};
+use crate::config::{STORE, Section, Settings, Source, pause};
 use crate::host::clock::duration;
 use crate::store::backend::Backend as _;
 use crate::store::managed::split_members;
@@ -32,8 +32,12 @@ const LONGER_TTLS: [u64; 4] = [10, 15, 20, 30];
 
 /// Observes the cluster that `settings` belong to. `source` is where they were read from.
 pub async fn facts(source: &Source, settings: &Settings) -> Facts {
+    let client = StoreClient::for_command(settings).map_err(|error| error.to_string());
+    let other_store = async {
+        let client = client.as_ref().ok().filter(|_| !settings.store.is_etcd())?;
+        Some(client.health(settings).await.servers)
+    };
     let cluster = async {
-        let client = StoreClient::for_command(settings).map_err(|error| error.to_string());
         let (snapshot, cached) = tokio::join!(read_store(&client), members::ask_own_agent(settings));
         let dynamic = match &snapshot {
             Ok(snapshot) => Ok(snapshot.contents.dynamic.as_ref().map(|stored| stored.section.clone())),
@@ -53,8 +57,11 @@ pub async fn facts(source: &Source, settings: &Settings) -> Facts {
         let leader = snapshot.map(|snapshot| snapshot.contents.leader.map(|(name, _)| name));
         (leader, dynamic, members, split, witnesses, latency)
     };
-    let ((leader, dynamic, (members, hosts), split, mut witnesses, read_latency), etcd_members) =
-        tokio::join!(cluster, etcd::members(settings));
+    let ((leader, dynamic, (members, hosts), split, mut witnesses, read_latency), etcd_members, servers) = tokio::join!(
+        cluster,
+        async { if settings.store.is_etcd() { etcd::members(settings).await } else { Ok(Vec::new()) } },
+        other_store
+    );
     // The record of a host outlasts its removal from etcd.
     witnesses.retain(|(name, _)| {
         name == settings.name.as_str() || etcd_members.iter().flatten().any(|it| it.name == *name)
@@ -69,6 +76,7 @@ pub async fn facts(source: &Source, settings: &Settings) -> Facts {
         split,
         hosts,
         witnesses,
+        servers,
         etcd: Etcd {
             is_managed: managed.is_some(),
             retention: managed.map(|managed| managed.history),
@@ -82,7 +90,7 @@ pub async fn facts(source: &Source, settings: &Settings) -> Facts {
 async fn read_store(client: &Fact<StoreClient>) -> Fact<Snapshot> {
     let read = timeout(STORE_TIMEOUT, Snapshot::read(client.as_ref()?)).await;
     let read = read.map_err(|_| no_answer(STORE_TIMEOUT)).and_then(|read| read.map_err(|it| it.to_string()));
-    read.map_err(|reason| format!("cannot read from etcd: {reason}"))
+    read.map_err(|reason| format!("cannot read from {STORE}: {reason}"))
 }
 
 /// The members that are down because they were removed. One whose record cannot be read is reported as down.
@@ -108,11 +116,12 @@ async fn read_latency(client: &StoreClient) -> Fact<Duration> {
     };
     // The reads that have finished by the time limit still count.
     let _ = timeout(LATENCY_TIMEOUT, measure).await;
-    fastest.ok_or_else(|| format!("cannot read from etcd: {}", no_answer(LATENCY_TIMEOUT)))
+    fastest.ok_or_else(|| format!("cannot read from {STORE}: {}", no_answer(LATENCY_TIMEOUT)))
 }
 
 fn cluster_config(source: &Source, dynamic: Option<Section>) -> Fact<ClusterConfig> {
-    let dynamic = dynamic.ok_or("etcd has no dynamic configuration for this scope and namespace")?;
+    let dynamic = dynamic
+        .ok_or_else(|| format!("{STORE} has no dynamic configuration for this scope and namespace"))?;
     let timing = |settings: &Settings| Timing {
         ttl_seconds: duration(settings.core.ttl).as_secs(),
         request_timeout: timeout_limit(&settings.core),

@@ -1,7 +1,7 @@
 //! Rules for the cluster as a whole: its leader, its members and its modes.
 
 use super::subjects::{NO_MEMBER, answering, same_version};
-use crate::config::tags;
+use crate::config::{STORE, tags};
 use crate::doctor::facts::{Facts, Member, MemberStatus};
 use crate::doctor::outcome::Outcome;
 use crate::store::split;
@@ -33,9 +33,9 @@ pub(super) fn leader(facts: &Facts) -> Vec<Outcome> {
              save the logs of both",
         ),
         ([], Ok(Some(name))) if !answers(name) => {
-            Outcome::unknown(format!("etcd names {name} as the leader, but its agent does not answer"))
+            Outcome::unknown(format!("{STORE} names {name} as the leader, but its agent does not answer"))
         }
-        ([], Err(_)) if !all_answer => Outcome::unknown("neither etcd nor a primary answered"),
+        ([], Err(_)) if !all_answer => Outcome::unknown(format!("neither {STORE} nor a primary answered")),
         ([], _) => no_primary(facts),
     }]
 }
@@ -52,9 +52,16 @@ fn no_primary(facts: &Facts) -> Outcome {
         .map(|member| member.name.as_str())
         .collect();
     let (reason, remedy) = if facts.leader.is_err() {
-        let remedy = "start the etcd members that are down; the cluster then elects a leader by itself. If they are lost, see \
-                      docs/operations/runbook.md, \"etcd has no quorum\"";
-        (Some("etcd does not answer".to_owned()), remedy.to_owned())
+        let page = if facts.servers.is_some() {
+            "consul-zookeeper.md"
+        } else {
+            "runbook.md, \"etcd has no quorum\""
+        };
+        let remedy = format!(
+            "start the {STORE} members that are down; the cluster then elects a leader by itself. If they are lost, see \
+             docs/operations/{page}"
+        );
+        (Some(format!("{STORE} does not answer")), remedy)
     } else if let Some(error) = find(|status| &status.start_error) {
         (Some(format!("PostgreSQL does not start on {error}")), START_REMEDY.to_owned())
     } else if !down.is_empty() {
@@ -99,7 +106,7 @@ fn member(member: &Member) -> Outcome {
         (Ok(status), _) => status,
         (Err(reason), Some(true)) => {
             return Outcome::warning(
-                format!("it is registered in etcd, but {reason}"),
+                format!("it is registered in {STORE}, but {reason}"),
                 "check its agent, restapi.connect_address and the firewall; load balancers and failsafe mode need the \
                  REST API",
             );
@@ -124,12 +131,12 @@ fn member(member: &Member) -> Outcome {
     } else if status.failsafe_mode_is_active {
         Outcome::warning(
             "it runs in failsafe mode, in which no failover is possible",
-            "restore its access to etcd",
+            format!("restore its access to {STORE}"),
         )
     } else if member.is_registered == Some(false) {
         Outcome::warning(
-            "its agent answers, but is not registered in etcd",
-            format!("check its connection to etcd, and {events}"),
+            format!("its agent answers, but is not registered in {STORE}"),
+            format!("check its connection to {STORE}, and {events}"),
         )
     } else if status.state != "running" {
         Outcome::warning(

@@ -1,6 +1,7 @@
 //! Rules for etcd's members and network.
 
 use super::subjects::{each_etcd, period, same_version};
+use crate::config::STORE;
 use crate::doctor::facts::{EtcdMember, Facts};
 use crate::doctor::outcome::Outcome;
 use crate::store::managed::DAMAGE_HINT;
@@ -141,7 +142,7 @@ pub(super) fn latency(facts: &Facts) -> Vec<Outcome> {
     };
     let timeout = config.timing.request_timeout;
     let message = format!(
-        "an etcd read from this host takes {} ms; with a ttl of {} s, requests time out after {} ms",
+        "a read of {STORE} from this host takes {} ms; with a ttl of {} s, requests time out after {} ms",
         latency.as_millis(),
         config.timing.ttl_seconds,
         timeout.as_millis()
@@ -153,7 +154,9 @@ pub(super) fn latency(facts: &Facts) -> Vec<Outcome> {
     }
     let remedy = match config.longer_timings.iter().find(|timing| timing.request_timeout >= needed) {
         Some(timing) => format!("run `primacy edit-config --set ttl={}`", timing.ttl_seconds),
-        None => "no ttl is long enough; reduce the load on etcd, or move it closer to the members".to_owned(),
+        None => {
+            format!("no ttl is long enough; reduce the load on {STORE}, or move it closer to the members")
+        }
     };
     vec![Outcome::warning(message, remedy).critical_if(latency > timeout)]
 }

@@ -9,6 +9,7 @@ mod postgres;
 mod routes;
 mod scheduling;
 mod slots;
+mod store;
 mod subjects;
 #[cfg(test)]
 mod tests;
@@ -57,6 +58,8 @@ const CHECKS: &[(&str, Rule)] = &[
     ("etcd.compaction", etcd_storage::compaction),
     ("etcd.quota", etcd_storage::quota),
     ("etcd.versions", etcd::versions),
+    ("store.servers", store::servers),
+    ("store.latency", etcd::latency),
 ];
 
 /// Excludes checks from the verdict: `ID` or `GROUP`, optionally followed by `:SUBJECT`, or `all:SUBJECT`.
@@ -90,12 +93,13 @@ impl Skip {
     }
 }
 
-/// Runs all checks. Each yields at least one outcome.
+/// Runs all checks that apply to the store. Each yields at least one outcome.
 pub fn judge(facts: &Facts, skips: &[Skip]) -> Vec<Outcome> {
     let mut all = Vec::new();
     let primary = subjects::answering(facts).any(|(_, status)| cluster::is_primary(status));
     let available = Available { etcd: facts.leader.is_ok(), primary };
-    for (id, rule) in CHECKS {
+    let inapplicable = if facts.servers.is_some() { "etcd." } else { "store." };
+    for (id, rule) in CHECKS.iter().filter(|(id, _)| !id.starts_with(inapplicable)) {
         let mut outcomes = rule(facts);
         if outcomes.is_empty() {
             outcomes.push(Outcome::unknown(subjects::NO_MEMBER));

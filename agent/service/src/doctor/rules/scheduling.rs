@@ -1,6 +1,7 @@
 //! Rules for the CPU time that each agent gets.
 
 use super::subjects::each_host;
+use crate::config::STORE;
 use crate::doctor::facts::{Facts, Scheduling};
 use crate::doctor::outcome::Outcome;
 
@@ -44,7 +45,7 @@ pub(super) fn delay(facts: &Facts) -> Vec<Outcome> {
     each_agent(facts, |host| {
         let (longest, limit) = (host.wake_up_delay_ms.max(host.write_latency_ms), host.ttl_ms / 4);
         let message = format!(
-            "the agent has recently waited up to {} ms to run and {} ms for a write to etcd; a ttl of {} s allows {limit} ms",
+            "the agent has recently waited up to {} ms to run and {} ms for a write to {STORE}; a ttl of {} s allows {limit} ms",
             host.wake_up_delay_ms,
             host.write_latency_ms,
             host.ttl_ms / 1_000
@@ -52,7 +53,9 @@ pub(super) fn delay(facts: &Facts) -> Vec<Outcome> {
         if longest <= limit {
             return Outcome::ok(message);
         }
-        let first = protection(host).1.unwrap_or("reduce the load on this host and on etcd");
+        let first = protection(host)
+            .1
+            .map_or_else(|| format!("reduce the load on this host and on {STORE}"), str::to_owned);
         let ttl = (longest * 4).div_ceil(1_000);
         Outcome::warning(message, format!("{first}, or run `primacy edit-config --set ttl={ttl}`"))
     })

@@ -85,6 +85,7 @@ fn healthy() -> Facts {
         members: vec![member("a", "primary"), member("b", "replica")],
         hosts: vec![host("a"), host("b")],
         witnesses: Vec::new(),
+        servers: None,
         etcd: Etcd {
             is_managed: false,
             retention: None,
@@ -160,7 +161,11 @@ fn nothing_passes_without_facts() {
     let without_members = Facts { members: Vec::new(), hosts: Vec::new(), ..facts.clone() };
     for outcomes in [judge(&facts, &[]), judge(&without_members, &[])] {
         assert!(outcomes.iter().all(|outcome| outcome.status >= Verdict::Unknown), "{outcomes:#?}");
-        assert_eq!(outcomes.chunk_by(|a, b| a.id == b.id).count(), CHECKS.len());
+        assert_eq!(
+            outcomes.chunk_by(|a, b| a.id == b.id).count(),
+            CHECKS.len() - 2,
+            "all but those of other stores"
+        );
     }
 }
 
@@ -411,4 +416,28 @@ fn a_host_that_is_too_slow_for_its_ttl_gets_the_missing_protection_and_a_longer_
     assert!(
         remedy(|it| (it.wake_up_delay_ms, it.postgres_nice) = (2_000, Some(0))).contains("primacy restart")
     );
+}
+
+#[test]
+fn another_store_replaces_the_checks_of_etcd() {
+    let server = |name: &str, answers| crate::store::backend::Server {
+        name: name.to_owned(),
+        is_leader: false,
+        is_learner: false,
+        answers,
+        has_leader: answers,
+        alarms: Vec::new(),
+    };
+    let of_store = |servers: Vec<_>, leader| {
+        let outcomes = judge(&Facts { servers: Some(servers), leader, ..healthy() }, &[]);
+        assert!(outcomes.iter().all(|outcome| !outcome.id.starts_with("etcd.")));
+        Vec::from_iter(outcomes.iter().filter(|it| it.id == "store.servers").map(|it| it.status))
+    };
+    let leader = || Ok(Some("a".to_owned()));
+    assert_eq!(
+        of_store(vec![server("x", true), server("y", false)], leader()),
+        [Verdict::Ok, Verdict::Warning]
+    );
+    assert_eq!(of_store(Vec::new(), leader()), [Verdict::Ok]);
+    assert_eq!(of_store(vec![server("x", true)], missing()), [Verdict::Critical]);
 }

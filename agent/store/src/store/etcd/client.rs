@@ -107,6 +107,12 @@ impl EtcdClient {
 /// # Errors
 /// If a configured endpoint is invalid.
 pub async fn etcd_health(settings: &Settings) -> Result<health::EtcdHealth, StoreError> {
+    if !settings.store.is_etcd() {
+        let name = settings.store.name();
+        return Err(StoreError::lasting(format!(
+            "this cluster's store is {name}; `primacy doctor` shows its servers"
+        )));
+    }
     Ok(health::query_all(&EtcdClient::for_command(settings)?.etcd, settings).await)
 }
 

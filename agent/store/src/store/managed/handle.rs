@@ -70,7 +70,7 @@ impl Supervision {
     /// Keeps the endpoints of `client` and the metrics in `status` current, and shuts the agent down if its etcd cluster
     /// is replaced.
     pub fn connect(&self, client: &StoreClient, status: &StatusHandle) {
-        let StoreClient::Etcd(client) = client;
+        let StoreClient::Etcd(client) = client else { return };
         let (mut roster, client) = (self.roster.clone(), client.etcd.clone());
         tokio::spawn(async move {
             while roster.changed().await.is_ok() {

@@ -102,7 +102,7 @@ function rows(member, state) {
     return cell(label, isHigh ? status("warning", bytes(lag)) : bytes(lag));
   };
   const postgres = member.server_version;
-  const reported = member.source === "etcd" && `In etcd: ${member.replication_state ?? member.state}`;
+  const reported = member.source === "etcd" && `In the store: ${member.replication_state ?? member.state}`;
   const details = notes(member);
   const isHigh = isLagging(member);
   const main = el(

@@ -21,17 +21,17 @@ function* ofMember(member, state) {
   const { name, archive } = member;
   const [level, text] = condition(member);
   if (member.source === "none") yield ["warning", `${name} is unreachable from ${state.served_by}.`];
-  else if (member.source === "etcd") yield ["warning", `${name} does not answer. Its state is its last report in etcd.`];
+  else if (member.source === "etcd") yield ["warning", `${name} does not answer. Its state is its last report in ${state.store.name}.`];
   else if (member.needs_operator) yield ["critical", `${name} needs an operator: ${member.needs_operator}`];
   else if (member.progress) yield ["warning", `${name} is not ready: ${member.progress.what}.`];
   else if (text === "Running") yield [level, `${name} is changing its role.`];
   else if (level !== "ok") yield [level, `PostgreSQL on ${name}: ${text.toLowerCase()}.`];
-  if (member.source === "agent" && member.has_key === false) yield ["warning", `${name} runs, but has no member key in etcd.`];
+  if (member.source === "agent" && member.has_key === false) yield ["warning", `${name} runs, but has no member key in ${state.store.name}.`];
   if (member.role === "primary" && name !== state.leader) {
     yield ["critical", `${name} also answered as the primary. If this persists, check that it is fenced.`];
   }
   if (member.waits) yield ["warning", `${name} is waiting: ${member.waits}`];
-  if (member.failsafe) yield ["warning", `${name} cannot reach etcd, and remains the leader in failsafe mode.`];
+  if (member.failsafe) yield ["warning", `${name} cannot reach ${state.store.name}, and remains the leader in failsafe mode.`];
   if (isLagging(member)) yield ["warning", `${name} is ${bytes((member.delayed ? member.receive_lag : member.replay_lag) ?? 0)} behind the leader.`];
   if (member.guard) yield ["warning", `Fencing on ${name} is ${member.guard}`];
   if (member.topology_error) yield ["warning", `${name}: ${member.topology_error}`];
@@ -49,15 +49,15 @@ function* ofMember(member, state) {
  */
 function* ofEtcd({ store, etcd, served_by: me }) {
   if (store.age_seconds === null) {
-    yield ["critical", `${me} has not reached etcd since it started, so members may be missing from this page.`];
+    yield ["critical", `${me} has not reached ${store.name} since it started, so members may be missing from this page.`];
   } else if (!store.is_current) {
     const age = duration(store.age_seconds);
-    yield ["critical", `${me} has not reached etcd for ${age}. Roles and lag are live; settings and history are that old.`];
+    yield ["critical", `${me} has not reached ${store.name} for ${age}. Roles and lag are live; settings and history are that old.`];
   } else if (etcd && !etcd.has_quorum) {
-    yield ["critical", `etcd had no quorum ${duration(etcd.age_seconds)} ago. A failover is not possible without it.`];
+    yield ["critical", `${store.name} had no quorum ${duration(etcd.age_seconds)} ago. A failover is not possible without it.`];
   }
   for (const { name, answers } of etcd?.has_quorum ? etcd.members : []) {
-    if (!answers) yield ["warning", `The etcd member ${name || "without a name"} does not answer.`];
+    if (!answers) yield ["warning", `The ${store.name} member ${name || "without a name"} does not answer.`];
   }
   for (const alarm of new Set(etcd?.members.flatMap((member) => member.alarms))) {
     yield ["critical", `etcd rejects writes because of its ${alarm} alarm.`];

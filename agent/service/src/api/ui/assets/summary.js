@@ -54,7 +54,7 @@ function etcd({ etcd, store, served_by: me }) {
   const leader = etcd.members.find((member) => member.is_leader);
   const learners = etcd.members.filter((member) => member.is_learner).length;
   const detail = joined(
-    `${up.length} of ${plural(etcd.members.length, "member")} up`,
+    etcd.members.length > 0 && `${up.length} of ${plural(etcd.members.length, "member")} up`,
     leader && etcd.members.length > 1 && `leader ${leader.name}`,
     learners > 0 && plural(learners, "learner"),
   );
@@ -87,7 +87,7 @@ export function showSummary(state) {
   const tiles = [
     ["Replication", replication(state)],
     ["Highest lag", lag(state)],
-    ["etcd", etcd(state)],
+    [state.store.name, etcd(state)],
     ["WAL archive", archive(state)],
   ];
   show(

@@ -11,7 +11,7 @@ const REASONS = new Map([
   ["postgres_hung", (from) => `PostgreSQL on ${from} stopped responding.`],
   ["postgres_failed", (from) => `PostgreSQL failed on ${from}.`],
   ["address_lost", (from) => `${from} could not be reached at its address.`],
-  ["lease_not_renewed", (from) => `${from} could not renew its lease in etcd.`],
+  ["lease_not_renewed", (from) => `${from} could not renew its lease.`],
 ]);
 
 /** @type {Map<?string, (from: string) => string>} The new leader's observation. */

@@ -9,7 +9,7 @@
  * @property {number} age_ms The age of the members' answers.
  * @property {boolean} read_only
  * @property {boolean} needs_password
- * @property {{is_current: boolean, age_seconds: ?number}} store The serving member's copy of the keys in etcd.
+ * @property {{name: string, is_current: boolean, age_seconds: ?number}} store The serving member's copy of the keys.
  * @property {?string} leader
  * @property {Member[]} members
  * @property {?Replication} replication

@@ -1,0 +1,48 @@
+//! Finds out which store a file configures.
+
+use super::errors::Errors;
+use super::store::StoreSettings;
+use super::unsupported::{self, Unsupported};
+use super::{consul, raw, zookeeper};
+use serde_json::Value;
+
+/// The sections with content, other than etcd's.
+fn sections(stores: &raw::Stores, document: &Value) -> Vec<&'static str> {
+    let has_address = [
+        ("consul", stores.consul.host.is_some() || stores.consul.url.is_some()),
+        ("zookeeper", stores.zookeeper.hosts.is_some()),
+    ];
+    let is_set = |(name, has_address): &(&str, bool)| *has_address || unsupported::is_set(&document[name]);
+    has_address.into_iter().filter(is_set).map(|(name, _)| name).collect()
+}
+
+fn two_stores(other: &str) -> String {
+    format!("{other} is configured too; keep only the section of the store that holds this cluster")
+}
+
+/// The settings of Consul or ZooKeeper; `None` if the store is etcd.
+///
+/// Earlier releases ran an existing member whose file had another store beside etcd. That still works, but such a section is added to
+/// `unsupported`, because the cluster may be in that store.
+pub(super) fn other_than_etcd(
+    file: &raw::File,
+    stores: raw::Stores,
+    document: &Value,
+    unsupported: &mut Vec<Unsupported>,
+    errors: &mut Errors,
+) -> Option<StoreSettings> {
+    let sections = sections(&stores, document);
+    let is_set = |etcd: &raw::Etcd| !etcd.hosts().is_empty() || !etcd.srv.is_null();
+    if is_set(&file.etcd3) || is_set(&file.etcd) || file.primacy.etcd.is_some() {
+        unsupported
+            .extend(sections.iter().map(|name| unsupported::prevents_joining(name, two_stores("etcd"))));
+        return None;
+    }
+    if let [first, second] = sections[..] {
+        errors.push(format!("{first}: {}", two_stores(second)));
+    }
+    Some(match *sections.first()? {
+        "consul" => consul::config(stores.consul, errors),
+        _ => zookeeper::config(stores.zookeeper, errors),
+    })
+}

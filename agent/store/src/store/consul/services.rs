@@ -1,0 +1,225 @@
+//! Registers this member in Consul's catalog, for DNS and for templates.
+//!
+//! The service `SCOPE` has an instance for each member, with Patroni's ID and role tags. Only that member's Consul agent updates
+//! it, so a host that has frozen stays listed beside its successor until Consul notices. The service `SCOPE-primary` has one
+//! instance, which each new primary overwrites.
+
+use super::api::{Api, escape};
+use super::keys::{ConsulKeys, unchanged};
+use crate::config::live::LiveSettings;
+use crate::config::{Address, ConsulService, Settings, StoreKind};
+use crate::host::clock::{duration, now};
+use crate::store::backend::StoreError;
+use crate::store::directory::Member;
+use crate::store::document::{self, DocumentClient};
+use crate::store::patroni_keys::Published;
+use crate::telemetry::rate_limit::LogRateLimiter;
+use hyper::Method;
+use primacy_core::Revision;
+use primacy_core::store::Key;
+use serde_json::{Value, json};
+use std::time::Duration;
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep_until, timeout};
+
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+
+const RETRY_DELAY: Duration = Duration::from_millis(500);
+
+/// Registrations are repeated after this long, because Consul's agent may have lost them.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The name that Patroni derives from a scope. With a tag and Consul's domain, it fits into a DNS name.
+fn service_name(scope: &str) -> String {
+    let replace = |c: char| match c {
+        'a'..='z' | '0'..='9' | '-' => c.to_string(),
+        '.' | ' ' | '_' => "-".to_owned(),
+        _ => format!("u{:04}", u32::from(c)),
+    };
+    scope.to_lowercase().chars().map(replace).collect::<String>().chars().take(230).collect()
+}
+
+/// What the catalog should have of this member.
+#[derive(Default, PartialEq)]
+struct Wanted {
+    instance: Option<Value>,
+    /// The address of its PostgreSQL and the revision of its lease record, while it is the primary.
+    primary: Option<(Address, Revision)>,
+}
+
+impl Wanted {
+    fn new(settings: &Settings, published: &Published) -> Wanted {
+        let StoreKind::Consul(consul) = &settings.store.kind else { return Wanted::default() };
+        let member = &published.member;
+        let Some((service, address)) = consul.service.as_ref().zip(member.address()) else {
+            return Wanted::default();
+        };
+        let has_role = ["primary", "replica", "standby_leader"].contains(&member.role.as_str());
+        if !has_role || member.state != "running" {
+            return Wanted::default();
+        }
+        let instance = Some(instance(settings, service, member, &address));
+        let lease = published.lease_revision.filter(|_| member.role == "primary");
+        Wanted { instance, primary: lease.map(|revision| (address, revision)) }
+    }
+}
+
+fn instance(settings: &Settings, service: &ConsulService, member: &Member, address: &Address) -> Value {
+    let role = member.role.replace('_', "-");
+    let mut tags = service.tags.clone();
+    tags.extend([role.clone()].into_iter().chain((role == "primary").then(|| "master".to_owned())));
+    let mut check = json!({
+        "HTTP": format!("{}{role}", member.api_url.trim_end_matches("patroni")),
+        "Interval": format!("{}ms", service.check_interval.as_millis()),
+        "DeregisterCriticalServiceAfter": format!("{}s", duration(settings.core.ttl).as_secs() * 5),
+        // Otherwise a new primary would be missing until the first check.
+        "Status": "passing",
+    });
+    if let Some(name) = &service.check_server_name {
+        check["TLSServerName"] = name.as_str().into();
+    }
+    json!({
+        "ID": format!("{}/{}", settings.scope, settings.name),
+        "Name": service_name(&settings.scope),
+        "Address": address.host,
+        "Port": address.port,
+        "Tags": tags,
+        "Check": check,
+    })
+}
+
+/// The registrations of one member.
+struct Registrar {
+    client: DocumentClient<ConsulKeys>,
+    api: Api,
+    /// The name of the service with all members.
+    service: String,
+    instance_id: String,
+    /// The instance that Consul's agent has confirmed. It is `Null` if that may have an unknown one.
+    registered: Option<Value>,
+    /// This member's address, if the primary's instance may have it.
+    listed_as_primary: Option<Address>,
+}
+
+impl Registrar {
+    async fn update_instance(&mut self, wanted: Option<&Value>) -> Result<(), StoreError> {
+        let rule = format!("service_prefix \"{}\"", self.service);
+        if wanted.is_none() && self.registered.is_none() {
+            return Ok(());
+        }
+        // Consul 1.7 reports an unknown instance with status 500 in some requests, so the list is read instead.
+        let all: Value = self.api.call(Method::GET, "agent/services", &Value::Null, &rule).await?;
+        let exists = !all[&self.instance_id].is_null();
+        let path = match wanted {
+            Some(_) if exists && wanted == self.registered.as_ref() => return Ok(()),
+            Some(_) => Some("agent/service/register".to_owned()),
+            None => exists.then(|| format!("agent/service/deregister/{}", escape(&self.instance_id))),
+        };
+        if let Some(path) = path {
+            self.registered = Some(Value::Null);
+            let _: Value = self.api.call(Method::PUT, &path, wanted.unwrap_or(&Value::Null), &rule).await?;
+        }
+        self.registered = wanted.cloned();
+        Ok(())
+    }
+
+    /// The primary's instance is on a node of its own, because an agent would remove an instance that it does not know.
+    async fn update_primary(&mut self, wanted: Option<&(Address, Revision)>) -> Result<(), StoreError> {
+        let Some(own) = wanted.map(|(address, _)| address.clone()).or(self.listed_as_primary.clone()) else {
+            return Ok(());
+        };
+        let name = format!("{}-primary", self.service);
+        let rule = format!("node \"{name}\" and service_prefix \"{}\", each with", self.service);
+        let node: Value = self
+            .api
+            .call(Method::GET, &format!("catalog/node/{name}?consistent"), &Value::Null, &rule)
+            .await?;
+        let listed = &node["Services"][&name];
+        let is_listed = listed["Address"] == own.host && listed["Port"] == own.port;
+        let operations = match wanted {
+            Some((_, lease)) if !is_listed => {
+                let Some(base) = self.client.read_if_unchanged(&Key::Reign, *lease).await? else {
+                    return Ok(());
+                };
+                let service = json!({"ID": name, "Service": name, "Address": own.host, "Port": own.port});
+                vec![
+                    unchanged(&base, &document::key(&self.client.native.paths)),
+                    json!({"Node": {"Verb": "set", "Node": {"Node": name, "Address": own.host}}}),
+                    json!({"Service": {"Verb": "set", "Node": name, "Service": service}}),
+                ]
+            }
+            None if is_listed => {
+                let service = json!({"ID": name, "Service": name, "ModifyIndex": listed["ModifyIndex"]});
+                vec![json!({"Service": {"Verb": "delete-cas", "Node": name, "Service": service}})]
+            }
+            _ => Vec::new(),
+        };
+        self.listed_as_primary = Some(own);
+        if !operations.is_empty()
+            && let Some((_, reason)) = self.api.transact(operations, &rule).await?.pop()
+        {
+            return Err(StoreError::new(reason, false));
+        }
+        self.listed_as_primary.take_if(|_| wanted.is_none());
+        Ok(())
+    }
+
+    async fn update(&mut self, wanted: &Wanted) -> Result<(), StoreError> {
+        let late = Err(StoreError::new(format!("{:?} did not answer in time", self.api), false));
+        let instance = timeout(REQUEST_TIMEOUT, self.update_instance(wanted.instance.as_ref())).await;
+        let primary = timeout(REQUEST_TIMEOUT, self.update_primary(wanted.primary.as_ref())).await;
+        primary.unwrap_or(late.clone()).and(instance.unwrap_or(late))
+    }
+}
+
+/// Keeps the registrations current, until the sender of `state` is dropped.
+pub async fn register(
+    client: DocumentClient<ConsulKeys>,
+    live: LiveSettings,
+    mut state: watch::Receiver<Published>,
+) {
+    let (initial, mut settings) = (live.get(), live.subscribe());
+    let is_enabled = matches!(&initial.store.kind, StoreKind::Consul(consul) if consul.service.is_some());
+    let mut registrar = Registrar {
+        api: client.native.api.clone(),
+        client,
+        service: service_name(&initial.scope),
+        instance_id: format!("{}/{}", initial.scope, initial.name),
+        // An earlier agent may have left registrations.
+        registered: is_enabled.then_some(Value::Null),
+        listed_as_primary: is_enabled.then(|| initial.postgres.connect.clone()),
+    };
+    // Nothing is removed at once, because a restarted agent may find its PostgreSQL running.
+    let (mut applied, mut due) = (Wanted::default(), Instant::now() + REFRESH_INTERVAL);
+    let warnings = LogRateLimiter::default();
+    loop {
+        let wanted = Wanted::new(&live.get(), &state.borrow_and_update());
+        if wanted != applied || Instant::now() >= due {
+            let result = registrar.update(&wanted).await;
+            let error = result.as_ref().err().filter(|error| error.cause.is_some());
+            if let Some(error) = error.filter(|_| warnings.is_due(now(), "register").is_some()) {
+                tracing::warn!(%error, "could not register this member's service in Consul; retrying");
+            }
+            let is_transient = result.is_err() && error.is_none();
+            (applied, due) =
+                (wanted, Instant::now() + if is_transient { RETRY_DELAY } else { REFRESH_INTERVAL });
+        }
+        tokio::select! {
+            () = sleep_until(due) => {}
+            _ = settings.changed() => {}
+            changed = state.changed() => if changed.is_err() { break },
+        }
+    }
+    let last = Wanted::new(&live.get(), &state.borrow());
+    if last != applied {
+        let _ = registrar.update(&last).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_scope_becomes_a_dns_label() {
+        assert_eq!(super::service_name("Shop_EU.1 ä"), "shop-eu-1-u0228");
+    }
+}

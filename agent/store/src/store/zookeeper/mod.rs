@@ -1,0 +1,8 @@
+//! ZooKeeper as a store. It needs version 3.6, for reads of several nodes at once and for recursive watches.
+
+mod multi;
+mod nodes;
+mod servers;
+mod session;
+
+pub(super) use nodes::ZooKeeperNodes;

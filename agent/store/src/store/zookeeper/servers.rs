@@ -1,0 +1,117 @@
+//! Connections to single servers.
+
+use crate::config::{Endpoint, StoreSettings, ZooKeeper};
+use crate::store::backend::{Server, StoreError};
+use futures_util::future::join_all;
+use std::io;
+use std::time::Duration;
+use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+use zookeeper_client::{Client, Error, TlsOptions};
+
+/// The time limit for opening a session. The first TLS handshake of a JVM is slow.
+const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
+
+const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The configured servers.
+#[derive(Clone, Debug)]
+pub(super) struct Servers {
+    pub store: StoreSettings,
+    pub zookeeper: ZooKeeper,
+}
+
+impl Servers {
+    /// Opens a session on `server`. One with a `ttl` outlasts its client, like a lease in etcd.
+    pub async fn connect(&self, server: &str, ttl: Option<Duration>) -> Result<Client, StoreError> {
+        let mut connector = Client::connector().with_fail_eagerly();
+        if let Some(ttl) = ttl {
+            connector = connector.with_session_timeout(ttl).with_detached();
+        }
+        for (scheme, credential) in &self.zookeeper.credentials {
+            connector = connector.with_auth(scheme, credential.0.as_bytes());
+        }
+        let (scheme, connector) = match self.tls_options().await.map_err(StoreError::lasting)? {
+            Some(options) => ("tcp+tls", connector.with_tls(options)),
+            None => ("tcp", connector),
+        };
+        let address = format!("{scheme}://{server}{}", self.zookeeper.chroot);
+        let reason = match timeout(CONNECT_TIMEOUT, connector.connect(&address)).await {
+            Ok(Ok(client)) => return Ok(client),
+            Ok(Err(Error::AuthFailed)) => {
+                return Err(StoreError::lasting(
+                    "ZooKeeper rejects the credentials; correct zookeeper.auth_data".to_owned(),
+                ));
+            }
+            // The library does not tell why a connection has failed.
+            Ok(Err(Error::NoHosts)) => match self.mode(server).await {
+                Err(reason) => reason,
+                Ok(None) => "it has no quorum".to_owned(),
+                Ok(Some(_)) => {
+                    "it closed the connection; check zookeeper.use_ssl, zookeeper.cert and its log".to_owned()
+                }
+            },
+            Ok(Err(error)) => error.to_string(),
+            Err(_) => "no answer".to_owned(),
+        };
+        Err(StoreError::new(format!("ZooKeeper at {server}: {reason}"), false))
+    }
+
+    /// Reads the files for each connection, so that renewed certificates are used.
+    async fn tls_options(&self) -> Result<Option<TlsOptions>, String> {
+        let Some(files) = self.store.tls_files.clone() else { return Ok(None) };
+        let describe = |error: &dyn std::error::Error| {
+            format!("zookeeper: TLS: {error}; check zookeeper.cacert, cert and key")
+        };
+        let loaded = tokio::task::spawn_blocking(move || files.to_pem()).await.map_err(|it| describe(&it))?;
+        let (trusted, identity) = loaded.map_err(|it| describe(&it))?;
+        let mut options = TlsOptions::new().with_pem_ca(&trusted).map_err(|it| describe(&it))?;
+        if let Some(pem) = identity {
+            options = options.with_pem_identity(&pem.0, &pem.0).map_err(|it| describe(&it))?;
+        }
+        if !self.zookeeper.verifies_names {
+            // SAFETY: the method is marked only as a warning, and `verify: false` asks for it.
+            options = unsafe { options.with_no_hostname_verification() };
+        }
+        Ok(Some(options))
+    }
+
+    /// The role of a server, such as `leader`, according to the command `srvr`. `None` if it serves no requests.
+    async fn mode(&self, server: &str) -> Result<Option<String>, String> {
+        async fn ask(mut stream: impl AsyncRead + AsyncWrite + Unpin) -> io::Result<String> {
+            stream.write_all(b"srvr").await?;
+            let mut text = Vec::new();
+            let read = stream.take(4_096).read_to_end(&mut text).await;
+            // The server closes the connection without ending TLS.
+            read.or_else(|error| if text.is_empty() { Err(error) } else { Ok(0) })?;
+            Ok(String::from_utf8_lossy(&text).into_owned())
+        }
+        let request = async {
+            let stream = TcpStream::connect(server).await?;
+            let Some(tls) = &self.store.tls else { return ask(stream).await };
+            let endpoint: Endpoint = server.parse().map_err(io::Error::other)?;
+            ask(tls.connect(&endpoint.address.host, stream).await?).await
+        };
+        let text =
+            timeout(STATUS_TIMEOUT, request).await.map_err(|_| "no answer")?.map_err(|it| it.to_string())?;
+        let mode = text.lines().find_map(|line| line.strip_prefix("Mode: ")).unwrap_or_default();
+        Ok((!text.contains("not currently serving")).then(|| mode.to_owned()))
+    }
+
+    pub async fn describe(&self) -> Vec<Server> {
+        let modes = join_all(self.store.endpoints.iter().map(|server| self.mode(server))).await;
+        let describe = |(name, mode): (&String, Result<Option<String>, String>)| {
+            let role = mode.clone().ok().flatten();
+            Server {
+                name: name.clone(),
+                is_leader: matches!(role.as_deref(), Some("leader" | "standalone")),
+                is_learner: role.as_deref() == Some("observer"),
+                answers: mode.is_ok(),
+                has_leader: role.is_some(),
+                alarms: Vec::new(),
+            }
+        };
+        self.store.endpoints.iter().zip(modes).map(describe).collect()
+    }
+}

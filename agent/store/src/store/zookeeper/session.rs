@@ -1,0 +1,227 @@
+//! Keeps a session on a server that answers.
+//!
+//! The library changes servers only after a good part of the session timeout, which is too late for a heartbeat. Each session
+//! therefore has one server, and a slow request makes this module look for another. The publisher moves its keys to the new session
+//! before the old one expires.
+
+use super::servers::Servers;
+use crate::host::machine;
+use crate::store::backend::StoreError;
+use futures_util::StreamExt as _;
+use futures_util::stream::FuturesUnordered;
+use std::future::pending;
+use std::sync::{Arc, OnceLock};
+use std::time::Duration;
+use tokio::sync::{Notify, watch};
+use tokio::time::sleep;
+use zookeeper_client::{Client, Error, MultiWriteError, SessionState};
+
+/// A request that takes this long starts the search for another server. It is shorter than the core's request timeout.
+const SLOW_REQUEST: Duration = Duration::from_millis(250);
+
+/// The time for which a server is tried alone, before the next one is tried too.
+const HEAD_START: Duration = Duration::from_millis(100);
+
+const RETRY_DELAY: Duration = Duration::from_millis(200);
+
+/// How often a member tries to return to the server on its own host, which no partition can separate from it.
+const RETURN_INTERVAL: Duration = Duration::from_secs(5);
+
+#[derive(Clone, Debug)]
+pub(super) struct Session {
+    pub client: Client,
+    pub server: String,
+    /// The timeout that was asked for, if the session serves as a lease.
+    pub ttl: Option<Duration>,
+}
+
+impl Session {
+    pub fn id(&self) -> i64 {
+        self.client.session_id().0
+    }
+
+    /// Returns when the server has all writes that were committed before this call. `sync` cannot promise that, because a deposed
+    /// leader answers it alone. A transaction passes through a quorum even if it writes nothing or fails.
+    pub async fn catch_up(&self) -> Result<(), Error> {
+        let mut transaction = self.client.new_multi_writer();
+        transaction.add_check_version("/", -1)?;
+        match transaction.commit().await {
+            Ok(_) | Err(MultiWriteError::OperationFailed { .. }) => Ok(()),
+            Err(MultiWriteError::RequestFailed { source }) => Err(source),
+        }
+    }
+}
+
+/// The session, or why there is none; `None` during an attempt that follows no failure.
+type State = Option<Result<Session, StoreError>>;
+
+/// A handle to the current session. Clones share it, and it ends with the last of them.
+#[derive(Clone, Debug)]
+pub(super) struct Sessions {
+    pub servers: Arc<Servers>,
+    /// It is set by the first request, because a client may be created outside an async runtime.
+    state: Arc<OnceLock<watch::Receiver<State>>>,
+    ttl: watch::Sender<Option<Duration>>,
+    suspicion: Arc<Notify>,
+}
+
+impl Sessions {
+    pub fn new(servers: Arc<Servers>) -> Sessions {
+        Sessions { servers, state: Arc::default(), ttl: watch::Sender::default(), suspicion: Arc::default() }
+    }
+
+    fn state(&self) -> watch::Receiver<State> {
+        let start = || {
+            let (state, receiver) = watch::channel(None);
+            let mut order = self.servers.store.endpoints.clone();
+            let local = machine::sort_local_first(&mut order).then(|| order[0].clone());
+            let (servers, ttl, suspicion) =
+                (self.servers.clone(), self.ttl.subscribe(), self.suspicion.clone());
+            let keeper = Keeper { servers, order, local, state: state.clone(), ttl, suspicion };
+            tokio::spawn(async move {
+                tokio::select! {
+                    () = keeper.run() => {}
+                    () = state.closed() => {}
+                }
+            });
+            receiver
+        };
+        self.state.get_or_init(start).clone()
+    }
+
+    /// The server in use, or else all of them.
+    pub fn endpoint(&self) -> String {
+        let current = self.state.get().and_then(|state| state.borrow().clone()?.ok());
+        current.map_or_else(|| self.servers.store.endpoints.join(","), |session| session.server)
+    }
+
+    /// Makes the session a lease with this `ttl`.
+    pub fn set_ttl(&self, ttl: Duration) {
+        self.ttl.send_if_modified(|current| current.replace(ttl) != Some(ttl));
+    }
+
+    pub async fn current(&self) -> Result<Session, StoreError> {
+        let mut state = self.state();
+        let ended = || StoreError::new("the connection to ZooKeeper has been closed".to_owned(), false);
+        state
+            .wait_for(Option::is_some)
+            .await
+            .ok()
+            .and_then(|state| state.clone())
+            .unwrap_or_else(|| Err(ended()))
+    }
+
+    /// Returns when `session` is no longer the current one.
+    pub async fn replaced(&self, session: &Session) {
+        let is_current = |state: &State| matches!(state, Some(Ok(current)) if current.id() == session.id());
+        let _ = self.state().wait_for(|state| !is_current(state)).await;
+    }
+
+    /// Waits for a request on `session`, unless another server turns out to answer first.
+    pub async fn supervise<T>(
+        &self,
+        session: &Session,
+        request: impl Future<Output = Result<T, Error>>,
+    ) -> Result<T, Error> {
+        let abandoned = async {
+            sleep(SLOW_REQUEST).await;
+            self.suspicion.notify_one();
+            self.replaced(session).await;
+        };
+        tokio::select! {
+            biased;
+            result = request => result,
+            () = abandoned => Err(Error::ConnectionLoss),
+        }
+    }
+}
+
+/// The task that opens the sessions.
+struct Keeper {
+    servers: Arc<Servers>,
+    /// The servers, in the order of preference.
+    order: Vec<String>,
+    /// The server on this host.
+    local: Option<String>,
+    state: watch::Sender<State>,
+    ttl: watch::Receiver<Option<Duration>>,
+    suspicion: Arc<Notify>,
+}
+
+impl Keeper {
+    async fn run(self) {
+        loop {
+            let mut session =
+                self.open(|_| true, |error| drop(self.state.send_replace(Some(Err(error))))).await;
+            loop {
+                tracing::debug!(server = session.server, "opened a ZooKeeper session");
+                self.state.send_replace(Some(Ok(session.clone())));
+                let Some(next) = self.successor(&session).await else { break };
+                session = next;
+            }
+            self.state.send_replace(None);
+        }
+    }
+
+    /// Tries the `eligible` servers until one opens a session. A failure is reported once each of them has failed.
+    async fn open(&self, eligible: impl Fn(&String) -> bool, report: impl Fn(StoreError)) -> Session {
+        let attempt = async |server: &String, delay| {
+            sleep(delay).await;
+            let ttl = *self.ttl.borrow();
+            let opened = self.servers.connect(server, ttl).await;
+            (server.clone(), opened.map(|client| Session { client, server: server.clone(), ttl }))
+        };
+        let servers: Vec<_> = self.order.iter().filter(|server| eligible(server)).collect();
+        let mut attempts: FuturesUnordered<_> =
+            (0..).zip(&servers).map(|(index, server)| attempt(server, HEAD_START * index)).collect();
+        let mut untried = servers.clone();
+        while let Some((server, result)) = attempts.next().await {
+            let error = match result {
+                Ok(session) => return session,
+                Err(error) => error,
+            };
+            untried.retain(|other| **other != server);
+            if untried.is_empty() {
+                report(error);
+            }
+            attempts
+                .extend(servers.iter().find(|it| ***it == server).map(|server| attempt(server, RETRY_DELAY)));
+        }
+        pending().await
+    }
+
+    /// Returns a session that is better than `current`, or `None` when that has lost its connection.
+    async fn successor(&self, current: &Session) -> Option<Session> {
+        let mut connection = current.client.state_watcher();
+        let lost = async {
+            while connection.state() == SessionState::SyncConnected {
+                connection.changed().await;
+            }
+        };
+        let retimed = async {
+            // The sender lives as long as any client.
+            let _ = self.ttl.clone().wait_for(|ttl| *ttl != current.ttl).await;
+            self.open(|_| true, drop).await
+        };
+        let faster = async {
+            loop {
+                self.suspicion.notified().await;
+                tokio::select! {
+                    biased;
+                    Ok(()) = current.catch_up() => {}
+                    other = self.open(|server| *server != current.server, drop) => return other,
+                }
+            }
+        };
+        let local = async {
+            sleep(RETURN_INTERVAL).await;
+            self.open(|server| Some(server) == self.local.as_ref() && *server != current.server, drop).await
+        };
+        tokio::select! {
+            () = lost => None,
+            session = retimed => Some(session),
+            session = faster => Some(session),
+            session = local => Some(session),
+        }
+    }
+}
