@@ -102,12 +102,11 @@ sections! {
     struct Consul {
         pub Text.env(): host, url, port, scheme = "http", cacert, cert, key, dc;
         pub Flag.env(): verify = true;
-        pub CommaList.env(): checks;
         pub Text.env().reload(Agent): token, service_check_interval = "5s", service_check_tls_server_name;
         pub Flag.env().reload(Agent): register_service = false;
         pub CommaList.env().reload(Agent): service_tags;
     } without fields {
-        Ignored: consistency;
+        Ignored: checks, consistency;
     }
 
     #[non_exhaustive]

@@ -73,7 +73,7 @@ pub enum Command {
     List(ListArgs),
     /// List the members as a tree, with the leader first
     Topology(ListArgs),
-    /// Check the hosts, the cluster and etcd, and give a remedy for each finding
+    /// Check the hosts, the cluster and the store, and give a remedy for each finding
     Doctor(DoctorArgs),
     /// Print the connection string of the primary or of another member
     Dsn(DsnArgs),
@@ -125,12 +125,12 @@ pub enum Command {
     /// Show and administer etcd
     #[command(subcommand)]
     Etcd(EtcdCommand),
-    /// Recreate the cluster's etcd keys from this member's data, after etcd was wiped or restored from a
+    /// Recreate the cluster's keys from this member's data, after the store was wiped or restored from a
     /// backup
     RebuildStore(RebuildArgs),
     /// Record that members have been removed for good, so that doctor does not report them as down
     Forget(Members),
-    /// Delete a stopped cluster's keys from etcd
+    /// Delete a stopped cluster's keys from the store
     Remove(RemoveArgs),
     /// Take over a cluster from Patroni, Stolon or pg_auto_failover, or a standalone server
     ///
@@ -323,10 +323,10 @@ pub struct ListArgs {
     pub fallback: Fallback,
 }
 
-/// The arguments of commands that work without etcd.
+/// The arguments of commands that work without the store.
 #[derive(Debug, Args)]
 pub struct Fallback {
-    /// The REST address of an agent to ask if etcd is unreachable, besides the configured member and those seen last
+    /// The REST address of an agent to ask if the store is unreachable, besides the configured member and those seen last
     #[arg(long = "agent", value_name = "[https://]HOST:PORT")]
     pub agents: Vec<Endpoint>,
 }

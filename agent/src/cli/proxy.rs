@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 /// The arguments of `proxy`. Each option replaces the key of the same name in the `proxy` section.
 #[derive(Clone, Debug, Default, Args)]
 pub struct ProxyArgs {
-    /// Configuration file with scope, etcd3 and a proxy section, or any member's file [default: PRIMACY_* and
+    /// Configuration file with scope, a store and a proxy section, or any member's file [default: PRIMACY_* and
     /// PATRONI_* environment variables, then /etc/primacy/primacy.yml]
     config: Option<PathBuf>,
     /// Address for sessions on the primary
@@ -29,7 +29,7 @@ pub struct ProxyArgs {
     /// Use this store instead of the configured one, as etcd3://, consul:// or zookeeper://HOST:PORT/NAMESPACE
     #[arg(long, value_name = "URL")]
     dcs_url: Option<StoreUrl>,
-    /// REST address of a member, which names the others; may be repeated. With it, etcd is optional
+    /// REST address of a member, which names the others; may be repeated. With it, the store is optional
     #[arg(long = "member", value_name = "[https://]HOST:PORT")]
     members: Vec<String>,
     /// Give no new session to a standby that has more WAL than this to replay [default: 16MB]

@@ -6,7 +6,7 @@ use super::failure::Failure;
 use super::offline::write_records;
 use super::survey::print_contacts;
 use super::terminal::{confirm_loss, print};
-use crate::config::{STORE, Settings, StandbyCluster};
+use crate::config::{STORE, Settings, StandbyCluster, refuse};
 use crate::control::stopped_demotion::Request;
 use crate::host::random;
 use crate::instance::archive;
@@ -23,6 +23,8 @@ use serde_json::Value;
 
 pub async fn run(args: &RebuildArgs) -> Result<(), Failure> {
     let settings = settings(&args.cluster)?;
+    // The cluster may still be intact in the other store.
+    refuse(settings.unsupported.iter().filter(|it| ["consul", "zookeeper"].contains(&it.key.as_str())))?;
     let instance = offline::inspect(settings.clone()).await?;
     let snapshot = read_store(&settings).await?;
     let (view, me, saved, data) = (&snapshot.view, &settings.name, &instance.saved, &instance.data);

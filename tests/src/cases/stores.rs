@@ -33,6 +33,10 @@ fn commands(cluster: &Cluster) -> Result<()> {
     a.wait_sql("SHOW work_mem", "9MB")?;
     cluster.switchover(&a, &b)?;
     cluster.wait_healthy()?;
+    a.configure(json!({ "etcd3": { "host": "127.0.0.1:1" } }));
+    let rebuild = a.cli(&["rebuild-store", "--accept-loss"])?;
+    ensure!(!rebuild.success && rebuild.text.contains("etcd is configured too"), "{}", rebuild.text);
+    a.configure(json!({ "etcd3": null }));
     wait_until("list shows the new leader", TIMEOUT, || {
         let list: Value = serde_json::from_str(&a.cli(&["list", "--format", "json"])?.checked()?)?;
         Ok(list[0]["Role"] == "Replica" && list[1]["Role"] == "Leader")
@@ -89,6 +93,19 @@ fn services(cluster: &Cluster) -> Result<()> {
     lists("replica.lab", &[b.host])?;
     lists("eu.lab", &[a.host, b.host])?;
 
+    a.cli(&["pause"])?.checked()?;
+    a.stop()?;
+    ensure!(
+        resolve(cluster, "lab-primary")? == [a.host.address()],
+        "a primary in maintenance mode has lost its name"
+    );
+    a.start()?;
+    a.wait_ok("/primary")?;
+    a.cli(&["resume"])?.checked()?;
+
+    b.configure(json!({ "consul": { "register_service": false } }));
+    b.cli(&["reload", "--force", "lab", "h2"])?.checked()?;
+    lists("replica.lab", &[])?;
     a.crash()?;
     lists("lab-primary", &[b.host])?;
     let healthy: Value = serde_json::from_str(&cluster.client().sh(&format!(
@@ -109,7 +126,7 @@ fn services(cluster: &Cluster) -> Result<()> {
     a.start()?;
     lists("replica.lab", &[a.host])?;
     a.stop()?;
-    lists("lab", &[b.host])?;
+    lists("lab", &[])?;
     b.stop()?;
     lists("lab-primary", &[])
 }

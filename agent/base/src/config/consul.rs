@@ -29,12 +29,7 @@ pub(super) fn config(given: raw::Consul, errors: &mut Errors) -> StoreSettings {
     if token.as_ref().is_some_and(|token| !token.chars().all(|c| c.is_ascii_graphic())) {
         errors.push("consul.token: expected the secret ID of an ACL token, without spaces");
     }
-    let consul = Consul {
-        token: token.map(Secret),
-        datacenter: text(given.dc),
-        session_checks: list(given.checks),
-        service,
-    };
+    let consul = Consul { token: token.map(Secret), datacenter: text(given.dc), service };
     let kind = StoreKind::Consul(consul);
     StoreSettings { kind, endpoints: vec![endpoint], tls, tls_files, ..StoreSettings::default() }
 }

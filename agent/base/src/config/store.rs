@@ -70,8 +70,6 @@ pub struct Consul {
     pub token: Option<Secret>,
     /// The datacenter, unless it is that of Consul's agent.
     pub datacenter: Option<String>,
-    /// The health checks whose failure ends the member's session.
-    pub session_checks: Vec<String>,
     /// The member's service, if it is to be registered.
     pub service: Option<ConsulService>,
 }

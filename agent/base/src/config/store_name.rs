@@ -21,6 +21,7 @@ impl StoreName {
     pub fn name_in(&self, message: &str) -> String {
         let word = |word: &str| match word.strip_prefix("etcd") {
             Some(end @ ("" | ";" | ",")) => format!("{self}{end}"),
+            Some("3") if self.get() != "etcd" => self.get().to_lowercase(),
             _ => word.to_owned(),
         };
         message.split(' ').map(word).collect::<Vec<_>>().join(" ")

@@ -26,7 +26,7 @@ impl ForcedFailover<'_> {
         if let Some(name) = others().find(|member| self.may_be_writable(member)).map(|member| &member.name) {
             return Err(format!(
                 "failover refused: PostgreSQL on {name} is running and may accept writes. If {name} has only lost contact \
-                 with etcd, restore that, which loses no data. To force the failover, stop the leader's agent and \
+                 with {STORE}, restore that, which loses no data. To force the failover, stop the leader's agent and \
                  PostgreSQL, then retry"
             ));
         }

@@ -67,8 +67,8 @@ pub(super) struct Publisher<B> {
     /// The revision of the quorum record for which `sync` was last written, and whether a synchronous mode was configured.
     written_sync: Option<(Revision, bool)>,
     reported_duplicate: Option<(Endpoint, std::time::Instant)>,
-    /// The last failure that needed an operator.
-    reported_failure: Option<StoreError>,
+    /// When a failure that needs an operator was last logged.
+    reported_failure: Option<Instant>,
 }
 
 /// A completed write of the member key.
@@ -134,10 +134,10 @@ impl<B: Backend> Publisher<B> {
         if error.cause == Some(Cause::LeaseExpired) {
             self.lease.clear(self.lease.get());
         }
-        if error.cause == Some(Cause::Lasting)
-            && self.reported_failure.replace(error.clone()).as_ref() != Some(error)
-        {
-            tracing::warn!(target: LOG, %error, "could not publish this member's state; retrying");
+        let is_due = self.reported_failure.is_none_or(|at| at.elapsed().as_secs() >= 60);
+        if error.cause == Some(Cause::Lasting) && is_due {
+            self.reported_failure = Some(Instant::now());
+            tracing::error!(target: LOG, "could not publish this member's state: {error}");
         } else {
             tracing::debug!(target: LOG, %error, "could not publish this member's state; retrying");
         }
@@ -180,7 +180,12 @@ impl<B: Backend> Publisher<B> {
     }
 
     async fn publish(&mut self, desired: &Published) -> Result<(), StoreError> {
-        let lease = self.renew_lease().await?;
+        let lease = self.renew_lease().await;
+        if lease.as_ref().is_err_and(|error| error.cause == Some(Cause::Lasting)) {
+            // The notes have this member's address, at which commands find it without a member key.
+            self.put_notes(&desired.notes).await?;
+        }
+        let lease = lease?;
         if let Some(lease_revision) = desired.lease_revision {
             self.restore_leader_key(lease_revision, lease).await?;
             self.restore_dynamic_config(desired.member.role == "standby_leader").await?;

@@ -135,7 +135,7 @@ impl Api {
         if text.contains("ACL not found") {
             return StoreError::lasting(
                 "Consul does not know the ACL token, which may have expired or been deleted; set a valid consul.token and \
-                 reload the agent"
+                 reload the agent with systemctl or SIGHUP"
                     .to_owned(),
             );
         }

@@ -63,7 +63,8 @@ impl ConsulKeys {
     pub(in crate::store) fn new(settings: &Settings, consul: &Consul) -> ConsulKeys {
         let session_request = json!({
             "Name": format!("{}-{}", settings.scope, settings.name),
-            "Checks": consul.session_checks,
+            // A failing health check must not hide a member that works.
+            "Checks": [],
             "Behavior": "delete",
             // No decision depends on these locks, so a successor need not wait for one.
             "LockDelay": "1ms",

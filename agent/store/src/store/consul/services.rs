@@ -14,6 +14,7 @@ use crate::store::directory::Member;
 use crate::store::document::{self, DocumentClient};
 use crate::store::patroni_keys::Published;
 use crate::telemetry::rate_limit::LogRateLimiter;
+use futures_util::future::OptionFuture;
 use hyper::Method;
 use primacy_core::Revision;
 use primacy_core::store::Key;
@@ -48,19 +49,20 @@ struct Wanted {
 }
 
 impl Wanted {
-    fn new(settings: &Settings, published: &Published) -> Wanted {
-        let StoreKind::Consul(consul) = &settings.store.kind else { return Wanted::default() };
-        let member = &published.member;
-        let Some((service, address)) = consul.service.as_ref().zip(member.address()) else {
-            return Wanted::default();
+    /// `None` leaves the catalog as it is. The agent is then starting or exiting, and its PostgreSQL may still be the primary.
+    fn new(settings: &Settings, published: &Published) -> Option<Wanted> {
+        let (StoreKind::Consul(consul), member) = (&settings.store.kind, &published.member) else {
+            return None;
         };
-        let has_role = ["primary", "replica", "standby_leader"].contains(&member.role.as_str());
-        if !has_role || member.state != "running" {
-            return Wanted::default();
-        }
-        let instance = Some(instance(settings, service, member, &address));
-        let lease = published.lease_revision.filter(|_| member.role == "primary");
-        Wanted { instance, primary: lease.map(|revision| (address, revision)) }
+        let address = member.address()?;
+        let primary = match (member.state.as_str(), member.role.as_str()) {
+            ("running", "primary") => Some((address.clone(), published.lease_revision?)),
+            ("running", "replica" | "standby_leader") => None,
+            ("running" | "unknown", _) => return None,
+            _ => return Some(Wanted::default()),
+        };
+        let instance = consul.service.as_ref().map(|service| instance(settings, service, member, &address));
+        Some(Wanted { instance, primary })
     }
 }
 
@@ -123,8 +125,10 @@ impl Registrar {
         Ok(())
     }
 
-    /// The primary's instance is on a node of its own, because an agent would remove an instance that it does not know.
-    async fn update_primary(&mut self, wanted: Option<&(Address, Revision)>) -> Result<(), StoreError> {
+    /// The primary's instance is on a node of its own, because an agent would remove an instance that it does not know. A
+    /// primary that does not register itself still overwrites its predecessor.
+    async fn update_primary(&mut self, wanted: &Wanted) -> Result<(), StoreError> {
+        let (may_create, wanted) = (wanted.instance.is_some(), wanted.primary.as_ref());
         let Some(own) = wanted.map(|(address, _)| address.clone()).or(self.listed_as_primary.clone()) else {
             return Ok(());
         };
@@ -137,7 +141,7 @@ impl Registrar {
         let listed = &node["Services"][&name];
         let is_listed = listed["Address"] == own.host && listed["Port"] == own.port;
         let operations = match wanted {
-            Some((_, lease)) if !is_listed => {
+            Some((_, lease)) if !is_listed && (may_create || !listed.is_null()) => {
                 let Some(base) = self.client.read_if_unchanged(&Key::Reign, *lease).await? else {
                     return Ok(());
                 };
@@ -167,7 +171,7 @@ impl Registrar {
     async fn update(&mut self, wanted: &Wanted) -> Result<(), StoreError> {
         let late = Err(StoreError::new(format!("{:?} did not answer in time", self.api), false));
         let instance = timeout(REQUEST_TIMEOUT, self.update_instance(wanted.instance.as_ref())).await;
-        let primary = timeout(REQUEST_TIMEOUT, self.update_primary(wanted.primary.as_ref())).await;
+        let primary = timeout(REQUEST_TIMEOUT, self.update_primary(wanted)).await;
         primary.unwrap_or(late.clone()).and(instance.unwrap_or(late))
     }
 }
@@ -189,18 +193,19 @@ pub async fn register(
         registered: is_enabled.then_some(Value::Null),
         listed_as_primary: is_enabled.then(|| initial.postgres.connect.clone()),
     };
-    // Nothing is removed at once, because a restarted agent may find its PostgreSQL running.
-    let (mut applied, mut due) = (Wanted::default(), Instant::now() + REFRESH_INTERVAL);
-    let warnings = LogRateLimiter::default();
+    let (mut applied, mut due, errors) = (None, Instant::now(), LogRateLimiter::default());
     loop {
         let wanted = Wanted::new(&live.get(), &state.borrow_and_update());
         if wanted != applied || Instant::now() >= due {
-            let result = registrar.update(&wanted).await;
-            let error = result.as_ref().err().filter(|error| error.cause.is_some());
-            if let Some(error) = error.filter(|_| warnings.is_due(now(), "register").is_some()) {
-                tracing::warn!(%error, "could not register this member's service in Consul; retrying");
+            let result = OptionFuture::from(wanted.as_ref().map(|wanted| registrar.update(wanted))).await;
+            let error = result.and_then(Result::err);
+            let is_transient = error.as_ref().is_some_and(|error| error.cause.is_none());
+            if let Some(error) = error.filter(|_| !is_transient && errors.is_due(now(), "register").is_some())
+            {
+                tracing::error!(
+                    "the DNS names in Consul may be wrong, because this member cannot update them: {error}"
+                );
             }
-            let is_transient = result.is_err() && error.is_none();
             (applied, due) =
                 (wanted, Instant::now() + if is_transient { RETRY_DELAY } else { REFRESH_INTERVAL });
         }
@@ -211,7 +216,7 @@ pub async fn register(
         }
     }
     let last = Wanted::new(&live.get(), &state.borrow());
-    if last != applied {
+    if let Some(last) = last.filter(|last| Some(last) != applied.as_ref()) {
         let _ = registrar.update(&last).await;
     }
 }
