@@ -226,7 +226,9 @@ pub(crate) fn check_delivery(before: &Node, after: &Node, wanted: &Config, now: 
     if is_working && role != expected {
         return Err(format!("{me} changed from {expected} to {role} because of a new configuration"));
     }
-    if control.lease_deadline().zip(after.lease_deadline()).is_some_and(|(old, new)| new < old) {
+    // That timer can extend the lease in failsafe mode, which must not happen once the mode is off.
+    let unchanged = if control.is_in_failsafe() && !wanted.failsafe { before } else { &control };
+    if unchanged.lease_deadline().zip(after.lease_deadline()).is_some_and(|(old, new)| new < old) {
         return Err(format!("{me} shortened its lease for a new configuration"));
     }
     Ok(())
