@@ -71,29 +71,6 @@ impl Files {
         }
     }
 
-    /// Loads the files for a library that has its own TLS client. Returns, as unencrypted PEM, the certificates to trust, and this
-    /// endpoint's chain with its key. It also gives such a library the cryptography of this crate.
-    ///
-    /// # Errors
-    /// If a file is unreadable or invalid.
-    pub fn to_pem(&self) -> Result<(String, Option<Secret>), Error> {
-        // This fails only if it has been done before.
-        let _ = (*crate::verify::crypto_provider()).clone().install_default();
-        let pem = |label, der: &[u8]| {
-            pkcs8::der::pem::encode_string(label, pkcs8::LineEnding::LF, der).expect("the label is valid")
-        };
-        let all = |chain: Certificates| chain.iter().map(|der| pem("CERTIFICATE", der)).collect::<String>();
-        let identity = self.identity()?.map(|(chain, key)| {
-            let label = match key {
-                PrivateKeyDer::Pkcs1(_) => "RSA PRIVATE KEY",
-                PrivateKeyDer::Sec1(_) => "EC PRIVATE KEY",
-                _ => "PRIVATE KEY",
-            };
-            Secret(all(chain) + &pem(label, key.secret_der()))
-        });
-        Ok((all(self.trusted()?), identity))
-    }
-
     /// The certificates to trust.
     pub(crate) fn trusted(&self) -> Result<Certificates, Error> {
         match &self.trusted {

@@ -23,8 +23,8 @@ pub enum ServerVerification {
     Nothing,
 }
 
-/// The cryptography provider for all connections. The alternative, aws-lc-rs, has much more code to build, and a private network
-/// can do without its additional algorithms (post-quantum key exchange and the curve P-521).
+/// The cryptography provider for all connections. The alternative, aws-lc-rs, has much more code, and a private network can do
+/// without its additional algorithms (post-quantum key exchange and the curve P-521). The ZooKeeper client builds it, but uses this one.
 #[expect(deprecated, reason = "ring lacks post-quantum key exchange; see above")]
 pub(crate) fn crypto_provider() -> Arc<rustls::crypto::CryptoProvider> {
     rustls::crypto::ring::default_provider().into()

@@ -5,33 +5,16 @@
 
 use super::state::Run;
 use crate::invariants::Violation;
-use crate::plan::{DOCUMENT_SEEDS, HOSTS_MAX};
-use crate::rng::Rng;
 use crate::world::event::{Event, HostId, Site};
 use crate::world::host::Message;
 use primacy_core::Revision;
 use primacy_core::policy::document::{Records, changes};
 use primacy_core::store::{Key, Record, Versioned, View, WatchEvent};
-use std::sync::Arc;
-
-#[derive(Clone, Debug)]
-pub(super) struct MergedUpdates {
-    rng: Rng,
-    /// For each host whose watch is behind, the last state that it has reported.
-    reported: [Option<Arc<View>>; HOSTS_MAX as usize],
-}
-
-impl MergedUpdates {
-    pub(super) fn new(seed: u64) -> Option<MergedUpdates> {
-        let rng = Rng::new(seed.rotate_left(24));
-        DOCUMENT_SEEDS.contains(&seed).then(|| MergedUpdates { rng, reported: Default::default() })
-    }
-}
 
 impl Run {
     /// Drops the watch event that `event` would deliver, if a later difference will include it.
     pub(super) fn withhold_update(&mut self, event: &Event) -> bool {
-        let (Some(merged), Event::Deliver(id)) = (&self.merged_updates, event) else { return false };
+        let (Some(merged), Event::Deliver(id)) = (&self.watch_lag, event) else { return false };
         let Some(envelope) = self.world.flights.iter().find(|envelope| envelope.id == *id) else {
             return false;
         };
@@ -45,7 +28,7 @@ impl Run {
 
     /// Lets the watch of `host` fall behind or catch up.
     pub(super) fn tend_watch(&mut self, host: HostId) {
-        let Some(merged) = &mut self.merged_updates else { return };
+        let Some(merged) = &mut self.watch_lag else { return };
         let (reported, now) = (&mut merged.reported[usize::from(host)], self.world.store.view.clone());
         if !self.schedule.calm && merged.rng.permille(500) {
             reported.get_or_insert(now);

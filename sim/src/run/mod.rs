@@ -26,6 +26,7 @@ mod slow_hosts;
 mod state;
 mod step;
 mod transitions;
+mod watch_lag;
 
 pub(crate) use answers::CRASH_FAILOVER;
 pub use labels::event_label;

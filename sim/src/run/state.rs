@@ -3,11 +3,11 @@
 use super::bias::Bias;
 use super::inquiries::Inquiries;
 use super::losses::{Commit, LostWrites};
-use super::merged_updates::MergedUpdates;
 use super::outcome::{Counts, Outcome};
 use super::restores::Restores;
 use super::setup::setup;
 use super::transitions::TransitionCounts;
+use super::watch_lag::WatchLag;
 use crate::archive::Archive;
 use crate::invariants::protocol::Protocol;
 use crate::invariants::{
@@ -42,7 +42,7 @@ pub struct Run {
     /// The backups; `None` in a run that restores none.
     pub(super) restores: Option<Restores>,
     /// `None` in a run whose watches report each update.
-    pub(super) merged_updates: Option<MergedUpdates>,
+    pub(super) watch_lag: Option<WatchLag>,
     /// The commits that the last rebuild of the store has left out, while their hosts have them.
     pub(super) left_out: Vec<Commit>,
     /// The commits whose loss an operator has accepted in a manual failover of a standby cluster.
@@ -125,7 +125,7 @@ impl Run {
             reconfiguration: None,
             inquiries: None,
             restores: Restores::new(seed, plan),
-            merged_updates: MergedUpdates::new(seed),
+            watch_lag: WatchLag::new(seed),
             left_out: Vec::new(),
             accepted_losses: Vec::new(),
             lost_writes: LostWrites::default(),

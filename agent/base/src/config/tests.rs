@@ -232,7 +232,7 @@ fn errors_name_their_key() {
         (
             "  hosts: 127.0.0.1:2379,127.0.0.1:22379",
             "  hosts: []",
-            "etcd3.hosts: missing; list at least one etcd member as host:port",
+            "etcd3.hosts: missing; list at least one etcd member as host:port, or configure consul or zookeeper",
         ),
         ("    loop_wait: 2", "    ttl: 2", "bootstrap.dcs.ttl: must be at least 3 s"),
         ("    loop_wait: 2", "    retry_timeout: 0", "bootstrap.dcs.retry_timeout: must be at least 1"),

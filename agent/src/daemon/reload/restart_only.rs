@@ -118,13 +118,18 @@ mod tests {
         }
     }
 
-    /// A configuration with all optional sections, in which the key at `path` has the YAML `value`.
+    /// A configuration with all optional sections that suit the store of the key at `path`.
+    fn with_sections_for(path: &str) -> (Settings, Value) {
+        config(match path.split('.').next() {
+            Some("consul") => "{etcd3: null, consul: {host: a, register_service: true}}",
+            Some("zookeeper") => "{etcd3: null, zookeeper: {hosts: a}}",
+            _ => "{log: {dir: /log}, primacy: {etcd: {data_dir: /etcd}, tls: {dir: /tls}}}",
+        })
+    }
+
+    /// Such a configuration, in which the key at `path` has the YAML `value`.
     fn with_key(path: &str, value: &str) -> Option<Settings> {
-        let (_, Value::Object(mut all)) =
-            config("{log: {dir: /log}, primacy: {etcd: {data_dir: /etcd}, tls: {dir: /tls}}}")
-        else {
-            return None;
-        };
+        let (_, Value::Object(mut all)) = with_sections_for(path) else { return None };
         let change = path.rsplit('.').fold(value.to_owned(), |value, name| format!("{{'{name}': {value}}}"));
         patch(&mut all, serde_json::from_value(document(&change).expect("YAML")).expect("a mapping"));
         Settings::parse(&Value::Object(all).to_string()).ok().filter(|it| it.warnings.is_empty())
@@ -141,9 +146,9 @@ mod tests {
 
     #[test]
     fn declared_reload_classes_are_those_in_effect() {
-        let running = with_key("name", "a").expect("valid");
         let mut wrong = Vec::new();
         for key in primacy_config::known::all().filter(|key| key.is_setting()) {
+            let (running, _) = with_sections_for(&key.path());
             let values = ["9", "true", "false", "/x", "127.0.0.9", "[x]", "{x: z}"].into_iter();
             let new = values
                 .filter_map(|value| with_key(&key.path(), value))

@@ -78,7 +78,7 @@ pub fn external_etcd(cluster: &Cluster) -> Result<()> {
     second.start("/replica")?;
     first.wait_sql(QUORUM_WITH_TLS, "1")?;
     assert!(!second.dir.join("etcd").exists());
-    assert_refused(third.join(&first, &token, &["--witness"])?, "external etcd");
+    assert_refused(third.join(&first, &token, &["--witness"])?, "an external store");
     assert_refused(third.set_up(&[], &["init", "--etcd", &etcd])?, "already has a cluster named main");
     Ok(())
 }
