@@ -76,6 +76,13 @@ impl History {
         (last, rest.map(|(_, fork)| fork.lsn.0 / size).min().unwrap_or(u64::MAX))
     }
 
+    /// The first timeline, with its parent, from which a restore reads only segments from `first` on.
+    fn first_read_from(&self, first: u64, size: u64) -> Option<(Epoch, Epoch)> {
+        let is_read = |timeline, begin| begin >= first && self.owner(begin, size) == timeline;
+        let step = self.steps.iter().find(|(timeline, fork)| is_read(*timeline, fork.lsn.0 / size));
+        step.map(|(timeline, fork)| (*timeline, fork.epoch))
+    }
+
     /// The lines of the history file for `number`: each ancestor and where it ends.
     ///
     /// A timeline that the store knows gets its true history, even if it was abandoned. A skipped number gets a
@@ -181,19 +188,22 @@ impl Ledger {
                 highest = highest.max(ledger.accepted.map(carried));
                 continue;
             };
+            // The leader of another branch has checked only the timelines that a restore of that branch reads. It has found or written
+            // history files for the other numbers, which may be a restore drill's.
+            let (checked, filled) = match history.first_read_from(shared, size) {
+                Some((unchecked, parent)) => (common.min(parent), Epoch(unchecked.0.saturating_sub(1))),
+                None => (common, timeline),
+            };
             match ledger.accepted {
                 Some(later) if later > ledger.timeline.min(timeline) => {
                     highest = highest.max(Some(carried(later)))
                 }
-                own => merged.accepted = merged.accepted.max(own.map(|accepted| accepted.min(common))),
+                own => merged.accepted = merged.accepted.max(own.map(|accepted| accepted.min(checked))),
             }
             for range in ledger.segments.ranges() {
                 merged.segments.insert(range.start..range.end.min(shared));
             }
-            // The leader of a later branch has not checked whose the history files of this one are.
-            if ledger.timeline <= timeline || common == timeline {
-                merged.histories = merged.histories.max(ledger.histories.min(timeline));
-            }
+            merged.histories = merged.histories.max(ledger.histories.min(filled));
             // The other site has archived the WAL between this cluster's demotion and its next promotion.
             let since = ledger.since.filter(|_| Some(common) >= promoted);
             merged.since = merged.since.into_iter().chain(since).min();

@@ -84,6 +84,24 @@ fn archived_wal_of_another_history_does_not_count() {
 }
 
 #[test]
+fn a_timeline_that_another_branch_has_not_read_stays_unconfirmed() {
+    // Timeline 3 leaves timeline 2 out, or branches in its first segment. A forced failover then continues timeline 2.
+    for fork in [at(1, 45), at(2, 38)] {
+        let mut view = View::default();
+        for (epoch, fork) in [(1, at(0, 0)), (2, at(1, 35)), (3, fork), (4, at(2, 55))] {
+            let (epoch, holder, nonce) = (Epoch(epoch), "a".into(), Nonce(1));
+            let record = EpochRecord { epoch, holder, nonce, fork: Some(fork), checkpointed: true };
+            view.put(Record::Epoch(record), Revision(1));
+        }
+        let (timeline, history) = (Epoch(3), History::of(&view, Epoch(4)).unwrap());
+        let (nonce, accepted) = (Nonce(1), Some(timeline));
+        let other = Ledger { timeline, nonce, histories: timeline, accepted, ..Ledger::default() };
+        let merged = Ledger::merged(&view, &history, SIZE, [&other]);
+        assert_eq!(merged.unconfirmed(&history, SIZE), [Epoch(2), Epoch(4)], "{fork:?}");
+    }
+}
+
+#[test]
 fn a_gap_is_a_segment_that_no_member_holds() {
     let (view, history) = cluster();
     let mut ledger = Ledger::merged(&view, &history, SIZE, []);
