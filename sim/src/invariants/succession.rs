@@ -5,7 +5,7 @@ use crate::world::World;
 use crate::world::event::HostId;
 use crate::world::host::Host;
 use crate::world::postgres::{Data, Process};
-use primacy_core::{Lsn, Name, Role, lineage};
+use primacy_core::{Lsn, Name, Node, Role, lineage};
 deprecated_aliases!(succession);
 /// The last activated leader, according to the quorum record.
 pub fn last_leader(world: &World) -> Option<HostId> {
@@ -15,6 +15,18 @@ pub fn last_leader(world: &World) -> Option<HostId> {
 /// Whether any host is a writable primary or a standby leader.
 pub fn has_primary(world: &World) -> bool {
     (0..world.hosts.len() as HostId).any(|host| super::progress::serves(world, host))
+}
+
+/// Whether a promoted successor cannot be activated, because the configuration leaves fewer standbys than strict mode requires.
+pub(crate) fn lacks_strict_standbys(world: &World) -> bool {
+    let view = &world.store.view;
+    let Some(holder) = view.reign.as_ref().and_then(|lease| world.setup.host(&lease.holder)) else {
+        return false;
+    };
+    let Some(config) = world.hosts[usize::from(holder)].running().map(Node::config) else { return false };
+    let others = view.members.values().filter(|member| member.name != config.me);
+    let usable = others.filter(|member| member.priority > 0 && member.sync_priority > 0);
+    awaits_standby(world) && usable.count() < config.acks
 }
 
 /// Whether a successor has been promoted in strict mode, in which it rejects clients until it has synchronous standbys.

@@ -83,8 +83,10 @@ impl Run {
         let loss = self.inquiries.as_ref().and_then(|inquiries| inquiries.address_loss.as_ref());
         let Some(loss) = loss.filter(|loss| loss.noticed.is_some() && loss.has_successor) else { return };
         let lost = loss.host;
+        let is_replaced = succession::last_leader(&self.world) != Some(lost)
+            || succession::lacks_strict_standbys(&self.world);
         // Local clients keep committing, and a standby leader keeps receiving, so the standbys may lag by more than the limit by now.
-        if succession::last_leader(&self.world) == Some(lost) && self.world.has_certain_successor(lost) {
+        if !is_replaced && self.world.has_certain_successor(lost) {
             self.record_address_violation(lost, "cannot be reached, and no other member has replaced it");
         }
     }

@@ -254,6 +254,7 @@ impl World {
         let machine = self.host(host);
         let agent_will_die = machine.dies_rewinding && matches!(operation.op, Op::Rewind(_));
         if let Some((_, before)) = machine.order.replace((id, operation)) {
+            self.end_operation(host, &before);
             self.interrupt(host, &before);
         }
         self.host(host).rewinds = rewinds;

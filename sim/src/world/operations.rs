@@ -50,14 +50,18 @@ impl World {
         true
     }
 
-    /// Removes the running operation if it has this ID. An agent cannot detect a hang during a promotion, so
-    /// the hung-primary timer restarts afterwards.
+    /// Removes the running operation if it has this ID.
     fn take_operation(&mut self, host: HostId, op: OpId) -> Option<Operation> {
         let (_, operation) = self.host(host).order.take_if(|(id, _)| *id == op)?;
+        self.end_operation(host, &operation);
+        Some(operation)
+    }
+
+    /// The node cannot detect a hang during a promotion, so the hung-primary timer restarts when that ends or is replaced.
+    pub(super) fn end_operation(&mut self, host: HostId, operation: &Operation) {
         if operation.op == Op::Promote && self.host(host).postgres.hangs() {
             self.restart_hang_timer(host);
         }
-        Some(operation)
     }
 
     fn send_result(&mut self, host: HostId, op: OpId, failure: Option<Failure>, output: &mut StepOutput) {
