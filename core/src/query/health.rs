@@ -43,10 +43,12 @@ pub(crate) fn has_listed_successor(state: &State) -> bool {
     })
 }
 
-/// Whether the store lists a successor, or may do so once a heartbeat with an unknown outcome is applied.
+/// Whether the store lists another member, or may do so once a heartbeat with an unknown outcome is applied. Its priority does not
+/// matter, because that can rise before the election.
 pub(crate) fn may_have_successor(state: &State) -> bool {
-    let mut pending = state.lease.get().into_iter().flat_map(|lease| lease.unconfirmed_quorums());
-    has_listed_successor(state) || pending.any(|quorum| !quorum.members.is_empty())
+    let pending = state.lease.get().into_iter().flat_map(|lease| lease.unconfirmed_quorums());
+    has_listed_successor(state)
+        || pending.chain(state.store.quorum()).any(|quorum| !quorum.members.is_empty())
 }
 
 /// Whether a successor has answered recently, and after the primary's health timeout expired.
