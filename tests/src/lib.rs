@@ -8,6 +8,7 @@
 //! | [`bench`](mod@bench) | Benchmarks: failover against Patroni, overload, the proxy and etcd sizing |
 //! | [`demo`] | The bootstrap, failover and switchover that `cargo demo` shows |
 //! | [`deploy`] | Checks of the packages and the Ansible role on Debian hosts with real systemd |
+//! | [`kubernetes`] | Checks of the Helm chart on a real Kubernetes |
 //! | [`tools`] | Checks with HAProxy, PgBouncer, keepalived, patronictl and other third-party tools |
 //! | [`watchdog`] | The watchdog against the kernel's `softdog` in a QEMU guest |
 //! | [`patroni`] | Checks with Patroni-style configuration files, and migration from and to Patroni |
@@ -33,6 +34,7 @@ pub mod demo;
 pub mod deploy;
 pub mod faults;
 pub mod host;
+pub mod kubernetes;
 pub mod lab;
 pub mod network;
 pub mod patroni;

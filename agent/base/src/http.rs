@@ -1,11 +1,13 @@
-//! The agent's HTTP/1.1 client. Except for repeated polls, each request uses its own connection.
+//! The agent's HTTP/1.1 client. Except for repeated polls and a [`Pool`], each request uses its own connection.
 //!
 //! Errors distinguish a request that was not sent from one whose outcome is unknown, because only the former is safe to
 //! repeat.
 
 mod outcome;
+mod pool;
 
 pub use outcome::{Answer, Outcome};
+pub use pool::Pool;
 
 use crate::config::{Endpoint, Rest};
 use http_body_util::{BodyExt, Full};

@@ -103,7 +103,7 @@ impl Key {
 
     pub(super) fn other_store(self, name: &str) -> Key {
         self.unsupported(&format!(
-            "{name} is not supported as a store; remove this and configure etcd3, consul or zookeeper"
+            "{name} is not supported as a store; remove this and configure etcd3, consul, zookeeper or kubernetes"
         ))
     }
 

@@ -86,8 +86,8 @@ sections! {
         Ignored.unsupported("Citus clusters are not supported; keep this cluster on Patroni"): citus;
         Consul: consul;
         ZooKeeper: zookeeper;
+        Kubernetes: kubernetes;
         Ignored.other_store("Exhibitor"): exhibitor;
-        Ignored.other_store("Kubernetes"): kubernetes;
         Ignored.other_store("Raft"): raft;
     }
 
@@ -96,6 +96,7 @@ sections! {
     struct Stores {
         pub Consul: consul;
         pub ZooKeeper: zookeeper;
+        pub Kubernetes: kubernetes;
     }
 
     #[non_exhaustive]
@@ -116,6 +117,19 @@ sections! {
         pub Text.env(): cacert, cert, key, key_password;
         pub TextMap.env(): auth_data;
         pub Lenient.env(): set_acls;
+    }
+
+    #[non_exhaustive]
+    struct Kubernetes {
+        pub Text.env(): namespace = "default", scope_label = "cluster-name", role_label = "role", tmp_role_label;
+        pub Text.env(): leader_label_value = "primary", follower_label_value = "replica";
+        pub Text.env(): standby_leader_label_value = "primary", pod_ip, cacert;
+        pub Text: kubeconfig, context;
+        pub TextMap.env(): labels, bootstrap_labels;
+        pub Flag.env(): use_endpoints = false;
+        pub Lenient.env(): ports;
+    } without fields {
+        Ignored: bypass_api_service, retriable_http_codes;
     }
 
     /// Settings that Patroni does not have.
@@ -182,6 +196,8 @@ sections! {
         pub Credentials: authentication;
         pub Flag.env(): insecure = false;
         pub Text.env(): cacert, certfile, keyfile, keyfile_password;
+    } without fields {
+        Flag: verify_name = true;
     }
 
     struct Credentials {

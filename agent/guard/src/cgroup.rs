@@ -10,6 +10,7 @@ use std::io;
 use std::os::fd::OwnedFd;
 use std::os::unix::fs::FileExt;
 use std::path::{Path, PathBuf};
+use std::sync::LazyLock;
 
 /// Name prefix of PostgreSQL's cgroup, which is a child of the guard's cgroup.
 const NAME: &str = "postgres";
@@ -51,7 +52,7 @@ fn find(mounts: &str, groups: &str) -> Option<PathBuf> {
 pub fn prepare(data_dir: &Path) -> Result<Group, String> {
     let own = own()?;
     if own.parent().is_none() || !own.join("cgroup.type").exists() {
-        return Err("no cgroup is delegated to the agent; set Delegate=yes in its systemd unit".to_owned());
+        return Err("no cgroup is delegated to the agent; set Delegate=yes in its systemd unit, or run it as PID 1 of a container".to_owned());
     }
     let group = path(&own, data_dir);
     match fs::create_dir(&group) {
@@ -59,7 +60,7 @@ pub fn prepare(data_dir: &Path) -> Result<Group, String> {
         Err(e) if e.kind() == io::ErrorKind::AlreadyExists => {}
         Err(e) => {
             return Err(format!(
-                "could not create cgroup {}: {e}; set Delegate=yes in the agent's systemd unit",
+                "could not create cgroup {}: {e}; set Delegate=yes in the agent's systemd unit, or run it as PID 1 of a container",
                 group.display()
             ));
         }
@@ -68,6 +69,16 @@ pub fn prepare(data_dir: &Path) -> Result<Group, String> {
     // An earlier guard may have died while the group was frozen.
     group.set_frozen(false);
     Ok(group)
+}
+
+/// Whether the agent is PID 1 of this PID namespace, which then replaces a cgroup: no process can leave it, and the kernel kills
+/// all of them if both the agent and the guard die.
+pub(crate) fn is_in_own_container() -> bool {
+    static ANSWER: LazyLock<bool> = LazyLock::new(|| {
+        let program = |pid: &str| fs::read_link(format!("/proc/{pid}/exe")).ok();
+        program("1").is_some_and(|first| Some(first) == program("self"))
+    });
+    *ANSWER
 }
 
 /// The group that a guard has created for this instance, if any.

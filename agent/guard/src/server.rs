@@ -631,7 +631,8 @@ impl Guard {
 
     fn degradation(&self) -> Option<String> {
         let started_manually = self.started_manually.then_some(STARTED_MANUALLY);
-        let others = self.group.as_ref().err().into_iter().chain(&self.watch_error).map(|reason| &**reason);
+        let no_group = self.group.as_ref().err().filter(|_| !crate::cgroup::is_in_own_container());
+        let others = no_group.into_iter().chain(&self.watch_error).map(|reason| &**reason);
         let reasons: Vec<&str> = started_manually.into_iter().chain(others).collect();
         (!reasons.is_empty()).then(|| reasons.join("; "))
     }

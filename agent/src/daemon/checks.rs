@@ -103,7 +103,9 @@ async fn run(settings: &Settings, ignore_ports: bool, is_wanted: fn(AtStart) -> 
             checks.run("state files", Stops, check_state_files(postgres)).await;
         }
     }
-    let client = async { StoreClient::for_command(settings).map_err(|why| anyhow!("etcd3: {why}")) };
+    let client = async {
+        StoreClient::for_command(settings).map_err(|why| anyhow!("{}: {why}", settings.store.section()))
+    };
     checks.run(settings.store.name(), Stops, client).await;
     checks.run("managed etcd", Later, async { managed::check_host(settings) }).await;
     if !ignore_ports {

@@ -12,6 +12,7 @@ use primacy_tests::chaos::interrupt::Interrupt;
 use primacy_tests::deploy;
 use primacy_tests::faults::report::{self, StatusLine};
 use primacy_tests::faults::{self, Fault, Outcome};
+use primacy_tests::kubernetes;
 use primacy_tests::lab::{EtcdOptions, Lab, Options, journals, rerun_as_root, run_internal_process};
 use primacy_tests::network::{self, Host};
 use primacy_tests::patroni;
@@ -139,6 +140,8 @@ enum LabCommand {
     Samples,
     /// Installs the packages on three Debian hosts with real systemd, and operates the cluster.
     Deploy(deploy::Arguments),
+    /// Installs the Helm chart on a Kubernetes with three nodes, and operates the cluster.
+    Kubernetes(kubernetes::Arguments),
     /// Compares Primacy with Patroni under the same faults, or runs another benchmark.
     Bench(bench::Arguments),
     /// Measures the agent's response times and memory use.
@@ -173,6 +176,7 @@ impl LabCommand {
         match self {
             Case { names: list, .. } | Fault { ids: list, .. } if list.is_empty() => Vec::new(),
             Status { .. } | Exec { .. } | Deploy(_) | Check | Down => Vec::new(),
+            Kubernetes(arguments) if !arguments.loads_agent() => Vec::new(),
             Fault { .. } | Scenario { .. } | Chaos { .. } | Predict(_) => vec!["primacy", "primacy-sim"],
             _ => vec!["primacy"],
         }
@@ -247,6 +251,7 @@ fn run(arguments: Arguments, args: &[String]) -> Result<bool> {
             chaos(&options, minutes, seed, logs, &workload)
         }
         LabCommand::Exec { host, command } => exec(&options.name, &host, &command),
+        LabCommand::Kubernetes(arguments) => kubernetes::run(&arguments, &options),
         LabCommand::Tools => tools(&options),
         LabCommand::Samples => packages::check().map(|()| print_totals(&patroni::run_samples(&options))),
         LabCommand::Bench(arguments) => bench::run(&arguments, &options),

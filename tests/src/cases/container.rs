@@ -9,7 +9,7 @@ use rustix::process::{Pid, Signal, kill_process};
 use super::harness::{Case, Cluster, Node, TIMEOUT, wait_for, wait_until};
 use crate::system::command::ChildGuard;
 use crate::system::processes::Target::{Agent, Guard};
-use crate::system::processes::{children_of, of_host};
+use crate::system::processes::{Process, children_of, of_host};
 
 pub const CASES: &[Case] = &[Case::quick("container-pid-1", pid_1), Case::full("container-crashes", crashes)];
 
@@ -92,7 +92,7 @@ fn pid_1(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-/// PostgreSQL comes back after a crash of the guard. A crash of the agent ends the container, and with it the primary.
+/// PostgreSQL comes back after a crash of the guard. It survives one crash of the agent, but a second one ends the container.
 fn crashes(cluster: &Cluster) -> Result<()> {
     let [node] = cluster.nodes();
     let mut container = Container::start(cluster, &node)?;
@@ -105,9 +105,16 @@ fn crashes(cluster: &Cluster) -> Result<()> {
         "t",
     )?;
 
-    let agent =
-        processes.iter().find(|process| process.target == Some(Agent) && process.pid != container.init);
-    send(agent.context("the agent is not a child of PID 1")?.pid, Signal::KILL)?;
+    let agent = || {
+        let is_agent = |process: &Process| process.target == Some(Agent) && process.pid != container.init;
+        of_host(container.init).into_iter().find(is_agent).map(|process| process.pid)
+    };
+    let (first, started) = (agent().context("no agent")?, node.sql("SELECT pg_postmaster_start_time()")?);
+    send(first, Signal::KILL)?;
+    let second = wait_for("PID 1 restarts the agent", TIMEOUT, || Ok(agent().filter(|pid| *pid != first)))?;
+    node.wait_ok("/primary")?;
+    ensure!(node.sql("SELECT pg_postmaster_start_time()")? == started, "PostgreSQL was restarted");
+    send(second, Signal::KILL)?;
     let code = container.exit_code()?;
     ensure!(code == Some(128 + 9), "the container's exit code is {code:?}");
     ensure!(!node.try_run(&["pg_isready", "--timeout=1"])?.success, "PostgreSQL still answers");

@@ -78,6 +78,7 @@ pub(super) fn apply(
     if file.scope.is_none() {
         return Err("scope: missing; set it, or name the cluster after the command".to_owned());
     }
+    stores.kubernetes.use_endpoints = None;
     file.name = Some("primacy-client".to_owned());
     file.primacy = raw::Primacy::default();
     (file.restapi.listen, file.restapi.connect_address) = (Some("127.0.0.1:1".to_owned()), None);

@@ -102,6 +102,7 @@ fn set_field(field: &mut dyn Any, key: &Key, text: &str) -> Result<(), &'static 
         *field = match key.path().as_str() {
             "log.format" => log_format(text),
             "log.static_fields" | "log.loggers" | "zookeeper.set_acls" => entries(text, field),
+            "kubernetes.ports" => read(text).unwrap_or_else(|_| text.into()),
             _ => text.into(),
         };
     } else {

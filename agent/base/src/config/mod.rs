@@ -9,6 +9,7 @@ mod consul;
 mod environment;
 mod etcd;
 pub mod hba;
+mod kubernetes;
 mod lenient;
 #[cfg(test)]
 mod lenient_tests;
@@ -66,7 +67,10 @@ pub use section::{Section, changed, patch};
 pub use settings::{Settings, refuse};
 pub use source::{DEFAULT_PATH, Source};
 pub use standby_cluster::StandbyCluster;
-pub use store::{Consul, ConsulService, Permission, Srv, StoreKind, StoreSettings, ZooKeeper};
+pub use store::{
+    Consul, ConsulService, Kubernetes, Permission, RoleLabels, ServiceEndpoint, Srv, StoreKind,
+    StoreSettings, ZooKeeper,
+};
 pub use store_name::STORE;
 pub use time::{parse_duration, parse_future_time, parse_time};
 pub use timing::TTL_SECONDS;

@@ -6,7 +6,7 @@ use std::collections::BTreeSet;
 const PAGE: &str = include_str!("../../../../docs/reference/configuration.md");
 
 /// The headings above the tables of keys, and the prefix of their keys.
-const TABLES: [(&str, &str); 12] = [
+const TABLES: [(&str, &str); 13] = [
     ("Member", ""),
     ("Dynamic configuration", "bootstrap.dcs."),
     ("`bootstrap`", "bootstrap."),
@@ -15,6 +15,7 @@ const TABLES: [(&str, &str); 12] = [
     ("`etcd3`", "etcd3."),
     ("`consul`", "consul."),
     ("`zookeeper`", "zookeeper."),
+    ("`kubernetes`", "kubernetes."),
     ("`tags`", "tags."),
     ("`primacy`", "primacy."),
     ("`primacy.etcd`", "primacy.etcd."),

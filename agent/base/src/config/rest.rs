@@ -153,8 +153,11 @@ fn basic(username: &str, password: &str) -> String {
 
 impl Rest {
     /// Adds the settings that Patroni does not have.
-    pub(super) fn complete(&mut self, section: &Value, alternative_password: Option<String>) {
-        self.mask_config = !matches!(section["mask_config"], Value::Null | Value::Bool(false));
+    pub(super) fn complete(&mut self, document: &Value, alternative_password: Option<String>) {
+        self.mask_config = !matches!(document["restapi"]["mask_config"], Value::Null | Value::Bool(false));
+        if document["ctl"]["verify_name"] == false && self.check == ServerVerification::Names {
+            self.check = ServerVerification::Authority;
+        }
         self.alternative = self
             .login()
             .zip(alternative_password)

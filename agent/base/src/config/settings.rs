@@ -214,7 +214,7 @@ impl Settings {
                 }
                 Invalid(errors)
             })?;
-        settings.rest.complete(&document["restapi"], alternative);
+        settings.rest.complete(&document, alternative);
         settings.unknown = unknown;
         settings.proxy.require_source(&document, &settings.postgres.connect);
         settings.warnings.extend_from_slice(&settings.proxy.errors);

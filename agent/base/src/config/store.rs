@@ -2,6 +2,9 @@
 
 use super::managed_etcd::ManagedEtcd;
 use primacy_tls::{Client, Files, Secret};
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+use std::path::PathBuf;
 use std::time::Duration;
 
 /// How to connect to the store.
@@ -61,6 +64,8 @@ pub enum StoreKind {
     Consul(Consul),
     /// ZooKeeper.
     ZooKeeper(ZooKeeper),
+    /// The Kubernetes API.
+    Kubernetes(Box<Kubernetes>),
 }
 
 /// The settings that only Consul has.
@@ -110,6 +115,55 @@ pub enum Permission {
     All,
 }
 
+/// The settings that only Kubernetes has.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct Kubernetes {
+    /// The namespace of the pods and of the cluster's objects.
+    pub namespace: String,
+    /// The name of the ConfigMap with the cluster's keys.
+    pub object: String,
+    /// The labels of the objects that the agent creates.
+    pub labels: BTreeMap<String, String>,
+    /// The labels of this member's pod.
+    pub roles: RoleLabels,
+    /// What this member writes into the EndpointSlice when it leads; `None` without `use_endpoints`.
+    pub endpoint: Option<ServiceEndpoint>,
+    /// The CA of the API server, unless it is the service account's.
+    pub cacert: Option<PathBuf>,
+    /// The file to use instead of the service account.
+    pub kubeconfig: Option<PathBuf>,
+    /// The context in a kubeconfig file, unless it is the current one.
+    pub context: Option<String>,
+}
+
+/// The labels that show a member's role.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RoleLabels {
+    /// The name of the label, which has one of the next three values.
+    pub name: String,
+    pub leader: String,
+    pub follower: String,
+    pub standby_leader: String,
+    /// The name of a second label, whose values are `primary` and `replica`.
+    pub temporary_name: Option<String>,
+    /// The labels while the data directory is being created.
+    pub bootstrap: BTreeMap<String, String>,
+}
+
+/// A pod as the endpoint of a Service.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ServiceEndpoint {
+    pub address: IpAddr,
+    pub ports: Vec<ServicePort>,
+}
+
+/// A TCP port of a pod, with the name that it has in the Service.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct ServicePort {
+    pub name: String,
+    pub number: u16,
+}
+
 impl StoreSettings {
     /// The name of the store, for messages.
     pub fn name(&self) -> &'static str {
@@ -117,6 +171,7 @@ impl StoreSettings {
             StoreKind::Etcd => "etcd",
             StoreKind::Consul(_) => "Consul",
             StoreKind::ZooKeeper(_) => "ZooKeeper",
+            StoreKind::Kubernetes(_) => "Kubernetes",
         }
     }
 
@@ -126,6 +181,7 @@ impl StoreSettings {
             StoreKind::Etcd => "etcd3",
             StoreKind::Consul(_) => "consul",
             StoreKind::ZooKeeper(_) => "zookeeper",
+            StoreKind::Kubernetes(_) => "kubernetes",
         }
     }
 
@@ -140,6 +196,10 @@ impl StoreSettings {
             StoreKind::Etcd => format!("etcdctl del {key}"),
             StoreKind::Consul(_) => format!("consul kv delete {}", key.trim_start_matches('/')),
             StoreKind::ZooKeeper(zookeeper) => format!("zkCli.sh deleteall {}{key}", zookeeper.chroot),
+            // The ConfigMap has other keys too, but a rebuilt store gets those from the members.
+            StoreKind::Kubernetes(it) => {
+                format!("kubectl delete -n {} configmap {}", it.namespace, it.object)
+            }
         }
     }
 

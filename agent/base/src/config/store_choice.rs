@@ -3,7 +3,7 @@
 use super::errors::Errors;
 use super::store::StoreSettings;
 use super::unsupported::{self, Unsupported};
-use super::{consul, raw, zookeeper};
+use super::{consul, kubernetes, raw, zookeeper};
 use serde_json::Value;
 
 /// The sections with content, other than etcd's.
@@ -11,6 +11,7 @@ fn sections(stores: &raw::Stores, document: &Value) -> Vec<&'static str> {
     let has_address = [
         ("consul", stores.consul.host.is_some() || stores.consul.url.is_some()),
         ("zookeeper", stores.zookeeper.hosts.is_some()),
+        ("kubernetes", stores.kubernetes.namespace.is_some() || !stores.kubernetes.labels.is_empty()),
     ];
     let is_set = |(name, has_address): &(&str, bool)| *has_address || unsupported::is_set(&document[name]);
     has_address.into_iter().filter(is_set).map(|(name, _)| name).collect()
@@ -20,7 +21,7 @@ fn two_stores(other: &str) -> String {
     format!("{other} is configured too; keep only the section of the store that holds this cluster")
 }
 
-/// The settings of Consul or ZooKeeper; `None` if the store is etcd.
+/// The settings of the store; `None` if it is etcd.
 ///
 /// Earlier releases ran an existing member whose file had another store beside etcd. That still works, but such a section is added to
 /// `unsupported`, because the cluster may be in that store.
@@ -38,11 +39,14 @@ pub(super) fn other_than_etcd(
             .extend(sections.iter().map(|name| unsupported::prevents_joining(name, two_stores("etcd"))));
         return None;
     }
-    if let [first, second] = sections[..] {
+    if let [first, second, ..] = sections[..] {
         errors.push(format!("{first}: {}", two_stores(second)));
     }
     Some(match *sections.first()? {
         "consul" => consul::config(stores.consul, errors),
+        "kubernetes" => {
+            kubernetes::config(stores.kubernetes, file.scope.as_deref().unwrap_or_default(), errors)
+        }
         _ => zookeeper::config(stores.zookeeper, errors),
     })
 }

@@ -5,7 +5,7 @@
 use std::fmt;
 use std::sync::{PoisonError, RwLock};
 
-/// Displays as `etcd`, `Consul` or `ZooKeeper`, according to the configuration that this process has read.
+/// Displays as `etcd`, `Consul`, `ZooKeeper` or `Kubernetes`, according to the configuration that this process has read.
 pub static STORE: StoreName = StoreName(RwLock::new("etcd"));
 
 /// The type of [`STORE`].

@@ -1,4 +1,4 @@
-//! Tests of the `consul` and `zookeeper` sections.
+//! Tests of the `consul`, `zookeeper` and `kubernetes` sections.
 
 use super::unsupported::Prevents;
 use super::{Permission, Settings, StoreKind};
@@ -68,6 +68,29 @@ fn variables_alone_configure_a_store() {
 }
 
 #[test]
+fn patronis_variables_configure_kubernetes() {
+    let variables = [
+        ("PATRONI_KUBERNETES_LABELS", "{application: patroni, version: 15}"),
+        ("PATRONI_KUBERNETES_SCOPE_LABEL", "cluster"),
+        ("PATRONI_KUBERNETES_USE_ENDPOINTS", "true"),
+        ("PATRONI_KUBERNETES_POD_IP", "10.0.0.1"),
+        ("PATRONI_KUBERNETES_PORTS", r#"[{"name": "postgresql", "port": "5433"}, {}]"#),
+    ];
+    let settings = read("ctl: {verify_name: false}", &variables).expect("valid");
+    let StoreKind::Kubernetes(kubernetes) = settings.store.kind else { panic!("{:?}", settings.store) };
+    assert_eq!(
+        format!("{:?}", kubernetes.labels),
+        r#"{"application": "patroni", "cluster": "s", "version": "15"}"#
+    );
+    let ports = kubernetes.endpoint.expect("an endpoint").ports;
+    assert_eq!(
+        Vec::from_iter(ports.iter().map(|port| (&port.name[..], port.number))),
+        [("postgresql", 5433), ("", 5432)]
+    );
+    assert_eq!(settings.rest.check, primacy_tls::ServerVerification::Authority);
+}
+
+#[test]
 fn mistakes_name_their_key() {
     for (sections, start) in [
         ("consul: {host: a}, zookeeper: {hosts: b}", "consul: zookeeper is configured too; keep only"),
@@ -78,6 +101,9 @@ fn mistakes_name_their_key() {
             "consul: {register_service: true, service_check_interval: often}",
             "consul.service_check_interval: ",
         ),
+        ("kubernetes: {namespace: My_Space}", "kubernetes.namespace: "),
+        ("kubernetes: {use_endpoints: true}", "kubernetes.pod_ip: "),
+        ("kubernetes: {use_endpoints: true, pod_ip: '::1', ports: 5432}", "kubernetes.ports: "),
         ("zookeeper: {use_ssl: true}", "zookeeper.hosts: "),
         ("zookeeper: {hosts: 'zk://a:1'}", "zookeeper.hosts: "),
         ("zookeeper: {hosts: a, set_acls: {x: [EVERYTHING]}}", "zookeeper.set_acls: "),

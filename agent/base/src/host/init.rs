@@ -2,7 +2,7 @@
 //!
 //! PID 1 inherits every orphan, such as the PostgreSQL processes of a killed guard, and a zombie keeps its PID in use.
 //! The agent cannot reap them itself, because waiting for any child would take the exit statuses that its own tasks
-//! wait for. So PID 1 runs the agent as a child, and does nothing but reap and forward signals.
+//! wait for. So PID 1 runs the agent as a child, and only reaps, forwards signals, and restarts an agent that has crashed.
 
 use anyhow::Context as _;
 use futures_util::future::select_all;
@@ -10,7 +10,7 @@ use rustix::process::{Pid, Signal, WaitOptions, WaitStatus, getpid, kill_process
 use std::ffi::OsString;
 use std::os::unix::process::CommandExt as _;
 use std::process::{Command, ExitCode};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 use tokio::signal::unix::{self, SignalKind};
 
 const FORWARDED: [Signal; 6] =
@@ -18,6 +18,12 @@ const FORWARDED: [Signal; 6] =
 
 /// How long the processes that outlive the agent may take to stop.
 const STOP_TIMEOUT: Duration = Duration::from_secs(30);
+
+/// An agent that crashes this soon after a restart ends the container.
+const RESTART_INTERVAL: Duration = Duration::from_secs(10);
+
+/// The exit status of a Rust program that has panicked.
+const PANIC_STATUS: i32 = 101;
 
 /// Whether this process is the first of its PID namespace.
 pub fn is_pid_1() -> bool {
@@ -42,26 +48,44 @@ async fn run(arguments: &[OsString]) -> anyhow::Result<ExitCode> {
     let signals: Result<Vec<_>, _> = FORWARDED.into_iter().map(listen).collect();
     let mut signals = signals.context("could not install the signal handlers")?;
     let program = std::env::current_exe().context("could not find this executable; is /proc mounted?")?;
-    let child = Command::new(program).arg0(&arguments[0]).args(&arguments[1..]).spawn();
-    let agent = Pid::from_child(&child.context("could not start the agent")?);
+    let (mut restarted_at, mut is_stopping) = (None, false);
     let status = loop {
-        tokio::select! {
-            (_, index, _) = select_all(signals.iter_mut().map(|signal| Box::pin(signal.recv()))) => {
-                // The agent has not been reaped yet, so its PID is still valid.
-                let _ = kill_process(agent, FORWARDED[index]);
+        let child = Command::new(&program).arg0(&arguments[0]).args(&arguments[1..]).spawn();
+        let agent = Pid::from_child(&child.context("could not start the agent")?);
+        let status = loop {
+            tokio::select! {
+                (_, index, _) = select_all(signals.iter_mut().map(|signal| Box::pin(signal.recv()))) => {
+                    is_stopping |= [Signal::TERM, Signal::INT, Signal::QUIT].contains(&FORWARDED[index]);
+                    // The agent has not been reaped yet, so its PID is still valid.
+                    let _ = kill_process(agent, FORWARDED[index]);
+                }
+                _ = exits.recv() => if let Some(status) = reap(agent) {
+                    break status;
+                },
             }
-            _ = exits.recv() => if let Some(status) = reap(agent) {
-                break status;
-            },
+        };
+        let has_crashed = status.signaled() || status.exit_status() == Some(PANIC_STATUS);
+        let is_repeated = restarted_at.is_some_and(|at: Instant| at.elapsed() < RESTART_INTERVAL);
+        if !has_crashed || is_stopping || is_repeated || !has_guard() {
+            break status;
         }
+        eprintln!("primacy: the agent has crashed; starting it again while PostgreSQL keeps running");
+        restarted_at = Some(Instant::now());
     };
-    // When PID 1 exits, the kernel kills all other processes. After a crash that is the fastest way to fence PostgreSQL.
+    // When PID 1 exits, the kernel kills all other processes. Without a guard, that is the fastest way to fence PostgreSQL.
     if status.exit_status() == Some(0) {
         let _ = tokio::time::timeout(STOP_TIMEOUT, stop_remaining(exits)).await;
     }
     // Shells and container runtimes report death by a signal as 128 plus its number.
     let code = status.exit_status().or(status.terminating_signal().map(|signal| 128 + signal));
     Ok(code.and_then(|code| u8::try_from(code).ok()).map_or(ExitCode::FAILURE, ExitCode::from))
+}
+
+/// Whether a guard runs in this PID namespace. It fences PostgreSQL unless the next agent resumes the lease in time.
+fn has_guard() -> bool {
+    let is_guard = |line: Vec<u8>| line.split(|byte| *byte == 0).nth(1) == Some(b"guard");
+    let mut processes = std::fs::read_dir("/proc").into_iter().flatten().flatten();
+    processes.any(|process| std::fs::read(process.path().join("cmdline")).is_ok_and(is_guard))
 }
 
 /// Reaps every child that has exited, and returns the status of `agent` if it is among them.

@@ -26,6 +26,17 @@ pub fn leave_shared_autogroup() {
     }
 }
 
+/// If this process's cgroup has a CPU limit, the number of periods in which the kernel has stopped its processes for that.
+pub fn throttled_periods() -> Option<u64> {
+    throttled_periods_of(&primacy_guard::cgroup::own().ok()?)
+}
+
+fn throttled_periods_of(group: &Path) -> Option<u64> {
+    read_to_string(group.join("cpu.max")).ok().filter(|limit| !limit.starts_with("max"))?;
+    let statistics = read_to_string(group.join("cpu.stat")).ok()?;
+    statistics.lines().find_map(|line| line.strip_prefix("nr_throttled ")?.parse().ok())
+}
+
 fn is_in_cpu_cgroup() -> bool {
     let groups = read_to_string("/proc/self/cgroup").unwrap_or_default();
     let version_1 = groups.lines().find_map(|line| {
@@ -37,5 +48,20 @@ fn is_in_cpu_cgroup() -> bool {
         Some(path) => path != "/" || !Path::new("/sys/fs/cgroup/cpu/release_agent").exists(),
         None => primacy_guard::cgroup::own()
             .is_ok_and(|own| own.ancestors().any(|group| group.join("cpu.weight").exists())),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn only_a_cgroup_with_a_cpu_limit_is_throttled() {
+        let group = std::env::temp_dir().join(format!("primacy-throttling-{}", std::process::id()));
+        std::fs::create_dir_all(&group).expect("a directory");
+        std::fs::write(group.join("cpu.stat"), "nr_periods 9\nnr_throttled 4\n").expect("a file");
+        for (limit, periods) in [("max 100000\n", None), ("10000 100000\n", Some(4))] {
+            std::fs::write(group.join("cpu.max"), limit).expect("a file");
+            assert_eq!(super::throttled_periods_of(&group), periods);
+        }
+        std::fs::remove_dir_all(group).expect("the directory");
     }
 }

@@ -156,6 +156,12 @@ pub struct Scheduling {
     pub postgres_nice: Option<i32>,
     /// Whether the kernel gives each PostgreSQL session as much CPU time as the agent, whatever their nice values.
     pub has_autogroups: bool,
+    /// Whether the agent runs in a container of its own, where no systemd unit applies.
+    #[serde(default)]
+    pub is_in_container: bool,
+    /// If its cgroup has a CPU limit, the number of periods in which that has stopped it.
+    #[serde(default)]
+    pub throttled_periods: Option<u64>,
     /// The longest time by which the event loop has missed a timer.
     pub wake_up_delay_ms: u64,
     /// The duration of the slowest successful write to the store.

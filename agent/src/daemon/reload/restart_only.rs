@@ -123,6 +123,7 @@ mod tests {
         config(match path.split('.').next() {
             Some("consul") => "{etcd3: null, consul: {host: a, register_service: true}}",
             Some("zookeeper") => "{etcd3: null, zookeeper: {hosts: a}}",
+            Some("kubernetes") => "{etcd3: null, kubernetes: {labels: {a: b}}}",
             _ => "{log: {dir: /log}, primacy: {etcd: {data_dir: /etcd}, tls: {dir: /tls}}}",
         })
     }

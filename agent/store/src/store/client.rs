@@ -4,6 +4,7 @@ use super::backend::{Backend, Entry, Health, LeaseId, News, Outcome, StoreError,
 use super::consul::ConsulKeys;
 use super::document::DocumentClient;
 use super::etcd::{BootstrapCheck, EtcdClient};
+use super::kubernetes::KubernetesKeys;
 use super::paths::Paths;
 use super::zookeeper::ZooKeeperNodes;
 use crate::config::{Settings, StoreKind};
@@ -20,6 +21,8 @@ pub enum StoreClient {
     Consul(DocumentClient<ConsulKeys>),
     /// ZooKeeper.
     ZooKeeper(DocumentClient<ZooKeeperNodes>),
+    /// The Kubernetes API.
+    Kubernetes(DocumentClient<KubernetesKeys>),
 }
 
 impl StoreClient {
@@ -47,6 +50,9 @@ impl StoreClient {
             StoreKind::ZooKeeper(zookeeper) => {
                 DocumentClient::new(ZooKeeperNodes::new(settings, zookeeper), settings).into()
             }
+            StoreKind::Kubernetes(kubernetes) => {
+                DocumentClient::new(KubernetesKeys::new(settings, kubernetes)?, settings).into()
+            }
         })
     }
 
@@ -56,6 +62,7 @@ impl StoreClient {
             StoreClient::Etcd(_) => "etcd",
             StoreClient::Consul(_) => "Consul",
             StoreClient::ZooKeeper(_) => "ZooKeeper",
+            StoreClient::Kubernetes(_) => "Kubernetes",
         }
     }
 
@@ -82,6 +89,7 @@ macro_rules! dispatch {
             StoreClient::Etcd($inner) => $call.await,
             StoreClient::Consul($inner) => Box::pin($call).await,
             StoreClient::ZooKeeper($inner) => Box::pin($call).await,
+            StoreClient::Kubernetes($inner) => Box::pin($call).await,
         }
     };
     ($client:expr, $inner:ident => $call:expr) => {
@@ -89,6 +97,7 @@ macro_rules! dispatch {
             StoreClient::Etcd($inner) => $call,
             StoreClient::Consul($inner) => $call,
             StoreClient::ZooKeeper($inner) => $call,
+            StoreClient::Kubernetes($inner) => $call,
         }
     };
 }
@@ -178,5 +187,11 @@ impl From<DocumentClient<ConsulKeys>> for StoreClient {
 impl From<DocumentClient<ZooKeeperNodes>> for StoreClient {
     fn from(client: DocumentClient<ZooKeeperNodes>) -> StoreClient {
         StoreClient::ZooKeeper(client)
+    }
+}
+
+impl From<DocumentClient<KubernetesKeys>> for StoreClient {
+    fn from(client: DocumentClient<KubernetesKeys>) -> StoreClient {
+        StoreClient::Kubernetes(client)
     }
 }

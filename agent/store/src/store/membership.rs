@@ -3,6 +3,7 @@
 use super::client::StoreClient;
 use super::consul::services;
 use super::directory::{Directory, Member};
+use super::kubernetes::routing;
 use super::latency;
 use super::lease::SharedLease;
 use super::patroni_keys::Published;
@@ -38,6 +39,11 @@ impl StoreClient {
             StoreClient::Consul(client) => {
                 Some(tokio::spawn(services::register(client.clone(), settings.clone(), receiver.clone())))
             }
+            StoreClient::Kubernetes(client) => Some(tokio::spawn(routing::run(
+                client.clone(),
+                settings.get().name.clone(),
+                receiver.clone(),
+            ))),
             _ => None,
         };
         let publisher = tokio::spawn(async move {

@@ -1,6 +1,6 @@
 //! The cluster's state in the distributed configuration store.
 //!
-//! Only [`etcd`], [`managed`], [`consul`] and [`zookeeper`] know a store's protocol. The other modules are written against [`backend::Backend`], and the
+//! Only [`etcd`], [`managed`], [`consul`], [`zookeeper`] and [`kubernetes`] know a store's protocol. The other modules are written against [`backend::Backend`], and the
 //! rest of the agent uses [`StoreClient`]. The commands and checks that exist only for etcd use the first two directly.
 
 pub mod addresses;
@@ -16,6 +16,7 @@ mod document;
 pub mod dynamic_config;
 pub mod etcd;
 pub mod hosts;
+mod kubernetes;
 mod latency;
 mod lease;
 mod lease_watch;

@@ -1,4 +1,4 @@
-//! Lints the repository's shell scripts, Ansible role, alert rules and GitHub workflows.
+//! Lints the repository's shell scripts, Ansible role, Helm chart, alert rules and GitHub workflows.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -8,7 +8,7 @@ use anyhow::{Context, Result};
 
 use crate::system::command::capture;
 use crate::system::packages::{self, Requirement};
-use crate::system::paths;
+use crate::system::{paths, stores};
 
 /// Installs ShellCheck if necessary, and returns the command that runs it on every shell script.
 pub(super) fn shellcheck() -> Result<Command> {
@@ -26,7 +26,7 @@ pub(super) fn yamllint() -> Result<Command> {
     let mut command = Command::new("yamllint");
     command.args(["--strict", "--format=parsable", "--config-data", rules]);
     command.args([".github", "agent/packaging/ansible", "agent/packaging/primacy.yml.example"]);
-    command.arg("agent/packaging/monitoring");
+    command.args(["agent/packaging/monitoring", "agent/packaging/helm/primacy/values.yaml"]);
     Ok(command)
 }
 
@@ -35,6 +35,25 @@ pub(super) fn ansible_lint() -> Result<Command> {
     packages::install_for(&[Requirement { package: "ansible-lint", program: "ansible-lint" }])?;
     let mut command = Command::new("ansible-lint");
     command.args(["--offline", "--strict", "agent/packaging/ansible/playbook.yml"]).env("LC_ALL", "C.UTF-8");
+    Ok(command)
+}
+
+/// Like [`shellcheck`], for the Helm chart. Helm comes from conda-forge, with the API server that the store's tests use.
+pub(super) fn helm_lint() -> Result<Command> {
+    let mut command = match paths::program("micromamba") {
+        Some(_) => {
+            stores::install_kubernetes().map(|()| Command::new(stores::kubernetes_bin_dir().join("helm")))?
+        }
+        None => match paths::program("helm") {
+            Some(helm) => Command::new(helm),
+            None => {
+                let mut skip = Command::new("echo");
+                skip.arg("skipped: put helm or micromamba in PATH");
+                return Ok(skip);
+            }
+        },
+    };
+    command.args(["lint", "--strict", "--set=image.repository=primacy", "agent/packaging/helm/primacy"]);
     Ok(command)
 }
 

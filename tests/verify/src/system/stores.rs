@@ -1,4 +1,4 @@
-//! The servers of Consul and ZooKeeper: their installation and their command lines.
+//! The servers of Consul, ZooKeeper and Kubernetes: their installation and their command lines.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -11,6 +11,8 @@ use super::paths;
 
 /// Consul is installed here, because the lab's users often cannot read a checkout.
 const CONSUL_PREFIX: &str = "/var/cache/primacy/consul";
+
+const KUBERNETES_PREFIX: &str = "/var/cache/primacy/kubernetes";
 
 const ZOOKEEPER_JAR: &str = "/usr/share/java/zookeeper.jar";
 
@@ -40,17 +42,7 @@ impl Store {
     /// Installs the server if it is missing. Consul comes from conda-forge, because Debian does not have it.
     pub fn install(self) -> Result<()> {
         match self {
-            Store::Consul if !consul().exists() => {
-                let micromamba = paths::program("micromamba").context("put consul or micromamba in PATH")?;
-                ensure!(
-                    is_root() || can_sudo(),
-                    "installing into {CONSUL_PREFIX} needs root: run `sudo -v` first"
-                );
-                let script = r#"umask 022; rm -rf "$1"; "$0" create --yes --quiet --override-channels --channel conda-forge --prefix "$1" consul"#;
-                let mut install = as_root(is_root(), &["sh", "-c", script]);
-                install.arg(micromamba).arg(CONSUL_PREFIX);
-                capture(install).map(drop).context("install Consul with micromamba")
-            }
+            Store::Consul if !consul().exists() => install_from_conda_forge(CONSUL_PREFIX, &["consul"]),
             Store::ZooKeeper => {
                 packages::install_for(&[Requirement { package: "zookeeper", program: ZOOKEEPER_JAR }])
                     .map(drop)
@@ -58,6 +50,35 @@ impl Store {
             Store::Etcd | Store::Consul => Ok(()),
         }
     }
+}
+
+fn install_from_conda_forge(prefix: &str, packages: &[&str]) -> Result<()> {
+    let names = packages.join(" ");
+    let micromamba = paths::program("micromamba")
+        .with_context(|| format!("put micromamba in PATH, to install {names}"))?;
+    ensure!(is_root() || can_sudo(), "installing into {prefix} needs root: run `sudo -v` first");
+    let script = r#"umask 022; rm -rf "$1"; "$0" create --yes --quiet --override-channels --channel conda-forge --prefix "$@""#;
+    let mut install = as_root(is_root(), &["sh", "-c", script]);
+    install.arg(micromamba).arg(prefix).args(packages);
+    capture(install).map(drop).with_context(|| format!("install {names} with micromamba"))
+}
+
+/// The directory with the programs of Kubernetes and Helm.
+pub fn kubernetes_bin_dir() -> PathBuf {
+    Path::new(KUBERNETES_PREFIX).join("bin")
+}
+
+/// Installs those programs from conda-forge if they are missing.
+pub fn install_kubernetes() -> Result<()> {
+    if ["kube-apiserver", "kubelet", "kubectl", "helm"]
+        .iter()
+        .all(|name| kubernetes_bin_dir().join(name).exists())
+    {
+        return Ok(());
+    }
+    let packages =
+        ["kubernetes-server=1.34", "kubernetes-node=1.34", "kubernetes-client=1.34", "kubernetes-helm"];
+    install_from_conda_forge(KUBERNETES_PREFIX, &packages)
 }
 
 /// The path of Consul's executable.

@@ -12,7 +12,7 @@ use futures_util::future::join_all;
 use rustix::fs::statvfs;
 use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use tokio::net::lookup_host;
 use tokio::time::timeout;
 
@@ -82,6 +82,9 @@ pub fn scheduling(settings: &Settings, postmaster: Option<i32>) -> Scheduling {
         agent_nice: priority::nice(std::process::id().cast_signed()).unwrap_or_default(),
         postgres_nice: postmaster.and_then(priority::nice),
         has_autogroups: priority::has_autogroups(),
+        is_in_container: std::os::unix::process::parent_id() == 1
+            && !Path::new("/run/systemd/system").exists(),
+        throttled_periods: priority::throttled_periods(),
         wake_up_delay_ms: WAKE_UP_DELAY.get().0 / 1_000,
         write_latency_ms: WRITE_LATENCY.get().0 / 1_000,
         ttl_ms: settings.core.ttl.0 / 1_000,

@@ -25,7 +25,10 @@ pub(super) fn fencing(facts: &Facts) -> Vec<Outcome> {
         let reason = guard.trim_start_matches("weak: ");
         let restart = format!("run `primacy restart {name}`");
         let remedies = [
-            ("cgroup", "run the agent from the packaged systemd unit, on a host with cgroup v2"),
+            (
+                "cgroup",
+                "run the agent from the packaged systemd unit, on a host with cgroup v2; in a pod, as the container's command, without hostPID and shareProcessNamespace",
+            ),
             ("inotify", "raise the sysctls fs.inotify.max_user_instances and max_user_watches"),
             ("started manually", restart.as_str()),
         ];

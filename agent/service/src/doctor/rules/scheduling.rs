@@ -13,7 +13,10 @@ fn each_agent(facts: &Facts, rule: fn(&Scheduling) -> Outcome) -> Vec<Outcome> {
 
 /// A host without protection gets no warning: most never run enough sessions to need it, and [`delay`] finds those that do.
 pub(super) fn priority(facts: &Facts) -> Vec<Outcome> {
-    each_agent(facts, |host| Outcome::ok(protection(host).0))
+    each_agent(facts, |host| match protection(host) {
+        (message, Some(remedy)) if host.throttled_periods > Some(0) => Outcome::warning(message, remedy),
+        (message, _) => Outcome::ok(message),
+    })
 }
 
 /// The protection that is in effect, and the step that improves it.
@@ -23,7 +26,17 @@ fn protection(host: &Scheduling) -> (String, Option<&'static str>) {
         Some(postgres) => format!("the agent runs at nice {agent} and PostgreSQL at nice {postgres}"),
         None => format!("the agent runs at nice {agent}"),
     };
-    if host.has_autogroups {
+    if let Some(periods) = host.throttled_periods {
+        let message = format!(
+            "{values}, under a CPU limit that has stopped both in {periods} periods, and can cost a primary its lease"
+        );
+        (
+            message,
+            Some("remove the CPU limit (resources.limits.cpu or CPUQuota), and set only a request or weight"),
+        )
+    } else if host.is_in_container && (host.has_autogroups || agent >= 0) {
+        (format!("{values}, in a container"), Some("raise the container's CPU request"))
+    } else if host.has_autogroups {
         let message = format!(
             "{values}, without effect: outside a CPU cgroup, the kernel's autogroups give each session the agent's share"
         );

@@ -1,4 +1,4 @@
-//! Rules for Consul and ZooKeeper.
+//! Rules for the stores other than etcd.
 
 use crate::config::STORE;
 use crate::doctor::facts::Facts;

@@ -414,6 +414,12 @@ fn a_host_that_is_too_slow_for_its_ttl_gets_the_missing_protection_and_a_longer_
     assert!(remedy(|it| (it.wake_up_delay_ms, it.has_autogroups) = (2_000, true)).contains("CPUWeight"));
     assert!(remedy(|it| (it.wake_up_delay_ms, it.agent_nice) = (2_000, 0)).contains("LimitNICE"));
     assert!(
+        remedy(|it| (it.wake_up_delay_ms, it.agent_nice, it.is_in_container) = (2_000, 0, true))
+            .contains("request")
+    );
+    assert_eq!(remedy(|it| it.throttled_periods = Some(0)), "");
+    assert!(remedy(|it| it.throttled_periods = Some(1)).starts_with("remove the CPU limit"));
+    assert!(
         remedy(|it| (it.wake_up_delay_ms, it.postgres_nice) = (2_000, Some(0))).contains("primacy restart")
     );
 }

@@ -1,6 +1,7 @@
-//! The same tests on a real server of each store, and those of the settings and the document of Consul and ZooKeeper.
+//! The same tests on a real server of each store, and those of the settings and the document of the stores other than etcd.
 
 mod access;
+mod kubernetes;
 mod server;
 
 use self::server::TestServer;
@@ -77,9 +78,9 @@ async fn transactions_are_atomic_and_ordered(client: &StoreClient) {
 }
 
 /// Writers of different records never refuse each other, and writers of one record lose no update.
-async fn only_a_changed_condition_refuses(server: &TestServer) {
+async fn only_a_changed_condition_refuses(connect: &impl Fn() -> StoreClient) {
     let write = async |writer: usize| {
-        let (client, own) = (server.client(""), format!("primacy/pledge/{writer}"));
+        let (client, own) = (connect(), format!("primacy/pledge/{writer}"));
         let (mut revision, mut increments) = (0, 0);
         while increments < 5 {
             revision = commit(&client, &[(&own, revision)], &[put(&own, "x")]).await;
@@ -92,7 +93,7 @@ async fn only_a_changed_condition_refuses(server: &TestServer) {
         }
     };
     join_all((0..3).map(write)).await;
-    assert_eq!(get(&server.client(""), "primacy/rule").await.expect("the counter").value.len(), 15);
+    assert_eq!(get(&connect(), "primacy/rule").await.expect("the counter").value.len(), 15);
 }
 
 /// A watch that applies its changes arrives at the contents of the store, with ascending revisions of the records.
@@ -139,8 +140,8 @@ async fn a_watch_converges(client: &StoreClient) {
     }
 }
 
-async fn keys_move_between_leases(server: &TestServer) {
-    let (old, new) = (server.client(""), server.client(""));
+async fn keys_move_between_leases(connect: &impl Fn() -> StoreClient) {
+    let (old, new) = (connect(), connect());
     for client in [&old, &new] {
         let lease = client.grant_lease(Duration::from_secs(30), TIMEOUT).await.expect("a lease");
         let writes = ["leader", "members/a"].map(|name| Write::PutExpiring(key(name), "a".into(), lease));
@@ -212,14 +213,18 @@ async fn an_edited_document_is_not_used(server: &TestServer, client: &StoreClien
     assert_eq!(get(client, LEASE).await.expect("the record").value, b"saved");
 }
 
+async fn shares_the_behavior_of_etcd(client: &StoreClient, connect: impl Fn() -> StoreClient) {
+    transactions_are_atomic_and_ordered(client).await;
+    only_a_changed_condition_refuses(&connect).await;
+    a_watch_converges(client).await;
+    keys_move_between_leases(&connect).await;
+    a_deleted_cluster_refuses_old_conditions(client).await;
+}
+
 async fn conforms(store: Store) {
     let Some(mut server) = TestServer::start(store).await else { return };
     let client = server.client("");
-    transactions_are_atomic_and_ordered(&client).await;
-    only_a_changed_condition_refuses(&server).await;
-    a_watch_converges(&client).await;
-    keys_move_between_leases(&server).await;
-    a_deleted_cluster_refuses_old_conditions(&client).await;
+    shares_the_behavior_of_etcd(&client, || server.client("")).await;
     a_restored_store_has_a_lower_revision(&mut server, &client).await;
     if store != Store::Etcd {
         a_document_is_bounded(&client).await;

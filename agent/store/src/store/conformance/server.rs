@@ -144,7 +144,7 @@ impl TestServer {
         let listing = match self.client("") {
             StoreClient::Consul(client) => client.native.read(true).await,
             StoreClient::ZooKeeper(client) => client.native.read(true).await,
-            StoreClient::Etcd(_) => panic!("etcd has no document"),
+            other => panic!("{} has its own test", other.name()),
         };
         String::from_utf8_lossy(&listing.expect("a read")[&key(DOCUMENT)].value).into_owned()
     }

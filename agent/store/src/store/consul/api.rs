@@ -1,7 +1,7 @@
 //! Requests to the HTTP API of a Consul agent.
 
 use crate::config::{Consul, Endpoint, StoreSettings};
-use crate::http::{self, Connection};
+use crate::http::{self, Pool};
 use crate::store::backend::StoreError;
 use hyper::{Method, Request, Response};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
@@ -13,22 +13,17 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'/').remove(b'-').remove(b'_');
 
-/// The most connections that are kept for later requests.
-const IDLE_MAX: usize = 4;
-
 /// A client for one agent. Clones share the connections and the token.
 #[derive(Clone)]
 pub(super) struct Api {
-    endpoint: Endpoint,
-    tls: Option<primacy_tls::Client>,
+    pool: Pool,
     datacenter: Option<String>,
     token: Arc<Mutex<Option<Secret>>>,
-    idle: Arc<Mutex<Vec<Connection>>>,
 }
 
 impl fmt::Debug for Api {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        write!(f, "Consul at {}", self.endpoint)
+        write!(f, "Consul at {}", self.pool.endpoint())
     }
 }
 
@@ -46,20 +41,18 @@ impl Api {
         let endpoint: Endpoint =
             store.endpoints[0].parse().expect("the configuration has checked the address");
         Api {
-            endpoint: Endpoint { tls: store.tls.is_some(), ..endpoint },
-            tls: store.tls.clone(),
+            pool: Pool::new(endpoint, store.tls.clone()),
             datacenter: consul.datacenter.clone(),
             token: Arc::new(Mutex::new(consul.token.clone())),
-            idle: Arc::default(),
         }
     }
 
     pub fn reconnect(&self) -> Api {
-        Api { idle: Arc::default(), ..self.clone() }
+        Api { pool: self.pool.reconnect(), ..self.clone() }
     }
 
     pub fn endpoint(&self) -> String {
-        self.endpoint.address.to_string()
+        self.pool.endpoint().address.to_string()
     }
 
     pub fn set_token(&self, token: Option<Secret>) {
@@ -84,18 +77,8 @@ impl Api {
         let failed = |error: http::Error| {
             StoreError::new(format!("{self:?}: {error}"), matches!(error, http::Error::Unknown(_)))
         };
-        let kept = std::iter::from_fn(|| lock(&self.idle).pop()).find(|connection| !connection.is_closed());
-        let mut connection = match kept {
-            Some(connection) => connection,
-            None => Connection::open(self.tls.as_ref(), &self.endpoint).await.map_err(failed)?,
-        };
         let body = if body.is_null() { String::new() } else { body.to_string() };
-        let response = connection.exchange(request, body).await.map_err(failed)?;
-        let mut idle = lock(&self.idle);
-        if idle.len() < IDLE_MAX {
-            idle.push(connection);
-        }
-        Ok(response)
+        self.pool.exchange(request, body).await.map_err(failed)
     }
 
     /// Sends a request that must succeed, and decodes its response. `rule` is the ACL rule that it needs.
@@ -125,7 +108,7 @@ impl Api {
     pub fn not_consul(&self) -> StoreError {
         StoreError::lasting(format!(
             "{} does not answer like Consul's HTTP API; correct consul.host",
-            self.endpoint
+            self.pool.endpoint()
         ))
     }
 

@@ -1,0 +1,9 @@
+//! The Kubernetes API as a store, and the routing of Services to the members.
+
+mod access;
+mod api;
+mod entries;
+mod keys;
+pub(super) mod routing;
+
+pub(super) use keys::KubernetesKeys;
