@@ -7,7 +7,7 @@ use super::startup::{self, HostResources};
 use super::upgrade::{Held, Member, Upgrader};
 use crate::api::{self, Api};
 use crate::config::live::LiveSettings;
-use crate::config::{Section, Settings, Source};
+use crate::config::{Section, Settings, Source, StoreKind};
 use crate::control::restart::RestartScheduler;
 use crate::control::switchover::SwitchoverScheduler;
 use crate::control::{Handles, pause, rolling, stopped_demotion};
@@ -37,6 +37,9 @@ use tokio::time::timeout;
 
 /// The time limit at exit for flushing the log, and for the last update of the member key.
 const FLUSH_TIMEOUT: Duration = Duration::from_millis(500);
+
+/// The same on Kubernetes, where the Service would otherwise keep the address of a deleted pod.
+const ROUTING_FLUSH_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Runs one member's agent until it has shut down.
 pub async fn main(config: Option<&Path>) -> ExitCode {
@@ -152,7 +155,9 @@ async fn run_member(
     instance.guard_client().dismiss().await;
     io.close(!exit.node.may_detach()).await;
     // If etcd does not take the last update in time, the member key expires instead.
-    let _ = tokio::join!(timeout(FLUSH_TIMEOUT, publisher), gate.close());
+    let has_routing = matches!(settings.store.kind, StoreKind::Kubernetes(_));
+    let limit = if has_routing { ROUTING_FLUSH_TIMEOUT } else { FLUSH_TIMEOUT };
+    let _ = tokio::join!(timeout(limit, publisher), gate.close());
     etcd.finish().await
 }
 

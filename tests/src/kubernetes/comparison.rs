@@ -118,11 +118,11 @@ fn summary(mut seconds: Vec<f64>) -> (f64, String) {
 /// Only one of the two clusters runs at a time.
 pub(super) fn run(release: &Release) -> Result<String> {
     let ours = summary((0..RUNS).map(|_| Ok(faults::isolation(release)?.outage)).collect::<Result<_>>()?);
-    release.0.sh(
-        "kubectl scale statefulset shop --replicas=0; kubectl wait --for=delete --timeout=120s pods --all",
-    )?;
-    let theirs = patroni_outages(release.0);
-    release.0.sh("kubectl delete namespace patroni; kubectl scale statefulset shop --replicas=3")?;
-    let theirs = summary(theirs?);
+    release.helm("upgrade", "--set replicas=0")?;
+    release.0.sh("kubectl wait --for=delete --timeout=120s pods --all")?;
+    let theirs = patroni_outages(release.0)?;
+    release.0.sh("kubectl delete namespace patroni")?;
+    release.helm("upgrade", "")?;
+    let theirs = summary(theirs);
     Ok(format!("Primacy {}, Patroni {}: {:.1} times as fast", ours.1, theirs.1, theirs.0 / ours.0))
 }

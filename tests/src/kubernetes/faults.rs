@@ -159,6 +159,9 @@ pub(super) fn faults_after_api_outage(release: &Release) -> Result<Report> {
 
 pub(super) fn scaling(release: &Release) -> Result<Report> {
     under_load(release, |_, _, _| {
+        // The lab has three nodes, and the rules of the old pods would keep a fourth pod away.
+        release.helm("upgrade", "--set antiAffinity.required=false")?;
+        release.wait_healthy(3)?;
         release.helm("upgrade", "--set antiAffinity.required=false,replicas=4")?;
         release.wait_healthy(4)?;
         if release.primary()? != "shop-3" {

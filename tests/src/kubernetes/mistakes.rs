@@ -95,6 +95,20 @@ pub(super) fn rejected_token(release: &Release) -> Result<String> {
     Ok(workload.finish()?.to_string())
 }
 
+/// The rollout stops at the first pod, and the others keep their configuration.
+pub(super) fn invalid_configuration(release: &Release) -> Result<String> {
+    release.wait_healthy(3)?;
+    let workload = release.workload()?;
+    release.helm("upgrade", "--set configuration.primacy.disk_reserve_mb=lots")?;
+    release.wait_logged("shop-2", "primacy.disk_reserve_mb: expected")?;
+    // A change of a pod makes the kubelet update its volumes.
+    release.0.sh("kubectl annotate --overwrite pod shop-0 lab=$RANDOM; sleep 5")?;
+    release.exec("shop-0", "primacy list")?;
+    release.helm("upgrade", "")?;
+    release.wait_healthy(3)?;
+    Ok(workload.finish()?.to_string())
+}
+
 /// Follows the manual's procedure. On the way, a member without data starts while all others are stopped.
 pub(super) fn deleted_store(release: &Release) -> Result<String> {
     let (workload, primary) = (release.workload()?, release.primary()?);
@@ -103,7 +117,11 @@ pub(super) fn deleted_store(release: &Release) -> Result<String> {
     let start = |options: &str| {
         release.helm("upgrade", "--set replicas=0")?;
         release.0.sh("kubectl wait --for=delete --timeout=120s pods -l app.kubernetes.io/instance=shop")?;
-        release.0.sh("kubectl delete --ignore-not-found configmap shop-primacy")?;
+        ensure!(
+            release.get("endpointslice shop-primary")?["endpoints"][0].is_null(),
+            "the Service leads to a deleted pod"
+        );
+        release.0.sh(r#"kubectl patch configmap shop-primacy --type=merge -p '{"data": null}'"#)?;
         release.helm("upgrade", options)
     };
     start("--set replicas=1,configuration.postgresql.data_dir=/var/lib/primacy/empty/data")?;

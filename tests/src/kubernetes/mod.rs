@@ -23,7 +23,7 @@ use crate::tally::Tally;
 type Check = (&'static str, fn(&Release) -> Result<String>);
 
 /// The checks in their order. They end at the first failure, because each needs a healthy cluster.
-const CHECKS: [Check; 18] = [
+const CHECKS: [Check; 19] = [
     ("commands", faults::commands),
     ("isolation", |release| faults::isolation(release).map(|report| report.to_string())),
     ("comparison", comparison::run),
@@ -36,6 +36,7 @@ const CHECKS: [Check; 18] = [
     ("edited-document", mistakes::edited_document),
     ("deleted-routing", mistakes::deleted_routing),
     ("rejected-token", mistakes::rejected_token),
+    ("invalid-configuration", mistakes::invalid_configuration),
     ("upgrade", |release| faults::upgrade(release).map(|report| report.to_string())),
     ("scaling", |release| faults::scaling(release).map(|report| report.to_string())),
     ("reinstallation", faults::reinstallation),

@@ -53,7 +53,7 @@ passwords:
 tls:
   # A Secret with the keys ca.crt, tls.crt and tls.key. By default the chart generates one.
   existingSecret: ""
-  # Further DNS names for the generated certificate.
+  # Further DNS names for the generated certificate. They apply only at the first installation.
   names: []
   clusterDomain: cluster.local
 

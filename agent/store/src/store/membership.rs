@@ -42,6 +42,7 @@ impl StoreClient {
             StoreClient::Kubernetes(client) => Some(tokio::spawn(routing::run(
                 client.clone(),
                 settings.get().name.clone(),
+                directory.clone(),
                 receiver.clone(),
             ))),
             _ => None,

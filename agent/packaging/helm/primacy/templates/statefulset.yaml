@@ -2,6 +2,7 @@
 {{- fail "the release's name must begin with a letter, and have at most 52 lowercase letters, digits and hyphens" }}
 {{- end }}
 {{- $repository := required "set image.repository to an image that you have built from agent/packaging/Containerfile" .Values.image.repository }}
+{{- $tag := .Values.image.tag | default .Chart.AppVersion }}
 apiVersion: apps/v1
 kind: StatefulSet
 metadata:
@@ -20,7 +21,8 @@ spec:
     metadata:
       labels: {{- include "primacy.selector" . | nindent 8 }}
       annotations:
-        checksum/configuration: {{ omit (include "primacy.configuration" . | fromYaml) "bootstrap" | toYaml | sha256sum | quote }}
+        # In a shared ConfigMap, a mistake would also reach the pods that an update has not replaced yet.
+        primacy/configuration: | {{- include "primacy.configuration" . | nindent 10 }}
         {{- with .Values.podAnnotations }}
         {{- toYaml . | nindent 8 }}
         {{- end }}
@@ -43,7 +45,7 @@ spec:
           {{- end }}
       containers:
         - name: primacy
-          image: {{ printf "%s:%s" $repository (.Values.image.tag | default .Chart.AppVersion | toString) | quote }}
+          image: {{ printf "%s:%s" $repository (kindIs "float64" $tag | ternary (int64 $tag) $tag | toString) | quote }}
           imagePullPolicy: {{ .Values.image.pullPolicy }}
           {{- if .Values.stopAgents }}
           command: [sh, -c, "trap exit TERM; while sleep 1; do :; done"]
@@ -54,6 +56,8 @@ spec:
             httpGet: {path: /readiness, port: rest, scheme: HTTPS}
             periodSeconds: 2
             timeoutSeconds: 2
+            # The standbys do not stream during a failover, but should keep serving reads.
+            failureThreshold: 10
           # It restarts an agent that hangs. Fencing does not depend on it, and it does not depend on the API server.
           livenessProbe:
             httpGet: {path: /liveness, port: rest, scheme: HTTPS}
@@ -94,7 +98,10 @@ spec:
             {{- toYaml . | nindent 12 }}
             {{- end }}
       volumes:
-        - {name: settings, configMap: {name: {{ .Release.Name }}-settings}}
+        - name: settings
+          downwardAPI:
+            items:
+              - {path: primacy.yml, fieldRef: {fieldPath: "metadata.annotations['primacy/configuration']"}}
         - name: tls
           secret:
             secretName: {{ .Values.tls.existingSecret | default (printf "%s-tls" .Release.Name) | quote }}

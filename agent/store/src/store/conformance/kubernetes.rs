@@ -81,7 +81,8 @@ impl ApiServer {
 
     fn client(&self) -> StoreClient {
         let yaml = format!(
-            "{{scope: c, namespace: s, name: a, restapi: {{listen: '127.0.0.1:1'}}, kubernetes: {{kubeconfig: {}/kubeconfig}}, \
+            "{{scope: c, namespace: s, name: a, restapi: {{listen: '127.0.0.1:1'}}, kubernetes: {{kubeconfig: {}/kubeconfig, \
+             use_endpoints: true, pod_ip: 192.0.2.1}}, \
              postgresql: {{listen: '127.0.0.1:1', data_dir: /data}}}}",
             self.etcd.files.directory.display()
         );
@@ -144,6 +145,20 @@ async fn other_clients_change_the_object(server: &ApiServer, client: &StoreClien
     server.request("DELETE", "/c-primacy", &json!({}));
 }
 
+/// The EndpointSlice shows that the cluster has had a leader.
+async fn only_a_removed_cluster_is_bootstrapped_again(server: &ApiServer) {
+    let slice = json!({"metadata": {"name": "c-primary", "annotations": {"primacy/epoch": "9"}}, "addressType": "IPv4"});
+    let options = format!("-H 'Content-Type: application/json' -d '{slice}'");
+    server.curl(&options, "apis/discovery.k8s.io/v1/namespaces/default/endpointslices");
+    let (client, bootstrap) = (server.client(), [put(LEASE, "a"), put("initialize", "")]);
+    assert_fails(&client, &bootstrap, "not running initdb").await;
+    commit(&client, &[], &[put("initialize", "7")]).await;
+    commit(&client, &[], &[Write::DeletePrefix(key(""))]).await;
+    commit(&client, &[], &bootstrap).await;
+    server.request("PATCH", "/c-primacy", &json!({"data": null}));
+    assert_fails(&server.client(), &bootstrap, "not running initdb").await;
+}
+
 #[tokio::test]
 async fn kubernetes_conforms() {
     let Some(server) = ApiServer::start().await else { return };
@@ -153,6 +168,7 @@ async fn kubernetes_conforms() {
     the_token_is_read_again(&server, &client).await;
     a_key_expires(&client).await;
     other_clients_change_the_object(&server, &client).await;
+    only_a_removed_cluster_is_bootstrapped_again(&server).await;
 
     server.request(
         "POST",

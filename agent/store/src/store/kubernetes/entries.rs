@@ -12,6 +12,9 @@ const META: &str = "_meta.";
 /// Precedes a lease's ID in the name of the entry with its expiry and its TTL.
 const LEASE: &str = "_lease.";
 
+/// The entry that tells a cluster that `primacy remove` has deleted from one that was deleted by mistake.
+const REMOVED: &str = "_removed";
+
 /// The number of epochs whose notes about elections and losses are kept. Every write transfers the whole object.
 const NOTED_EPOCHS: usize = 64;
 
@@ -64,6 +67,10 @@ impl Entries {
         let version = object["metadata"]["resourceVersion"].as_str().and_then(|text| text.parse().ok());
         let data = object["data"].as_object_mut().map(std::mem::take).unwrap_or_default();
         Entries { version: version.unwrap_or(1), data }
+    }
+
+    pub fn is_removed(&self) -> bool {
+        self.data.contains_key(REMOVED)
     }
 
     /// The two numbers in an entry.
@@ -163,11 +170,17 @@ pub(super) fn replacement(
     let mut operations: Vec<_> = unchanged.iter().filter_map(condition).collect();
     for write in writes {
         match write {
-            Write::Put(key, value) => operations.extend(put(key, value, None)),
+            Write::Put(key, value) => {
+                operations.extend(put(key, value, None));
+                if name(key) == "initialize" && !value.is_empty() {
+                    operations.extend(remove(REMOVED));
+                }
+            }
             Write::PutExpiring(key, value, lease) => operations.extend(put(key, value, Some(*lease))),
             Write::Delete(key) => operations.extend(delete(key)),
             Write::DeletePrefix(start) => {
                 operations.extend(whole_object());
+                operations.extend((start == prefix).then(|| operation("add", REMOVED, "")));
                 operations.extend(
                     base.keys().filter(|key| key.starts_with(start) && *key != prefix).flat_map(delete),
                 );

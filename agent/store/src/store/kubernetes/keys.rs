@@ -17,8 +17,8 @@ use tokio::time::{Instant, timeout};
 /// How long a response serves as the base of a write. After a conflict, the document must still list all writes since that base.
 const BASE_AGE_MAX: Duration = Duration::from_secs(1);
 
-/// The annotation of the primary's EndpointSlice with the UID of the ConfigMap in which its leader was elected.
-pub(super) const STORE_ANNOTATION: &str = "primacy/store-uid";
+/// The annotation of the primary's EndpointSlice with the epoch of the last leader.
+pub(super) const EPOCH_ANNOTATION: &str = "primacy/epoch";
 
 /// The keys of one cluster.
 #[derive(Clone, Debug)]
@@ -71,11 +71,6 @@ impl KubernetesKeys {
         format!("{}-primary", self.scope)
     }
 
-    /// The UID of the ConfigMap; null if that does not exist.
-    pub(super) async fn uid(&self) -> Result<Value, StoreError> {
-        Ok(self.api.get(self.object()).await?.unwrap_or_default()["metadata"]["uid"].clone())
-    }
-
     fn remember(&self, object: Option<Value>) -> Arc<Entries> {
         self.state().last.insert((Arc::new(Entries::new(object)), Instant::now())).0.clone()
     }
@@ -125,12 +120,11 @@ impl KubernetesKeys {
         }
         let name = self.slice_name();
         let slice = self.api.get(Object("endpointslices", &name)).await?.unwrap_or_default();
-        let former = &slice["metadata"]["annotations"][STORE_ANNOTATION];
-        if former.is_null() || *former == self.uid().await? {
+        if slice["metadata"]["annotations"][EPOCH_ANNOTATION].is_null() || self.get().await?.is_removed() {
             return Ok(());
         }
         Err(StoreError::lasting(format!(
-            "not running initdb, because the ConfigMap {} of an existing cluster was deleted. Run `primacy rebuild-store` on the \
+            "not running initdb, because the ConfigMap {} of an existing cluster was deleted or emptied. Run `primacy rebuild-store` on the \
              last primary; or, for a new and empty cluster, `kubectl delete -n {namespace} endpointslice {name}`",
             self.settings.object
         )))
@@ -208,7 +202,9 @@ impl Native for KubernetesKeys {
 
     async fn grant_lease(&self, ttl: Duration) -> Result<LeaseId, StoreError> {
         let random = nonzero_u64().map_err(|error| StoreError::new(error.to_string(), false))?;
-        let (lease, ttl) = ((random >> 1).cast_signed(), ttl.as_millis().try_into().unwrap_or(i64::MAX / 2));
+        // Twice the TTL keeps the members listed while the API server is slow.
+        let (lease, ttl) =
+            ((random >> 1).cast_signed(), (2 * ttl).as_millis().try_into().unwrap_or(i64::MAX / 2));
         loop {
             let (entries, now) = (self.get().await?, self.api.now());
             // The API server then stops recording an owner for each entry, which would slow down every write.

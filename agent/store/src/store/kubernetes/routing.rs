@@ -4,10 +4,11 @@
 //! gone. The EndpointSlice has one address, which each new leader overwrites.
 
 use super::api::{Object, Patch, pointer};
-use super::keys::{KubernetesKeys, STORE_ANNOTATION};
+use super::keys::{EPOCH_ANNOTATION, KubernetesKeys};
 use crate::config::{RoleLabels, ServiceEndpoint};
 use crate::host::clock::now;
 use crate::store::backend::StoreError;
+use crate::store::directory::Directory;
 use crate::store::document::DocumentClient;
 use crate::store::patroni_keys::Published;
 use crate::telemetry::rate_limit::LogRateLimiter;
@@ -16,7 +17,7 @@ use primacy_core::{Epoch, Name, Revision};
 use serde_json::{Map, Value, json};
 use std::time::Duration;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep_until, timeout};
+use tokio::time::{Instant, sleep, sleep_until, timeout};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -25,7 +26,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(250);
 /// The objects are compared again after this long, because somebody may have edited them.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(10);
 
-const EPOCH_ANNOTATION: &str = "primacy/epoch";
+/// How long an exiting leader waits for another member to take the lease, before it removes its address.
+const SUCCESSOR_WAIT: Duration = Duration::from_millis(250);
 
 /// The states in which a pod has the `bootstrap_labels`.
 const BOOTSTRAP_STATES: [&str; 4] = [
@@ -116,7 +118,7 @@ impl Router {
     /// prevents the write, or overwrites it.
     async fn list(&mut self, own: &ServiceEndpoint, epoch: Epoch, lease: Revision) -> Result<(), StoreError> {
         let (keys, name) = (&self.client.native, self.client.native.slice_name());
-        let (object, mut wanted) = (Object("endpointslices", &name), self.slice(own, epoch));
+        let (object, wanted) = (Object("endpointslices", &name), self.slice(own, epoch));
         self.may_be_listed = true;
         let mut found = keys.api.get(object).await?;
         if found.is_none() {
@@ -132,8 +134,7 @@ impl Router {
         if includes(&found, &wanted) {
             return Ok(());
         }
-        let (current, uid) = tokio::try_join!(self.client.read_if_unchanged(&Key::Reign, lease), keys.uid())?;
-        wanted["metadata"]["annotations"][STORE_ANNOTATION] = uid;
+        let current = self.client.read_if_unchanged(&Key::Reign, lease).await?;
         if current.is_some() { self.patch_slice(&found, wanted).await } else { Ok(()) }
     }
 
@@ -148,11 +149,11 @@ impl Router {
         Ok(())
     }
 
-    /// kube-proxy applies one change a second, so a former leader removes its address only at a refresh, if no successor has.
-    async fn update_slice(&mut self, wanted: &Wanted, is_refresh: bool) -> Result<(), StoreError> {
+    /// kube-proxy applies one change a second, so a former leader removes its address only if no successor is about to.
+    async fn update_slice(&mut self, wanted: &Wanted, may_unlist: bool) -> Result<(), StoreError> {
         match (self.client.native.settings.endpoint.clone(), wanted.lease) {
             (Some(own), Some((epoch, lease))) => self.list(&own, epoch, lease).await,
-            (Some(_), None) if is_refresh && self.may_be_listed => self.unlist().await,
+            (Some(_), None) if may_unlist && self.may_be_listed => self.unlist().await,
             _ => Ok(()),
         }
     }
@@ -202,21 +203,25 @@ impl Router {
         Ok(())
     }
 
-    async fn update(&mut self, wanted: &Wanted, is_refresh: bool) -> Result<(), StoreError> {
+    async fn update(&mut self, wanted: &Wanted, may_unlist: bool) -> Result<(), StoreError> {
         let late =
             Err(StoreError::new(format!("{:?} did not answer in time", self.client.native.api), false));
-        let slice = timeout(REQUEST_TIMEOUT, self.update_slice(wanted, is_refresh)).await;
+        let slice = timeout(REQUEST_TIMEOUT, self.update_slice(wanted, may_unlist)).await;
         let labels = timeout(REQUEST_TIMEOUT, self.update_labels(wanted)).await;
         slice.unwrap_or(late.clone()).and(labels.unwrap_or(late))
     }
 }
 
 /// Keeps the objects current, until the sender of `state` is dropped.
-pub async fn run(client: DocumentClient<KubernetesKeys>, me: Name, mut state: watch::Receiver<Published>) {
+pub async fn run(
+    client: DocumentClient<KubernetesKeys>,
+    me: Name,
+    directory: Directory,
+    mut state: watch::Receiver<Published>,
+) {
     let settings = client.native.settings.clone();
     let mut router = Router { client, me, may_be_listed: true, unlabelled_for: None };
     let (mut applied, mut due, errors) = (None, Instant::now(), LogRateLimiter::default());
-    let mut is_last = false;
     loop {
         let wanted = Wanted::new(&settings.roles, &state.borrow_and_update());
         if wanted != applied || Instant::now() >= due {
@@ -234,12 +239,16 @@ pub async fn run(client: DocumentClient<KubernetesKeys>, me: Name, mut state: wa
             }
             (applied, due) = (wanted, Instant::now() + delay);
         }
-        if is_last {
-            return;
-        }
         tokio::select! {
             () = sleep_until(due) => {}
-            changed = state.changed() => is_last = changed.is_err(),
+            changed = state.changed() => if changed.is_err() { break },
         }
     }
+    let Some(last) = Wanted::new(&settings.roles, &state.borrow()) else { return };
+    let has_successor = || directory.get().leader_name().is_some_and(|name| name != router.me.as_str());
+    if router.may_be_listed && !has_successor() {
+        sleep(SUCCESSOR_WAIT).await;
+    }
+    let may_unlist = !has_successor();
+    let _ = router.update(&last, may_unlist).await;
 }
