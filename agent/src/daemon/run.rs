@@ -155,10 +155,16 @@ async fn run_member(
     instance.guard_client().dismiss().await;
     io.close(!exit.node.may_detach()).await;
     // If etcd does not take the last update in time, the member key expires instead.
-    let has_routing = matches!(settings.store.kind, StoreKind::Kubernetes(_));
-    let limit = if has_routing { ROUTING_FLUSH_TIMEOUT } else { FLUSH_TIMEOUT };
-    let _ = tokio::join!(timeout(limit, publisher), gate.close());
+    let _ = tokio::join!(timeout(flush_timeout(&settings), publisher), gate.close());
     etcd.finish().await
+}
+
+fn flush_timeout(settings: &Settings) -> Duration {
+    if matches!(settings.store.kind, StoreKind::Kubernetes(_)) {
+        ROUTING_FLUSH_TIMEOUT
+    } else {
+        FLUSH_TIMEOUT
+    }
 }
 
 /// Checks the settings that the agent will run with, and prepares a data directory that starts a standby cluster.
