@@ -116,7 +116,7 @@ fn inactive_timelines<'a>(state: &State, data: &'a Data) -> impl Iterator<Item =
 
 /// Whether a data directory belongs to the history of the last activated epoch. Later timelines from failed promotions are
 /// allowed, because no other member may be able to lead.
-fn is_in_active_history(state: &State, data: &Data) -> bool {
+pub(crate) fn is_in_active_history(state: &State, data: &Data) -> bool {
     let (view, persistent) = (state.store.view(), state.local.persistent());
     let was_elected = |epoch: &Epoch| {
         view.epochs.get(epoch).is_some_and(|record| persistent.lineage.contains(&(*epoch, record.nonce)))

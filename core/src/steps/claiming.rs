@@ -104,6 +104,12 @@ fn send_claim(state: &mut State, out: &mut Output, claim: &Claim) {
     let end = match (claim.kind, claim.lease, state.local.data()) {
         (ClaimKind::Resume, _, _) => published,
         (_, LeaseKind::Standby, Some(data)) => data.position.lsn,
+        // After a manual failover to a diverged member, its position would make the last leader appear to have lost WAL.
+        (ClaimKind::Takeover(_), LeaseKind::Primary, Some(data))
+            if !election::is_in_active_history(state, data) =>
+        {
+            published
+        }
         (_, _, _) => published.max(ours),
     };
     let mut put = vec![Record::Reign(record), Record::Beat(Heartbeat { epoch, end, mark: nonce })];
