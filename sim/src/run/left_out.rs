@@ -80,12 +80,19 @@ impl Run {
             let is_restored = active.is_some_and(|active| commit.is_on(world, active));
             world.record.forgotten.is_none() && commit.is_on(world, commit.host) && !is_restored
         });
+        let discards = |host: HostId| {
+            let order = world.hosts[usize::from(host)].order.as_ref();
+            order.is_some_and(|(_, it)| matches!(it.op, Op::Rewind(_) | Op::SetAside))
+        };
+        // A member may discard its copy of a commit that the leader has. The leader must then keep it, also after it is replaced.
+        for commit in &mut self.left_out {
+            let keeper = leader.filter(|leader| discards(commit.host) && commit.is_on(world, *leader));
+            commit.host = keeper.unwrap_or(commit.host);
+        }
         let is_discarded_unasked = |commit: &&Commit| {
             let machine = &world.hosts[usize::from(commit.host)];
-            let discards =
-                machine.order.as_ref().is_some_and(|(_, it)| matches!(it.op, Op::Rewind(_) | Op::SetAside));
             let is_lost = leader.is_some_and(|leader| !commit.is_on(world, leader));
-            discards && is_lost && machine.given_up != Some(machine.saved.copy)
+            discards(commit.host) && is_lost && machine.given_up != Some(machine.saved.copy)
         };
         if let Some(commit) = self.left_out.iter().find(is_discarded_unasked) {
             let name = world.setup.name(commit.host);
