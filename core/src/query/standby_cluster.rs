@@ -43,8 +43,7 @@ pub(crate) fn wants_promotion(state: &State) -> bool {
 /// Whether the cluster has been promoted after the election of `epoch`. Until that promotion is activated, the quorum record names the
 /// upstream's timeline, whose number can be below that of an abandoned timeline of this cluster.
 pub(crate) fn is_promoted_since(state: &State, epoch: Epoch) -> bool {
-    let epochs = state.store.view().epochs.range(epoch..).map(|(epoch, _)| *epoch);
-    epochs.clone().zip(epochs.skip(1)).any(|(earlier, later)| standby_cluster::is_promotion(earlier, later))
+    standby_cluster::is_promoted_since(state.store.view(), epoch)
 }
 
 /// Whether this standby leader is to be rewound. The agent reports it as lacking WAL only if it has diverged from the upstream, and

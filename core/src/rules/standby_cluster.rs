@@ -21,6 +21,12 @@ pub fn is_standby_cluster(view: &View) -> bool {
     view.rule.as_ref().is_some_and(|record| record.epoch == Epoch(0))
 }
 
+/// Whether the epoch records show a promotion of the cluster after `epoch`.
+pub(crate) fn is_promoted_since(view: &View, epoch: Epoch) -> bool {
+    let epochs = view.epochs.range(epoch..).map(|(epoch, _)| *epoch);
+    epochs.clone().zip(epochs.skip(1)).any(|(earlier, later)| is_promotion(earlier, later))
+}
+
 /// The position after which the WAL of `own` differs from that of `upstream`, if streaming can therefore never continue. A server
 /// that is merely ahead of its upstream has not diverged.
 pub fn divergence(own: &Data, upstream: &Data) -> Option<Position> {

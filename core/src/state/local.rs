@@ -115,7 +115,11 @@ impl LocalInstance {
     /// Adds the timelines that PostgreSQL followed on its own to the lineage. Otherwise no standby could verify this
     /// member's history after a promotion.
     pub fn learn_lineage(&mut self, view: &View) {
-        if standby_cluster::is_standby_cluster(view) {
+        // A clone that began in a standby cluster has no lineage, even if the cluster has been promoted since.
+        let is_new_clone = self.persistent.lineage.is_empty() && !self.persistent.mending;
+        if standby_cluster::is_standby_cluster(view)
+            || is_new_clone && standby_cluster::is_promoted_since(view, Epoch(0))
+        {
             return self.identify_timelines(view);
         }
         let Some(data) = self.data().filter(|data| !lineage::is_known(&self.persistent, data)) else {
