@@ -1,6 +1,7 @@
 //! Which lease the invariants treat as valid, and when two leaders may legitimately overlap.
 
 use super::event::HostId;
+use super::host::Host;
 use super::host::SimGuard;
 use super::state::World;
 use primacy_core::event::Eligibility;
@@ -83,7 +84,11 @@ impl World {
         let forced = self.hosts[usize::from(by)].node().is_some_and(|node| consented(node.role()));
         let leader =
             self.setup.host(&before.holder).and_then(|leader| self.hosts[usize::from(leader)].node());
-        if forced && leader.is_some_and(Node::is_in_failsafe) {
+        // If the leader's agent has died, its guard keeps the deadline that the last grants gave it.
+        let has_granted = |(host, machine): (HostId, &Host)| {
+            host != by && machine.node().is_some_and(|node| self.local(host) < node.granted_until())
+        };
+        if forced && leader.map_or_else(|| (0..).zip(&self.hosts).any(has_granted), Node::is_in_failsafe) {
             self.record.overruled =
                 Some((before.holder.clone(), before.epoch, self.now + before.ttl.0 * 6 / 5));
         }
