@@ -36,6 +36,7 @@ pub(crate) fn due_records(state: &State, now: Time) -> Vec<Record> {
     }
     records.extend(due_ancestor_records(state));
     records.extend(due_epoch_records(state, now));
+    records.extend(due_replaced_epoch_records(state));
     records.extend(refused_switchover(state));
     records
 }
@@ -76,6 +77,18 @@ fn due_epoch_records(state: &State, now: Time) -> impl Iterator<Item = Record> {
         ours.then(|| with_checkpoint(state, wanted, now))
             .filter(|wanted| *wanted != *stored.value)
             .map(Record::Epoch)
+    })
+}
+
+/// The records for timelines of this leader whose numbers were claimed again after an unnoticed rollback of the store. No
+/// member could follow this leader otherwise. The other claim was never activated, so no client has seen its WAL.
+fn due_replaced_epoch_records(state: &State) -> impl Iterator<Item = Record> {
+    let inactive =
+        state.local.persistent().lineage.iter().filter(|(epoch, _)| *epoch > state.store.active_epoch());
+    inactive.filter_map(|&(epoch, nonce)| {
+        state.store.view().epochs.get(&epoch).filter(|stored| stored.nonce != nonce)?;
+        let fork = Some(*state.local.data()?.forks.get(&epoch)?);
+        Some(Record::Epoch(EpochRecord { epoch, holder: "".into(), nonce, fork, checkpointed: false }))
     })
 }
 
