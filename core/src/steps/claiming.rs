@@ -163,8 +163,10 @@ fn claimed_ttl(state: &State, kind: ClaimKind) -> Span {
 /// Determines the claim's outcome from the store's records, and resends the claim while that is open.
 pub(super) fn step(state: &mut State, out: &mut Output, claim: &Claim) -> Option<Role> {
     let record_unchanged = state.store.lease_record() == claim.base.record();
-    // A resumed lease has the same nonce as before, so the record must also have been rewritten.
-    if is_own_record(state, claim) && !record_unchanged {
+    // A resumed lease has the same nonce as before, so the record must also have been rewritten, and not by a restore of the store.
+    let is_restored =
+        claim.base.record().is_some_and(|base| state.store.revision(&Key::Reign) < base.revision);
+    if is_own_record(state, claim) && !record_unchanged && !is_restored {
         return Some(if may_be_own_heartbeat(state, claim) {
             Role::Starting
         } else {
