@@ -60,13 +60,29 @@ pub enum Format {
     Tar,
 }
 
+impl Format {
+    fn packager(self) -> Option<tools::Tool> {
+        match self {
+            Format::Deb => Some(tools::CARGO_DEB),
+            Format::Rpm => Some(tools::CARGO_GENERATE_RPM),
+            Format::Tar => None,
+        }
+    }
+}
+
 /// Builds the packages, and returns their paths in the order of [`Options::format`].
 ///
 /// # Errors
 /// Fails if the executable cannot be built or run, or if a packaging tool fails or cannot be installed.
 pub fn build(options: &Options) -> Result<Vec<PathBuf>> {
-    let binary = options.binary.clone().map_or_else(tools::build_agent, Ok)?;
-    let simulators = options.tools.clone().map_or_else(tools::build_simulators, Ok)?;
+    let (binary, simulators) = std::thread::scope(|scope| {
+        let agent = scope.spawn(|| options.binary.clone().map_or_else(tools::build_agent, Ok));
+        for packager in options.format.iter().filter_map(|format| format.packager()) {
+            packager.command()?;
+        }
+        let simulators = options.tools.clone().map_or_else(tools::build_simulators, Ok)?;
+        anyhow::Ok((agent.join().expect("the build does not panic")?, simulators))
+    })?;
     let output =
         std::path::absolute(options.output.clone().unwrap_or_else(|| tools::target().join("packages")))?;
     fs::create_dir_all(&output).with_context(|| format!("could not create {}", output.display()))?;

@@ -1,5 +1,6 @@
 //! Runs cargo and the packaging tools, and installs those at pinned versions.
 
+use std::ffi::OsString;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
@@ -9,10 +10,13 @@ use anyhow::{Context, Result, ensure};
 pub(crate) struct Tool {
     name: &'static str,
     version: &'static str,
+    profile: &'static str,
 }
 
-pub(crate) const CARGO_DEB: Tool = Tool { name: "cargo-deb", version: "3.8.0" };
-pub(crate) const CARGO_GENERATE_RPM: Tool = Tool { name: "cargo-generate-rpm", version: "0.21.1" };
+/// Its `dev` profile optimizes the compressors, and builds sooner.
+pub(crate) const CARGO_DEB: Tool = Tool { name: "cargo-deb", version: "3.8.0", profile: "dev" };
+pub(crate) const CARGO_GENERATE_RPM: Tool =
+    Tool { name: "cargo-generate-rpm", version: "0.21.1", profile: "release" };
 
 impl Tool {
     /// The tool from `PATH` if it has the pinned version, or else a private copy in `target/tools`.
@@ -28,10 +32,17 @@ impl Tool {
         }
         if !is_pinned(&private) {
             eprintln!("Installing {} {} into {}.", self.name, self.version, root.display());
-            let mut install = cargo();
-            run(install
-                .args(["install", "--locked", self.name, "--version", self.version, "--root"])
-                .arg(root))?;
+            let mut install = background_cargo();
+            install.args([
+                "install",
+                "--locked",
+                self.name,
+                "--version",
+                self.version,
+                "--profile",
+                self.profile,
+            ]);
+            run(install.env("CARGO_PROFILE_DEV_DEBUG", "false").arg("--root").arg(root))?;
         }
         Ok(Command::new(private))
     }
@@ -39,7 +50,7 @@ impl Tool {
 
 /// Builds the agent with the `dist` profile, and returns its path.
 pub(crate) fn build_agent() -> Result<PathBuf> {
-    let mut build = cargo();
+    let mut build = Command::new(cargo());
     // Naming the package keeps the features that only the tests need out of the executable.
     build.args(["build", "--locked", "--profile=dist", "--package=primacy", "--target-dir"]).arg(target());
     run(build.current_dir(repository()).stderr(Stdio::inherit()))?;
@@ -51,19 +62,27 @@ pub(crate) const SIMULATORS: [&str; 2] = ["primacy-sim", "primacy-model"];
 
 /// Builds the [`SIMULATORS`] for speed rather than size, and returns their directory.
 pub(crate) fn build_simulators() -> Result<PathBuf> {
-    let mut build = cargo();
-    build.args(["build", "--locked", "--profile=dist-tools", "--target-dir"]).arg(target());
+    eprintln!("Building {} in the background.", SIMULATORS.join(" and "));
+    let mut build = background_cargo();
+    build.args(["build", "--locked", "--release", "--target-dir"]).arg(target());
     build.args(SIMULATORS.map(|name| format!("--package={name}")));
     // Flags in the environment replace those of .cargo/config.toml.
     if let Ok(flags) = std::env::var("RUSTFLAGS") {
         build.env("RUSTFLAGS", flags + " --cfg madsim");
     }
-    run(build.current_dir(repository()).stderr(Stdio::inherit()))?;
-    Ok(target().join("dist-tools"))
+    run(build.current_dir(repository()))?;
+    Ok(target().join("release"))
 }
 
-fn cargo() -> Command {
-    Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()))
+fn cargo() -> OsString {
+    std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into())
+}
+
+/// Cargo at the lowest priority. The agent's build takes longest, and uses only one core for much of that time.
+fn background_cargo() -> Command {
+    let mut command = Command::new("nice");
+    command.args(["-n", "19"]).arg(cargo());
+    command
 }
 
 /// Runs a command and returns its stdout. If it fails, the error contains its stderr.
