@@ -26,7 +26,7 @@ mod managed_etcd_members;
 mod member_name;
 mod migrate;
 mod monitoring;
-mod pgbouncer;
+pub(crate) mod pgbouncer;
 mod procedures;
 mod proxy;
 mod proxy_sessions;

@@ -5,6 +5,7 @@
 //! | `run` | The main loop: rounds of faults, each followed by a check |
 //! | [`plan`], `random` | Generate the faults and their times from the seed |
 //! | `workload`, `restore` | pgbench and WAL archiving during the run, and a restore test afterwards |
+//! | `soak`, `resources` | A subscriber, maintenance between the rounds, and the checks of a long run |
 //! | `losses` | Reads the members' reports of discarded WAL |
 //! | [`report`] | The result as text and JSON |
 //! | [`interrupt`] | Ends the run early on Ctrl-C |
@@ -14,8 +15,10 @@ mod losses;
 pub mod plan;
 mod random;
 pub mod report;
+mod resources;
 mod restore;
 mod run;
+mod soak;
 mod workload;
 
 pub use run::{Options, run, run_with};

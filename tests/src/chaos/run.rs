@@ -58,15 +58,16 @@ pub fn run(
 pub fn run_with(
     lab: &Lab,
     options: &Options,
-    workload: Workload,
+    mut workload: Workload,
     interrupt: &Interrupt,
     log: &mut dyn FnMut(&str),
 ) -> Result<ChaosReport> {
     let recovery_timeout = workload.recovery_timeout();
     let clients = Clients::start(lab)?;
     let logs = AgentLogs::from_now(&lab.name);
-    wait_healthy_within(&clients, Timestamp::now(), SETTLE_TIME, recovery_timeout)
-        .context("before the first fault")?;
+    let settle = || wait_healthy_within(&clients, Timestamp::now(), SETTLE_TIME, recovery_timeout);
+    settle().context("before the first fault")?;
+    workload.begin(lab)?;
     let start = Timestamp::now();
     let mut chaos = Chaos {
         clients: &clients,
@@ -83,7 +84,11 @@ pub fn run_with(
         problems: Vec::new(),
     };
     let draw = if workload.has_storage_faults { Round::draw_with_storage_faults } else { Round::draw };
-    chaos.run_rounds(|number| draw(options.seed, number))?;
+    let maintain = || {
+        let done = workload.soak.as_mut().map(|soak| soak.maintain(lab)).transpose()?;
+        done.map(|description| settle().map(|()| description)).transpose()
+    };
+    chaos.run_rounds(|number| draw(options.seed, number), maintain)?;
     let Chaos { faults, checkpoints, mut problems, .. } = chaos;
     let end = Timestamp::now();
     let (history, missing) = clients.finish()?;
@@ -121,19 +126,32 @@ pub fn run_with(
 }
 
 impl Chaos<'_> {
-    /// Runs rounds until the time is up, the run is interrupted or the cluster fails to recover.
-    fn run_rounds(&mut self, draw: impl Fn(u64) -> Round) -> Result<()> {
+    /// Runs rounds until the time is up, the run is interrupted or the cluster fails to recover. `maintain` runs between
+    /// the rounds, and describes what it has done.
+    fn run_rounds(
+        &mut self,
+        draw: impl Fn(u64) -> Round,
+        mut maintain: impl FnMut() -> Result<Option<String>>,
+    ) -> Result<()> {
         for number in 1.. {
             let round = draw(number);
             self.inject(&round)?;
             self.injector.undo_all()?;
+            // A switchover that an etcd outage has delayed would otherwise interrupt the check.
+            for response in self.injector.finish() {
+                self.log(&format!("  {response}"));
+            }
             let recovered = self.check(number);
             if !recovered || self.is_over() {
                 break;
             }
-        }
-        for response in self.injector.finish() {
-            self.log(&response);
+            match maintain() {
+                Ok(description) => description.iter().for_each(|text| self.log(text)),
+                Err(error) => {
+                    self.problems.push(format!("maintenance after round {number}: {error:#}"));
+                    break;
+                }
+            }
         }
         Ok(())
     }

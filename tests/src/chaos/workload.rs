@@ -6,6 +6,8 @@ use anyhow::{Context, Result, ensure};
 use serde_json::json;
 
 use super::restore::FirstBackup;
+use super::soak::Soak;
+use crate::cases::pgbouncer::{self, Pooler};
 use crate::client::Ack;
 use crate::cluster::Cluster;
 use crate::faults::RECOVERY_TIMEOUT;
@@ -37,6 +39,9 @@ pub struct WorkloadOptions {
     /// Also fills the hosts' volumes and deletes etcd directories. The volumes are kept in memory.
     #[arg(long)]
     storage_faults: bool,
+    /// Adds PgBouncer, a logical subscriber, and a rolling restart, live upgrade or credential rotation after each round. Needs --init.
+    #[arg(long, requires_all = ["pgbench", "archive"])]
+    soak: bool,
 }
 
 impl WorkloadOptions {
@@ -50,14 +55,19 @@ impl WorkloadOptions {
 
     /// Bootstraps the cluster of a new lab, loads the data, takes the backup and starts pgbench.
     pub fn start(&self, lab: &Lab, log: &mut dyn FnMut(&str)) -> Result<Workload> {
+        ensure!(!self.soak || lab.uses_init(), "--soak needs --init");
         lab.power_on_idle(CLIENT)?;
         if self.storage_faults {
             mount_volumes(lab)?;
         }
         let archive = self.archive.map(|_| Archive::create(&lab.name, Tool::PgBackRest)).transpose()?;
-        self.configure(&Cluster::attach(lab)?, archive.as_ref());
+        let pooler =
+            self.soak.then(|| Pooler::start(&Shell::new(&lab.name, CLIENT), CLIENT, "")).transpose()?;
+        self.configure(&Cluster::attach(lab)?, archive.as_ref(), pooler.as_ref());
         crate::faults::prepare(lab)?;
-        let mut workload = Workload { has_storage_faults: self.storage_faults, ..Workload::default() };
+        let soak = self.soak.then(Soak::default);
+        let mut workload =
+            Workload { has_storage_faults: self.storage_faults, soak, pooler, ..Workload::default() };
         if let Some(archive) = &archive {
             archive.initialize(&primary(lab)?)?;
         }
@@ -74,18 +84,25 @@ impl WorkloadOptions {
         if self.pgbench.is_some() {
             // pgbench does not reconnect, and hangs on a frozen server, so it is run again and again.
             let script = format!(
-                "while sleep 0.2; do timeout 12 pgbench -n -c 8 -T 10 -R {} \
-                 'host={} target_session_attrs=read-write connect_timeout=2 tcp_user_timeout=2000'; done >> pgbench.log 2>&1",
-                self.rate,
+                "while sleep 0.2; do timeout 12 pgbench -n -c 8 -T 10 -R {} \"$0\"; done >> pgbench.log 2>&1",
+                self.rate
+            );
+            let direct = format!(
+                "host={} target_session_attrs=read-write connect_timeout=2 tcp_user_timeout=2000",
                 NODES.map(|host| host.address()).join(",")
             );
-            workload.pgbench = Some(Shell::new(&lab.name, CLIENT).spawn(&["sh", "-c", &script])?);
+            let server = workload.pooler.as_ref().map_or(direct, |pooler| pooler.conninfo("postgres"));
+            workload.pgbench = Some(Shell::new(&lab.name, CLIENT).spawn(&["sh", "-c", &script, &server])?);
         }
         Ok(workload)
     }
 
     /// Adds the options to the agents' configuration files.
-    fn configure(&self, cluster: &Cluster, archive: Option<&Archive>) {
+    fn configure(&self, cluster: &Cluster, archive: Option<&Archive>, pooler: Option<&Pooler>) {
+        if let Some(pooler) = pooler {
+            cluster.configure(pgbouncer::section(&[pooler]));
+            cluster.configure(json!({ "postgresql": { "parameters": { "wal_level": "logical" } } }));
+        }
         if let Some(size) = &self.shared_buffers {
             cluster.configure(json!({ "postgresql": { "parameters": { "shared_buffers": size } } }));
         }
@@ -101,6 +118,8 @@ pub struct Workload {
     pgbench: Option<Job>,
     backup: Option<FirstBackup>,
     clone_time: Duration,
+    pooler: Option<Pooler>,
+    pub(super) soak: Option<Soak>,
     pub(super) has_storage_faults: bool,
 }
 
@@ -110,11 +129,16 @@ impl Workload {
         RECOVERY_TIMEOUT + self.clone_time
     }
 
+    /// Starts the parts that need the clients' table.
+    pub(super) fn begin(&self, lab: &Lab) -> Result<()> {
+        if self.soak.is_some() { Soak::subscribe(lab, &primary(lab)?) } else { Ok(()) }
+    }
+
     /// Stops pgbench, and checks its tables and the restore. `rows` are the acknowledged rows that must be restored.
     pub(super) fn finish(self, lab: &Lab, rows: &[Ack], log: &mut dyn FnMut(&str)) -> Result<()> {
         let mut expected = None;
         if let Some(job) = self.pgbench {
-            drop(job);
+            drop((job, self.pooler));
             let primary = primary(lab)?;
             primary.sql("SELECT pg_terminate_backend(pid, 60000) FROM pg_stat_activity WHERE application_name = 'pgbench'")?;
             let state = primary.sql(PGBENCH_STATE)?;
@@ -134,7 +158,7 @@ impl Workload {
                 );
             }
         }
-        Ok(())
+        self.soak.map_or(Ok(()), |soak| soak.finish(lab, &primary(lab)?, rows, log))
     }
 }
 

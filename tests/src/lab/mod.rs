@@ -6,7 +6,7 @@ mod handle;
 pub mod journals;
 pub mod logs;
 pub mod program;
-mod provision;
+pub(crate) mod provision;
 pub mod shell;
 
 pub use etcd_options::EtcdOptions;

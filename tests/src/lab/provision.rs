@@ -30,12 +30,7 @@ pub(super) fn member(lab: &str, host: Host) -> Result<()> {
     };
     if host == NODES[0] {
         set_up(&["init", "--scope", "lab"])?;
-        // The clients need their own copies, because faults move and delete the members' files.
-        for name in ["member.crt", "member.key"] {
-            fs::copy(shell.home().join("tls").join(name), root.join(name))?;
-        }
-        let password = read(&generated)?["restapi"]["authentication"]["password"].take();
-        fs::write(root.join("rest-password"), password.as_str().context("no REST password")?)?;
+        copy_credentials(lab)?;
     } else {
         wait_for(&format!("{host} joins"), TIMEOUT, || {
             let output =
@@ -50,15 +45,31 @@ pub(super) fn member(lab: &str, host: Host) -> Result<()> {
     Ok(std::os::unix::fs::symlink(generated, file)?)
 }
 
+/// Gives the clients their own copies of the first member's credentials, because faults move and delete its files.
+pub(crate) fn copy_credentials(lab: &str) -> Result<()> {
+    let (root, home) = (paths::lab_dir(lab), Shell::new(lab, NODES[0]).home());
+    for name in ["member.crt", "member.key"] {
+        fs::copy(home.join("tls").join(name), root.join(name))?;
+    }
+    let password = match home.join("tls/passwords.json") {
+        rotated if rotated.exists() => read(&rotated)?["rest"].take(),
+        _ => read(&home.join("primacy.yml"))?["restapi"]["authentication"]["password"].take(),
+    };
+    Ok(fs::write(root.join("rest-password"), password.as_str().context("no REST password")?)?)
+}
+
 fn read(file: &Path) -> Result<Value> {
     serde_saphyr::from_str(&fs::read_to_string(file)?).with_context(|| format!("parse {}", file.display()))
 }
 
 /// Adds the parameters and `--set` values of the lab's own file, and admits the lab's and the benchmarks' clients without a password.
 fn with_lab_settings(mut generated: Value, lab: &Value) -> Value {
-    for (outer, inner) in
-        [("postgresql", "parameters"), ("postgresql", "recovery_conf"), ("bootstrap", "dcs")]
-    {
+    for (outer, inner) in [
+        ("postgresql", "parameters"),
+        ("postgresql", "recovery_conf"),
+        ("bootstrap", "dcs"),
+        ("primacy", "pgbouncer"),
+    ] {
         for (key, value) in
             lab[outer][inner].as_object().into_iter().flatten().filter(|(_, value)| !value.is_object())
         {

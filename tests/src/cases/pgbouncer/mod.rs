@@ -6,7 +6,7 @@ mod pooler;
 
 use anyhow::Result;
 
-pub(super) use self::pooler::{Pooler, section};
+pub(crate) use self::pooler::{Pooler, section};
 use super::harness::{Case, Cluster, Job, Node, TIMEOUT, wait_until};
 use crate::network::CLIENT;
 

@@ -20,6 +20,7 @@ pub const ROWS: &str = "SELECT count(*) FROM pgbench_history";
 const CONFIG_DIR: &str = "member's files";
 
 /// One PgBouncer process.
+#[derive(Debug)]
 pub struct Pooler {
     shell: Shell,
     host: Host,
