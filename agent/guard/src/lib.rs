@@ -33,6 +33,8 @@ pub mod client;
 mod clock;
 mod compat;
 pub mod exec;
+#[cfg(any(test, fuzzing))]
+pub mod fuzz;
 pub mod kernel;
 pub mod kill;
 mod load;

@@ -4,7 +4,6 @@
 mod mutate;
 
 use crate::datadir::control::{SAMPLE_OUTPUT, parse};
-use crate::datadir::timelines::history;
 use crate::datadir::wal_end::record;
 use crate::lsn::{format_lsn, parse_lsn, segment_name, segment_start_lsn};
 use mutate::fuzz;
@@ -27,10 +26,7 @@ fn pg_controldata_output_is_parsed_or_rejected() {
 
 #[test]
 fn a_history_has_no_more_timelines_than_lines() {
-    fuzz(&[HISTORY, ""], |bytes| {
-        let text = String::from_utf8_lossy(bytes);
-        assert!(history(3, &text).len() <= text.lines().count() + 1);
-    });
+    fuzz(&[HISTORY, ""], crate::fuzz_targets::history_file);
 }
 
 #[test]

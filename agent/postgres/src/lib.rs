@@ -35,6 +35,8 @@ mod error;
 pub mod format;
 #[cfg(test)]
 mod fuzz;
+#[cfg(any(test, fuzzing))]
+pub mod fuzz_targets;
 mod handle;
 mod lsn;
 pub mod names;

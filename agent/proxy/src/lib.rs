@@ -23,6 +23,8 @@ mod admission;
 mod cancel;
 mod client;
 mod dial;
+#[cfg(any(test, fuzzing))]
+pub mod fuzz;
 mod negotiation;
 mod port;
 mod proxy;

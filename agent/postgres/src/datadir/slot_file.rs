@@ -35,6 +35,12 @@ impl SlotFile {
         (file.is_intact() && file.is_logical() && file.is_persistent()).then_some(file)
     }
 
+    /// Prepends the magic number and the checksum.
+    #[cfg(any(test, fuzzing))]
+    pub fn with_header(contents: &[u8]) -> Vec<u8> {
+        [&MAGIC.to_ne_bytes()[..], &crc32c(contents).to_ne_bytes(), contents].concat()
+    }
+
     fn is_intact(&self) -> bool {
         self.0.len() > TWO_PHASE_AT
             && self.word(0) == MAGIC
@@ -72,7 +78,7 @@ impl SlotFile {
         }
     }
 
-    fn plugin(&self) -> String {
+    pub fn plugin(&self) -> String {
         let name = self.0[PLUGIN_AT..].split(|byte| *byte == 0).next().unwrap_or_default();
         String::from_utf8_lossy(name).into_owned()
     }

@@ -97,7 +97,7 @@ pub(crate) fn write_ancestors(wal_dir: &Path) -> Result<(), Error> {
 
 /// The ancestor timelines in a history file, each with the text of its own history file. Timeline 1 has no
 /// such file.
-fn ancestors(text: &str) -> Vec<(u32, &str)> {
+pub(crate) fn ancestors(text: &str) -> Vec<(u32, &str)> {
     let mut at = 0;
     let lines = text.split_inclusive('\n').filter_map(|line| {
         let before = &text[..at];

@@ -5,6 +5,7 @@
 mod clients;
 mod execute;
 mod failures;
+mod fuzz;
 mod installed;
 mod javascript;
 mod output;

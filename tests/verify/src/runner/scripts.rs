@@ -1,4 +1,4 @@
-//! Lints the repository's shell scripts, Ansible role, Helm chart, alert rules and GitHub workflows.
+//! Lints the repository's shell scripts, Ansible role, Helm chart, alert rules, GitHub workflows and dependencies.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -66,12 +66,27 @@ pub(super) fn promtool() -> Result<Command> {
     Ok(command)
 }
 
-/// Like [`shellcheck`], for the workflows. Debian has no actionlint, so it comes from conda-forge.
+/// Like [`shellcheck`], for the workflows.
 pub(super) fn actionlint() -> Result<Command> {
-    let prefix = paths::target().join("actionlint");
-    let program = paths::program("actionlint").unwrap_or_else(|| prefix.join("bin/actionlint"));
+    from_conda_forge("actionlint").map(Command::new)
+}
+
+/// Like [`shellcheck`]: cargo-deny checks the licences and sources of all dependencies, and cargo-machete that they are used.
+pub(super) fn dependencies() -> Result<Command> {
+    let mut command = Command::new("sh");
+    let script =
+        r#""$0" --locked check --config tests/verify/deny.toml licenses sources && env -u CARGO "$1""#;
+    command.args(["-c", script]).args([from_conda_forge("cargo-deny")?, from_conda_forge("cargo-machete")?]);
+    Ok(command)
+}
+
+/// The path of a program that Debian does not package. Unless it is in `PATH`, it is installed in the target directory.
+fn from_conda_forge(name: &str) -> Result<PathBuf> {
+    let prefix = paths::target().join(name);
+    let program = paths::program(name).unwrap_or_else(|| prefix.join("bin").join(name));
     if !program.exists() {
-        let micromamba = paths::program("micromamba").context("put actionlint or micromamba in PATH")?;
+        let micromamba =
+            paths::program("micromamba").with_context(|| format!("put {name} or micromamba in PATH"))?;
         let mut install = Command::new(micromamba);
         install.args([
             "create",
@@ -81,10 +96,10 @@ pub(super) fn actionlint() -> Result<Command> {
             "--channel=conda-forge",
             "--prefix",
         ]);
-        install.arg(&prefix).arg("actionlint");
-        capture(install).context("install actionlint with micromamba")?;
+        install.arg(&prefix).arg(name);
+        capture(install).with_context(|| format!("install {name} with micromamba"))?;
     }
-    Ok(Command::new(program))
+    Ok(program)
 }
 
 /// The files below `directory` that end in `.sh` or start with a shell's `#!` line.

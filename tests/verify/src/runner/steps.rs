@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use anyhow::{Result, bail};
 
-use super::{clients, installed, javascript, released, scripts, semver};
+use super::{clients, fuzz, installed, javascript, released, scripts, semver};
 use Lane::{Background, Foreground, Setup};
 use Mode::{Always, Full, Named, Quick};
 
@@ -117,6 +117,7 @@ const STEPS: &[Step] = &[
     step("alerts",      Always, Setup,       10, "").action(Action::Prepare(scripts::promtool)),
     step("clients",     Always, Setup,       15, "").action(Action::Prepare(clients::check)),
     step("workflows",   Full,   Setup,       10, "").action(Action::Prepare(scripts::actionlint)),
+    step("dependencies", Full,  Setup,       10, "").action(Action::Prepare(scripts::dependencies)),
     step("build",       Always, Setup,       40, "cargo build --workspace --all-targets").required(),
     step("tidy",        Always, Setup,        5, "cargo test --workspace --test tidy"),
     step("api",         Always, Setup,        5, "cargo build --workspace --test released_api"),
@@ -133,6 +134,7 @@ const STEPS: &[Step] = &[
     step("callers-86845c0c", Full, Background, 20, "").action(Action::Prepare(released::check_third)).aliases(&["api", "old-callers"]),
     step("semver",      Full,   Background,  90, "").action(Action::Prepare(semver::check)),
     step("installed",   Full,   Background,  30, "").action(Action::Prepare(installed::check)),
+    step("fuzz",        Full,   Background,  90, "").action(Action::Prepare(fuzz::run)),
     step("exhaust",     Quick,  Background,  20, "@primacy-sim exhaust --every 15 switchover failover clean-stop"),
     step("exhaust",     Full,   Background,  30, "@primacy-sim exhaust switchover failover clean-stop"),
     step("exhaust-all", Full,   Background,  60, "@primacy-sim exhaust --every 7 --pairs 3000").aliases(&["exhaust"]),
@@ -153,6 +155,7 @@ const STEPS: &[Step] = &[
     step("managed-etcd", Full,  Foreground,  60, "@lab --name verify --managed-etcd fault etcd bootstrap primary-host-loss host-shutdown switchover"),
     step("init-faults", Full,   Foreground,  90, "@lab --name verify --init fault all"),
     step("init-chaos",  Full,   Foreground,  40, "@lab --name verify --init chaos --minutes 20 --pgbench 2 --storage-faults"),
+    step("soak",        Full,   Foreground,  90, "@lab --name verify --init chaos --minutes 60 --pgbench 2 --rate 20 --archive 0 --soak"),
     step("cases",       Quick,  Foreground,  30, "@lab case quick"),
     step("cases",       Full,   Foreground, 120, "@lab case all"),
     step("fence",       Full,   Foreground,  30, "@lab fence --load=idle,busy --kill=agent,guard,both"),

@@ -1,0 +1,5 @@
+//! Fuzzes the packets that the proxy reads before authentication.
+
+#![cfg_attr(fuzzing, no_main)]
+
+primacy_fuzz::target!(primacy_proxy::fuzz::startup_packet);

@@ -1,0 +1,65 @@
+//! The checks of the fuzz targets whose parsers are public. The other checks are in their parsers' crates, under `cfg(fuzzing)`.
+
+use base64::Engine as _;
+use base64::prelude::BASE64_URL_SAFE_NO_PAD;
+use primacy_service::pki::Token;
+use primacy_store::store::directory::Contents;
+use primacy_store::store::paths::{Meaning, Paths};
+use primacy_store::store::records::{decode, encode};
+use ring::digest::{SHA256, digest};
+
+/// Defines a program that passes each input to `$check`. Outside cargo-fuzz, the program only says how to run it.
+#[macro_export]
+macro_rules! target {
+    ($check:path) => {
+        #[cfg(fuzzing)]
+        libfuzzer_sys::fuzz_target!(|bytes: &[u8]| $check(bytes));
+
+        #[cfg(not(fuzzing))]
+        fn main() -> Result<(), &'static str> {
+            Err("this is a target for cargo-fuzz; run `cargo verify fuzz`")
+        }
+    };
+}
+
+/// Parses the input as a token, and as the contents of a token with a valid checksum. A valid token survives encoding.
+pub fn join_token(bytes: &[u8]) {
+    let sealed = [bytes, &digest(&SHA256, bytes).as_ref()[..4]].concat();
+    let sealed = format!("primacy1.{}", BASE64_URL_SAFE_NO_PAD.encode(sealed));
+    for text in [&*String::from_utf8_lossy(bytes), &sealed] {
+        if let Ok(token) = Token::parse(text) {
+            assert!(token.expires().as_second() >= 0);
+            assert_eq!(token.encode(), text.replace(|c: char| c.is_whitespace() || c == '\u{feff}', ""));
+        }
+    }
+}
+
+/// Parses a key and its value, separated by a tab. A valid record survives encoding, and an error names the key.
+pub fn store_record(bytes: &[u8]) {
+    let Some(tab) = bytes.iter().position(|byte| *byte == b'\t') else { return };
+    let (path, value) = (&bytes[..tab], &bytes[tab + 1..]);
+    let mut contents = Contents::default();
+    match (Paths { prefix: "/service/case/".to_owned() }).meaning(path) {
+        Meaning::Record(key) => match decode(&key, path, value) {
+            Ok(record) => assert_eq!(decode(&key, path, &encode(&record)), Ok(record)),
+            Err(invalid) => assert!(invalid.key.as_bytes() == path && !invalid.reason.is_empty()),
+        },
+        Meaning::Member(name) => contents.update_member(&name, value),
+        Meaning::History => contents.update_history(value),
+        Meaning::Note(name) => contents.update_note(&name, value),
+        _ => return,
+    }
+    let shown = primacy_store::patroni::cluster("case", &contents, &Default::default(), None, None);
+    assert_eq!(shown["members"].as_array().map(Vec::len), Some(contents.members.len()));
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn checks_hold_for_the_seeds() {
+        let records = include_str!("../../../agent/fixtures/v1/etcd.tsv");
+        records.lines().for_each(|line| super::store_record(line.as_bytes()));
+        super::join_token(include_bytes!("../../../agent/fixtures/v1-init/token"));
+        super::join_token(&[7; 56]);
+    }
+}
