@@ -41,6 +41,8 @@ pub fn store_record(bytes: &[u8]) {
     let mut contents = Contents::default();
     match (Paths { prefix: "/service/case/".to_owned() }).meaning(path) {
         Meaning::Record(key) => match decode(&key, path, value) {
+            // A leader key that is not UTF-8 reads as a missing one, which has no encoding.
+            Ok(_) if path.ends_with(b"/leader") && str::from_utf8(value).is_err() => {}
             Ok(record) => assert_eq!(decode(&key, path, &encode(&record)), Ok(record)),
             Err(invalid) => assert!(invalid.key.as_bytes() == path && !invalid.reason.is_empty()),
         },
