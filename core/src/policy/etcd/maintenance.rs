@@ -123,6 +123,16 @@ pub struct Maintenance {
 }
 
 impl Maintenance {
+    /// Continues with an earlier agent's [`Self::checkpoint`], so that restarts do not postpone compaction.
+    pub fn resume(revision: u64, at: Time) -> Maintenance {
+        Maintenance { checkpoint: Some((revision, at)), ..Maintenance::default() }
+    }
+
+    /// The revision up to which the next compaction goes, and when it was current.
+    pub fn checkpoint(&self) -> Option<(u64, Time)> {
+        self.checkpoint
+    }
+
     /// Returns the most urgent task. Call it with every observation; it returns a task until that is reported as [`Self::done`].
     pub fn next(&mut self, now: Time, settings: &Settings, seen: &Observation<'_>) -> Option<Task> {
         self.observe(now, seen);

@@ -14,6 +14,7 @@
 
 mod command_line;
 mod commands;
+mod compaction;
 mod comparison;
 mod handle;
 mod launch;

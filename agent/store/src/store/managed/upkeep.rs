@@ -6,7 +6,7 @@ use super::lock::{Lock, TASK_TIMEOUT};
 use super::observer::{Answer, Observation, TIMEOUT};
 use super::supervisor::{INTERVAL, SHORT_INTERVAL, Supervisor};
 use super::versions::checked_program;
-use super::{rivals, snapshots};
+use super::{compaction, rivals, snapshots};
 use crate::host::clock::{now, sleep, span};
 use anyhow::bail;
 use primacy_core::policy::etcd::damage::{Comparison, Exits};
@@ -55,7 +55,8 @@ pub(super) struct Upkeep<'a> {
 
 impl<'a> Upkeep<'a> {
     pub fn new(supervisor: Supervisor<'a>) -> Upkeep<'a> {
-        Upkeep { supervisor, maintenance: Maintenance::default(), restart_lock: None }
+        let maintenance = compaction::resume(&supervisor.local.config.data_dir, now());
+        Upkeep { supervisor, maintenance, restart_lock: None }
     }
 
     /// Supervises etcd. It returns only after it has told a starting agent that etcd cannot run.
@@ -317,7 +318,12 @@ impl<'a> Upkeep<'a> {
             wanted: self.supervisor.tuner.borrow_mut().decide(now()),
             snapshot_age: snapshots::newest_age(local).map(span),
         };
-        self.maintenance.next(now(), &settings, &observation)
+        let before = self.maintenance.checkpoint();
+        let task = self.maintenance.next(now(), &settings, &observation);
+        if let Some((revision, _)) = self.maintenance.checkpoint().filter(|after| Some(*after) != before) {
+            compaction::save(&config.data_dir, revision);
+        }
+        task
     }
 
     async fn perform(&mut self, seen: &Observation, me: MemberId, task: Task) -> Option<Stop> {

@@ -52,6 +52,18 @@ fn compacts_to_the_revision_of_one_retention_ago() {
 }
 
 #[test]
+fn restarts_do_not_postpone_compaction() {
+    let mut agent = Agent::new("VVV", 2);
+    for _ in 0..3 {
+        assert_eq!(agent.within(100), None);
+        agent.view.revision += 100;
+        let (revision, at) = agent.maintenance.checkpoint().unwrap();
+        agent.maintenance = Maintenance::resume(revision, at);
+    }
+    assert_eq!(agent.within(1), Some(Task::Compact(100)));
+}
+
+#[test]
 fn defragments_the_followers_and_then_hands_over() {
     let mut agent = Agent::new("VVV", 1);
     agent.primary = Some("db2");
