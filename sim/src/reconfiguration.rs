@@ -6,7 +6,7 @@
 //! I27: a delivered configuration is in effect at once (a leader's lease timings follow with a later heartbeat), causes no
 //! role change in a working cluster, and never shortens a lease that is held.
 
-use crate::plan::{HOSTS_MAX, Knobs, name};
+use crate::plan::{CHANGE_SEEDS, HOSTS_MAX, Knobs, name};
 use crate::rng::Rng;
 use crate::world::World;
 use crate::world::event::HostId;
@@ -115,7 +115,7 @@ pub(crate) struct Reconfiguration {
 impl Reconfiguration {
     /// Whether this seed has configuration changes.
     pub(crate) fn applies_to(seed: u64) -> bool {
-        Rng::new(seed.rotate_left(40)).permille(SEEDS_PERMILLE)
+        CHANGE_SEEDS.contains(&seed) || Rng::new(seed.rotate_left(40)).permille(SEEDS_PERMILLE)
     }
 
     /// Generates the changes for a fault phase of `length_ms` milliseconds.
@@ -132,7 +132,8 @@ impl Reconfiguration {
         let mut start = 0;
         loop {
             // One change in three follows the previous one closely enough to overlap with its lease transition.
-            let max_gap_ms = if changes.rng.permille(333) { knobs.ttl_ms } else { 40_000 };
+            let is_close = changes.rng.permille(333) || CHANGE_SEEDS.contains(&seed);
+            let max_gap_ms = if is_close { knobs.ttl_ms } else { 40_000 };
             start += changes.rng.between(0, max_gap_ms * 1_000);
             if start >= length_ms * 1_000 {
                 return changes;

@@ -108,6 +108,7 @@ fn extra_seed(seed: u64, biased: bool) -> Option<u64> {
     ordinary
         .or(plan::wide_seed(seed))
         .or(plan::burst_seed(seed))
+        .or(plan::change_seed(seed))
         .or(plan::document_seed(seed))
         .or(plan::biased_seed(seed).filter(|_| biased))
 }

@@ -109,15 +109,17 @@ impl Protocol {
     }
 
     /// A member that restarts in maintenance mode cannot know the leader's TTL, and assumes a grant of its own. The leader must not rely
-    /// on more.
+    /// on more. A member that is configured for early failover must assume at least its own TTL.
     fn shorten_forgotten_grants(&mut self, world: &World) {
         for grant in &mut self.grants {
             let machine = &world.hosts[usize::from(grant.member)];
             let is_paused =
                 |node: &&Node| node.view().reign.as_ref().is_some_and(|lease| lease.ttl == FOREVER);
             if let Some(node) = machine.node().filter(is_paused).filter(|node| !node.is_store_stale()) {
-                grant.duration =
-                    grant.duration.min(node.granted_until().since(machine.clock.at(grant.given)));
+                let assumed = node.granted_until().since(machine.clock.at(grant.given));
+                let least =
+                    if node.config().suspect_after > Span::ZERO { node.config().ttl } else { Span::ZERO };
+                grant.duration = grant.duration.min(assumed.max(least));
             }
         }
     }

@@ -14,6 +14,9 @@ use std::ops::Range;
 /// The seeds whose faults come in bursts. Three in four of their clusters have three hosts, and the others four.
 pub const BURST_SEEDS: Range<u64> = 400_000_000_000..500_000_000_000;
 
+/// The seeds with bursts in which operators also change settings every few seconds, and turn maintenance mode on for a moment.
+pub const CHANGE_SEEDS: Range<u64> = 450_000_000_000..DOCUMENT_SEEDS.start;
+
 /// The seeds with bursts whose watches also merge updates, as on Consul and ZooKeeper.
 pub const DOCUMENT_SEEDS: Range<u64> = 460_000_000_000..BURST_SEEDS.end;
 
@@ -23,6 +26,11 @@ const BURST_MS: u64 = 12_000;
 /// The seed with bursts that a sweep runs after `seed`. One in four has one.
 pub fn burst_seed(seed: u64) -> Option<u64> {
     (seed < WIDE_SEEDS.start && seed.is_multiple_of(4)).then_some(BURST_SEEDS.start + seed / 4)
+}
+
+/// The seed with frequent changes that a sweep runs after `seed`. One in 32 has one.
+pub fn change_seed(seed: u64) -> Option<u64> {
+    (seed < WIDE_SEEDS.start && seed % 32 == 11).then_some(CHANGE_SEEDS.start + seed / 32)
 }
 
 /// The seed with merged updates that a sweep runs after `seed`. One in eight has one.
@@ -51,6 +59,37 @@ pub(super) fn with_bursts(
         let faults = (0..hosts).filter(|_| turned_off).map(turn_off).chain(faults);
         plan.troubles = faults.filter(|fault| fault.at_ms < length_ms).collect();
         plan
+    })
+}
+
+/// Adds short periods of maintenance mode to the plans of `base`. Most of them get failsafe mode and early failover, as from `primacy init`.
+pub(super) fn with_short_maintenance(
+    base: impl Strategy<Value = Plan>,
+    length_ms: u64,
+    hosts: HostId,
+) -> impl Strategy<Value = Plan> {
+    let periods = vec((5_000..length_ms, short_maintenance(hosts)), 0..=(length_ms / 10_000) as usize);
+    (base, periods, prop::bool::weighted(0.7)).prop_map(move |(mut plan, periods, has_defaults)| {
+        plan.knobs.failsafe |= has_defaults;
+        plan.knobs.early |= has_defaults;
+        let faults = periods.into_iter().flat_map(|(start, faults)| delayed(faults, start));
+        plan.troubles.extend(faults.filter(|fault| fault.at_ms < length_ms));
+        plan
+    })
+}
+
+/// The store has been down for a moment. An operator then turns maintenance mode on, restarts agents and turns it off.
+fn short_maintenance(hosts: HostId) -> impl Strategy<Value = Vec<PlannedFault>> {
+    let restarts = vec((0..hosts, 0..2_000u64, 20..500u64), 1..3);
+    (0..4_000u64, 100..4_000u64, restarts).prop_map(|(down_ms, paused_ms, restarts)| {
+        let restart = |(host, after_ms, for_ms)| PlannedFault {
+            at_ms: down_ms + after_ms,
+            for_ms,
+            what: FaultKind::AgentDies(host),
+        };
+        let outage = PlannedFault { at_ms: 0, for_ms: down_ms, what: FaultKind::StoreDown };
+        let pause = PlannedFault { at_ms: down_ms, for_ms: paused_ms, what: FaultKind::Paused };
+        [outage, pause].into_iter().chain(restarts.into_iter().map(restart)).collect()
     })
 }
 

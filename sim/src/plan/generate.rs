@@ -22,6 +22,10 @@ pub fn tree(seed: u64, length_ms: u64) -> Box<dyn ValueTree<Value = Plan>> {
     }
     if let Some(hosts) = bursts::hosts(seed) {
         let plans = bursts::with_bursts(plan(length_ms, hosts), length_ms, hosts);
+        if bursts::CHANGE_SEEDS.contains(&seed) {
+            let plans = bursts::with_short_maintenance(plans, length_ms, hosts);
+            return Box::new(plans.new_tree(&mut runner).expect("the strategies reject nothing"));
+        }
         return Box::new(plans.new_tree(&mut runner).expect("the strategies reject nothing"));
     }
     if let Some(hosts) = wide::hosts(seed) {
