@@ -75,10 +75,15 @@ fn request_reclone(state: &mut State, out: &mut Output, accept_loss: bool) -> Re
         }
         Instance::Stopped { data, .. } | Instance::Standby { data, .. } => data.clone(),
     };
+    let published = Position { epoch, lsn: lease::published_wal_end(state) };
+    // The leader may have failed after it sent this WAL. Its next heartbeat settles that.
+    let is_unconfirmed = matches!(state.instance(), Instance::Standby { streaming: false, .. })
+        && !state.store.is_standby_cluster()
+        && data.position > published;
     let is_redundant = rejoin::can_follow(state, &data) == Some(true)
+        && !is_unconfirmed
         && !standby_cluster::may_have_unique_commits(state, &data);
     if !is_redundant && !accept_loss {
-        let published = Position { epoch, lsn: lease::published_wal_end(state) };
         return Reply::MayLose { ours: data.position, published };
     }
     state.local.request_reclone(epoch);

@@ -125,7 +125,12 @@ pub(crate) fn apply_records(state: &mut State, now: Time, records: Vec<Record>, 
 pub(crate) fn apply_view(state: &mut State, now: Time, view: View, floor: Revision) {
     let known = state.local.highest_epoch().max(state.store.epoch());
     if view.as_of < floor || (view.as_of >= state.store.view().as_of && view.epoch() < known) {
-        state.role.halt(NeedsOperator::StoreWentBack { seen: known, found: view.epoch() });
+        // A second rollback may have removed another member's report of the first, which this member must then repeat.
+        let seen = match state.store.reported_rollback() {
+            Some(NeedsOperator::StoreWentBack { seen, .. }) => seen.max(known),
+            _ => known,
+        };
+        state.role.halt(NeedsOperator::StoreWentBack { seen, found: view.epoch() });
     }
     let before = state.store.lease_version();
     view.members.values().for_each(|member| note_member(state, member));

@@ -3,11 +3,13 @@
 use super::{failsafe, health, lease, successor};
 use crate::protocol::instance::Instance;
 use crate::protocol::notice::RecoveryReason;
+use crate::protocol::peer::Candidacy;
 use crate::protocol::quorum::Quorum;
 use crate::rules::crash::Crash;
 use crate::state::State;
 use crate::state::crash::Examination;
-use crate::types::{Position, Time};
+use crate::types::{Name, Position, Time};
+use alloc::collections::BTreeMap;
 
 /// The end of the crashed server's WAL, if a failover is worth considering: the leader reaches the store, has enough synchronous
 /// standbys, and no operator is at work.
@@ -29,7 +31,7 @@ pub(crate) fn judge(state: &State, found: &Examination) -> Result<u64, RecoveryR
     let (replay_bytes, quorum) =
         found.replay_bytes().zip(state.store.quorum()).ok_or(RecoveryReason::Unknown)?;
     if !Crash::new(replay_bytes, false).prefers_failover(quorum, found.candidacies())
-        || !successor::can_elect(state, found.candidacies())
+        || !successor::can_elect(state, &with_flushed_ends(found))
     {
         return Err(RecoveryReason::Standbys);
     }
@@ -39,6 +41,16 @@ pub(crate) fn judge(state: &State, found: &Examination) -> Result<u64, RecoveryR
         return Err(RecoveryReason::QuorumChanges);
     }
     found.inventory().loss(quorum).map_or(Ok(replay_bytes), Err)
+}
+
+/// The standbys' answers, with the ends of their WAL from the inventory. An agent reports the end that its last probe has found, so a
+/// standby that may not lead can seem to be ahead of the others although all have the same WAL.
+fn with_flushed_ends(found: &Examination) -> BTreeMap<Name, Candidacy> {
+    let mut answers = found.candidacies().clone();
+    for (name, answer) in &mut answers {
+        answer.end = answer.end.max(found.inventory().flushed.get(name).copied().unwrap_or_default());
+    }
+    answers
 }
 
 /// Whether a leader that is about to exit or to hand over must first recover its server. Only a clean shutdown sends all WAL to the

@@ -303,11 +303,14 @@ impl LeaderLease {
     ///
     /// A newer heartbeat in the store is one of the unconfirmed ones. Which one is unknown, so the lease counts from
     /// the first. An unchanged heartbeat means that they may still be applied. An older one comes from a restored store
-    /// and proves nothing.
+    /// and proves nothing. Nor does one of an earlier leader, whose request a restored store can apply because it reissues revisions.
     pub fn resynchronize(&mut self, view: &View, duration: Span) {
         let Some(lease) = &mut self.lease else { return };
         let stored = view.revision(&Key::Beat);
-        if let Some(unconfirmed) = lease.unconfirmed.as_ref().filter(|_| stored > lease.heartbeat_revision) {
+        let is_own = view.beat.as_ref().is_some_and(|heartbeat| heartbeat.epoch == lease.epoch);
+        if let Some(unconfirmed) =
+            lease.unconfirmed.as_ref().filter(|_| stored > lease.heartbeat_revision && is_own)
+        {
             lease.authority = lease.authority.max(unconfirmed.sent + duration);
         }
         if stored != lease.heartbeat_revision {

@@ -49,6 +49,19 @@ fn a_lossless_failover_is_reported_with_its_reason() {
 }
 
 #[test]
+fn an_outdated_position_does_not_prevent_a_failover() {
+    let mut a = leader();
+    a.observe(crash_at(200));
+    a.write_watched([primacy_core::store::Record::Member(member("b", 0))]);
+    a.answer(Answer::ReplayBytes(SAVING_MIN));
+    // Only c may lead. Its agent has not yet seen that it has as much WAL as b.
+    for end in [190, 180] {
+        a.answer(Answer::Candidacy(Some(Candidacy::new(Lsn(end)))));
+    }
+    assert_eq!(a.answer(inventory(Some(190))), [Notice::CrashFailover { replay_bytes: SAVING_MIN }]);
+}
+
+#[test]
 fn a_missing_or_unknown_commit_leads_to_recovery() {
     for (answer, reason) in [
         (inventory(Some(191)), RecoveryReason::Commit),

@@ -158,6 +158,20 @@ fn rejection_resolves_earlier_unknown_heartbeats() {
     assert_eq!(a.lease_deadline(), third.sent + ms(4_990));
 }
 
+#[test]
+fn heartbeat_of_an_earlier_leader_confirms_nothing() {
+    let mut a = Host::primary();
+    let before = a.lease_deadline();
+    a.wake_for(Timer::Beat);
+    let lost = a.take_heartbeat();
+    a.time_out(&lost);
+    a.wake_for(Timer::Beat);
+    let refused = a.take_heartbeat();
+    a.write_unwatched([heartbeat(1, 100)]);
+    a.respond(&refused);
+    assert_eq!(a.lease_deadline(), before);
+}
+
 /// A switchover request that this primary must refuse, because it has no streaming standby.
 fn switchover_request(to: Option<&str>) -> Record {
     Record::Switchover(Switchover { epoch: Epoch(2), to: to.map(Into::into), refused: None })

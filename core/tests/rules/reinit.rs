@@ -51,6 +51,23 @@ fn reinit_without_loss_needs_no_acceptance() {
 }
 
 #[test]
+fn reinit_after_the_stream_has_ended_needs_a_later_heartbeat() {
+    let mut b = following();
+    b.write_watched([heartbeat(2, 140)]);
+    let source = Some(("a".into(), Epoch(2)));
+    b.observe(Instance::Standby {
+        data: data(at(2, 150)),
+        source,
+        streaming: false,
+        ready: true,
+        starved: false,
+    });
+    assert_eq!(request_reinit(&mut b, false), Reply::MayLose { ours: at(2, 150), published: at(2, 140) });
+    b.write_watched([heartbeat(2, 150)]);
+    assert_eq!(request_reinit(&mut b, false), Reply::Reinitializes);
+}
+
+#[test]
 fn quarantine_is_cancelled_by_new_leader() {
     let mut b = following();
     assert_eq!(request_reinit(&mut b, false), Reply::Reinitializes);

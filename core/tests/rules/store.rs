@@ -249,6 +249,17 @@ fn rolled_back_store() -> View {
 }
 
 #[test]
+fn report_is_repeated_after_a_second_rollback() {
+    let state = persistent_state("b", &[1, 2]);
+    let mut b = Host::started(config("b"), state, rolled_back_store(), in_recovery(at(2, 200)));
+    b.settle();
+    b.store = store_led_by_a(2);
+    b.input(Input::News(WatchEvent::Interrupted));
+    b.settle();
+    assert!(b.store.epochs.contains_key(&Epoch(4)));
+}
+
+#[test]
 fn recorded_rollback_prevents_candidacy() {
     let why = Some(NeedsOperator::StoreWentBack { seen: Epoch(4), found: Epoch(2) });
     let mut b = Host::started(

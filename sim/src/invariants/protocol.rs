@@ -110,8 +110,13 @@ impl Protocol {
 
     /// A member that restarts in maintenance mode cannot know the leader's TTL, and assumes a grant of its own. The leader must not rely
     /// on more. A member that is configured for early failover must assume at least its own TTL.
+    ///
+    /// Otherwise it assumes the TTL of the lease, so a grant also stays short if that is lowered and then raised again.
     fn shorten_forgotten_grants(&mut self, world: &World) {
         for grant in &mut self.grants {
+            if let Some(lease) = active_lease(world).filter(|lease| lease.epoch == grant.epoch) {
+                grant.duration = grant.duration.min(lease.ttl);
+            }
             let machine = &world.hosts[usize::from(grant.member)];
             let is_paused =
                 |node: &&Node| node.view().reign.as_ref().is_some_and(|lease| lease.ttl == FOREVER);

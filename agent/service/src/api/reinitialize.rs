@@ -119,6 +119,12 @@ fn to_response(reply: &Reply, needs_operator: Option<NeedsOperator>) -> ApiRespo
         Reply::MayLose { ours, published } if published.epoch.0 == 0 => ask_consent(&format!(
             "this is the standby leader, and its upstream may lack some of its WAL, which ends at {ours}"
         )),
+        Reply::MayLose { ours, published } if ours.epoch == published.epoch && ours > published => {
+            ask_consent(&format!(
+                "the leader has only reported WAL up to {published}, and this member's ends at {ours}. Retry in a few seconds; the \
+                 leader may have failed"
+            ))
+        }
         Reply::MayLose { ours, published } => ask_consent(&format!(
             "this member has diverged from the primary (at {published}) and holds the only known copy of its WAL up to \
              {ours}"
