@@ -158,8 +158,11 @@ impl Topology {
         if quorum.is_some_and(|quorum| quorum.acks > 0 && quorum.members.contains_key(me)) {
             return Upstream::Leader;
         }
+        let is_released = view.reign.as_ref().is_some_and(|lease| lease.released.is_some());
         match self.configured(me) {
             Upstream::Member(named) if avoided == Some(&named) => Upstream::Leader,
+            // While the leader is writing, `me` may never catch up with its upstream.
+            Upstream::Member(_) if !is_released && self.is_needed_by_leader(me, view) => Upstream::Leader,
             Upstream::Member(named) if self.is_draining(me, &named) => Upstream::Member(named),
             Upstream::Member(_) if self.is_needed_by_leader(me, view) => Upstream::Leader,
             _ => self.upstream(me),

@@ -12,7 +12,7 @@ use primacy_core::inquiry::{Answer, Question};
 use primacy_core::instance::Op;
 use primacy_core::quorum::Quorum;
 use primacy_core::store::View;
-use primacy_core::{Event, Name};
+use primacy_core::{Event, Name, Role};
 use std::collections::{BTreeMap, BTreeSet};
 
 const MIB: u64 = 1 << 20;
@@ -136,6 +136,13 @@ impl Releases {
                 return Some(format!(
                     "releases its lease without a recovery, although {successor} may lack commits"
                 ));
+            }
+            // The recovery has failed for lack of space. The release that follows cannot be taken back if space is freed meanwhile.
+            Event::Failed { op: Op::StartInPlace, .. }
+                if machine.postgres.full
+                    && machine.node().is_some_and(|node| matches!(node.role(), Role::Leaving(_))) =>
+            {
+                *can_recover = false
             }
             Event::Took { .. }
             | Event::Resumed { .. }

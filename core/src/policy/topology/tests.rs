@@ -217,6 +217,9 @@ fn a_cascaded_standby_streams_from_a_strict_leader_that_has_too_few() {
         );
         let mut topology = cluster(&[("b", ""), ("c", "b"), ("d", "")]);
         report(&mut topology, "d").receiving = d_streams;
+        // On a busy cluster, a cascaded standby is always behind its upstream.
+        report(&mut topology, "b").end = Lsn(9);
+        report(&mut topology, "c").upstream = member("b");
         topology.with_commits(Commits { standbys: 2, strict, remote_apply: false }).route(
             &"c".into(),
             &view,
