@@ -8,6 +8,7 @@ use crate::protocol::records::{Key, LeaseRecord, Member, Record};
 use crate::protocol::transaction::{Request, Response, Txn, TxnResult};
 use crate::protocol::view::View;
 use crate::query::{lease, startup, timing};
+use crate::rules::standby_cluster;
 use crate::state::State;
 use crate::state::election::GivenGrant;
 use crate::state::store::StoreRequest;
@@ -26,7 +27,8 @@ pub(crate) fn send(state: &mut State, out: &mut Output, request: Request) {
         Request::Read => (Vec::new(), timing::response_timeout(state)),
         Request::Transact(txn) => (txn.put.clone(), state.config().store_patience),
     };
-    state.store.begin_request(id, out.now, put);
+    let unknown_timeline = state.local.unknown_timeline().filter(|_| request == Request::Read);
+    state.store.begin_request(id, out.now, put, unknown_timeline);
     out.push(Effect::Store { id, until: out.now + timeout, request });
 }
 
@@ -83,6 +85,14 @@ pub(crate) fn on_response(state: &mut State, now: Time, id: OpId, response: Resp
 
 pub(crate) fn on_read(state: &mut State, now: Time, request: &StoreRequest, view: View) {
     let first = state.store.last_read().is_none();
+    // A leader acquires its epoch before the promotion, so this read would show the epoch of a timeline that existed before it.
+    if let Some(timeline) = request.unknown_timeline
+        && Epoch(0) < view.epoch()
+        && view.epoch() < timeline
+        && !standby_cluster::is_standby_cluster(&view)
+    {
+        state.local.note_unelected_timeline(timeline);
+    }
     apply_view(state, now, view, request.floor);
     state.store.finish_read(request, now);
     if first {

@@ -123,6 +123,7 @@ fn advance(state: &mut State, out: &mut Output) {
         operation::kill_unguarded(state, out);
     }
     state.local.detect_manual_promotion();
+    state.local.forget_removed_timeline();
     if !state.store.is_stale() {
         state.local.learn_lineage(state.store.view());
     }

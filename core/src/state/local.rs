@@ -24,6 +24,10 @@ pub(crate) struct LocalInstance {
     /// A data directory to be re-cloned from the leader of this epoch, because it lacks WAL or an operator asked for it.
     #[cfg_attr(feature = "serde", serde(rename = "given_up"))]
     reclone: Option<(DataDirId, Epoch)>,
+    /// A timeline of the local WAL that the store had not granted: it comes from a manual promotion, or from an epoch that a rollback has
+    /// removed. A later leader may begin another timeline with the same number and switch point.
+    #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "Option::is_none"))]
+    unelected: Option<Epoch>,
 }
 
 impl LocalInstance {
@@ -35,6 +39,7 @@ impl LocalInstance {
             disk_full: false,
             unrewindable: DataDirId(0),
             reclone: None,
+            unelected: None,
         }
     }
 
@@ -112,6 +117,24 @@ impl LocalInstance {
         self.persistent.detect_manual_promotion(&self.instance);
     }
 
+    /// The newest timeline of the local WAL, if the lineage does not identify it.
+    pub fn unknown_timeline(&self) -> Option<Epoch> {
+        self.data().filter(|data| !lineage::is_known(&self.persistent, data)).map(|data| data.position.epoch)
+    }
+
+    pub fn note_unelected_timeline(&mut self, timeline: Epoch) {
+        self.unelected = Some(timeline);
+    }
+
+    /// Forgets that timeline once a rewind or a re-clone has removed it.
+    pub fn forget_removed_timeline(&mut self) {
+        if self.instance != Instance::Unknown {
+            self.unelected = self
+                .unelected
+                .filter(|timeline| self.data().is_some_and(|data| data.forks.contains_key(timeline)));
+        }
+    }
+
     /// Adds the timelines that PostgreSQL followed on its own to the lineage. Otherwise no standby could verify this
     /// member's history after a promotion.
     pub fn learn_lineage(&mut self, view: &View) {
@@ -121,6 +144,13 @@ impl LocalInstance {
             || is_new_clone && standby_cluster::is_promoted_since(view, Epoch(0))
         {
             return self.identify_timelines(view);
+        }
+        // The local timeline's own nonce is unknown. Any other than the leader's marks it as diverged, also after a restart.
+        // A record without a leader's name only reports the rollback.
+        let record = self.unelected.and_then(|timeline| view.epochs.get(&timeline));
+        if let Some(twin) = record.filter(|record| !record.holder.as_str().is_empty()) {
+            lineage::extend(&mut self.persistent.lineage, &[(twin.epoch, Nonce(twin.nonce.0 ^ (1 << 63)))]);
+            self.unelected = None;
         }
         let Some(data) = self.data().filter(|data| !lineage::is_known(&self.persistent, data)) else {
             return;

@@ -52,6 +52,9 @@ pub(crate) struct StoreRequest {
     pub floor: Revision,
     /// The records being written; empty for a read.
     pub put: Vec<Record>,
+    /// The timeline that the local WAL had reached at sending, if the lineage did not identify it.
+    #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "Option::is_none"))]
+    pub unknown_timeline: Option<Epoch>,
 }
 
 impl StoreCache {
@@ -197,11 +200,18 @@ impl StoreCache {
         }
     }
 
-    pub fn begin_request(&mut self, id: OpId, sent: Time, put: Vec<Record>) {
+    pub fn begin_request(&mut self, id: OpId, sent: Time, put: Vec<Record>, unknown_timeline: Option<Epoch>) {
         if !put.is_empty() {
             self.overdue_reads.clear();
         }
-        self.request = Some(StoreRequest { id, sent, min_epoch: Epoch(0), floor: self.view.as_of, put });
+        self.request = Some(StoreRequest {
+            id,
+            sent,
+            min_epoch: Epoch(0),
+            floor: self.view.as_of,
+            put,
+            unknown_timeline,
+        });
     }
 
     /// Removes the request in flight if it has this identifier.

@@ -3,7 +3,7 @@
 use crate::host::*;
 use primacy_core::effect::Reply;
 use primacy_core::instance::{Data, Failure, Instance, Op, PersistentState};
-use primacy_core::store::{EpochRecord, Record, View};
+use primacy_core::store::{EpochRecord, Record, View, WatchEvent};
 use primacy_core::{Command, Config, DataDirId, Epoch, Event, Input, Nonce, Position, RequestId};
 use std::sync::Arc;
 
@@ -104,6 +104,37 @@ fn unlisted_timeline_with_the_leaders_number_is_recloned() {
     };
     assert_eq!(op(3), Op::SetAside);
     assert_eq!(op(2), Op::Rewind("a".into()));
+}
+
+#[test]
+fn timeline_that_precedes_its_epoch_is_not_the_leaders() {
+    let is_accepted = |is_seen_before_the_read: bool| {
+        let mut b = Host::standby();
+        let forks = Arc::new([(Epoch(1), fork_of(1)), (Epoch(2), fork_of(2)), (Epoch(3), fork_of(3))].into());
+        let data = Data { position: at(3, 350), forks, ..data(at(2, 150)) };
+        let ahead = Instance::Standby { data, source: None, streaming: false, ready: true, starved: false };
+        b.input(Input::News(WatchEvent::Interrupted));
+        let mut read = b.take_read();
+        b.observe(ahead);
+        if is_seen_before_the_read {
+            b.time_out(&read);
+            b.pass_retry_delay();
+            read = b.take_read();
+        }
+        b.respond(&read);
+        let record = epoch_record(3, "c", Some(fork_of(3)));
+        let elected = (record.epoch, record.nonce);
+        b.write_watched([Record::Epoch(record), Record::Reign(lease_record(3, "c"))]);
+        if b.node.is_store_stale() {
+            let read = b.take_read();
+            b.respond(&read);
+        }
+        let last = *b.node.persistent_state().lineage.last().unwrap();
+        assert_eq!(last.0, Epoch(3));
+        last == elected
+    };
+    assert!(!is_accepted(true));
+    assert!(is_accepted(false), "the read may be older than the promotion");
 }
 
 #[test]
