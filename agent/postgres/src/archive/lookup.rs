@@ -4,7 +4,7 @@ use crate::archive::config::{Archive, blocking};
 use crate::archive::restore::expand_placeholders;
 use crate::error::Error;
 use std::fs::File;
-use std::io::{self, BufRead as _, BufReader};
+use std::io::{self, BufRead, BufReader};
 use std::path::{Path, PathBuf};
 use tokio::time::Instant;
 
@@ -73,10 +73,8 @@ impl Archive {
         let paths: Vec<_> =
             spool.chain([self.postgres.setup().wal_dir()]).map(|dir| dir.join(name)).collect();
         let compare = move |fetched: &Path| {
-            let local = paths.iter().find_map(|path| std::fs::read(path).ok());
-            Ok(local
-                .zip(std::fs::read(fetched).ok())
-                .map_or(Lookup::Unknown, |(ours, theirs)| compare(&ours, &theirs)))
+            let files = paths.iter().find_map(|path| open(path).ok()).zip(open(fetched).ok());
+            Ok(files.and_then(|(ours, theirs)| compare(ours, theirs).ok()).unwrap_or(Lookup::Unknown))
         };
         self.with_file(name, compare, deadline)
             .await
@@ -195,13 +193,18 @@ fn derived(command: &str) -> Option<Reader> {
     Some(Reader::Directory(directory.into()))
 }
 
-fn compare(local: &[u8], archived: &[u8]) -> Lookup {
-    let same = local.iter().zip(archived).take_while(|(ours, theirs)| ours == theirs).count();
-    match &archived[same..] {
-        [] if same == local.len() => Lookup::Identical,
-        rest if rest.iter().all(|byte| *byte == 0) => Lookup::Absent,
-        _ => Lookup::Different,
+fn open(path: &Path) -> io::Result<BufReader<File>> {
+    File::open(path).map(BufReader::new)
+}
+
+/// Reads both in pieces, because a segment may have up to 1 GB.
+fn compare(mut local: impl BufRead, mut archived: impl BufRead) -> io::Result<Lookup> {
+    skip_common_prefix(&mut local, &mut archived)?;
+    if local.fill_buf()?.is_empty() && archived.fill_buf()?.is_empty() {
+        return Ok(Lookup::Identical);
     }
+    skip_common_prefix(&mut BufReader::new(io::repeat(0)), &mut archived)?;
+    Ok(if archived.fill_buf()?.is_empty() { Lookup::Absent } else { Lookup::Different })
 }
 
 fn equal(first: &Path, second: &Path) -> io::Result<bool> {
@@ -210,15 +213,26 @@ fn equal(first: &Path, second: &Path) -> io::Result<bool> {
 
 /// Whether `second` is a prefix of `first`.
 fn starts_with(first: &Path, second: &Path) -> io::Result<bool> {
-    let (mut first, mut second) = (BufReader::new(File::open(first)?), BufReader::new(File::open(second)?));
+    let mut second = open(second)?;
+    skip_common_prefix(&mut open(first)?, &mut second)?;
+    Ok(second.fill_buf()?.is_empty())
+}
+
+/// Advances both readers to their first difference, or to the end of one of them.
+fn skip_common_prefix(first: &mut impl BufRead, second: &mut impl BufRead) -> io::Result<()> {
     loop {
         let (left, right) = (first.fill_buf()?, second.fill_buf()?);
         let length = left.len().min(right.len());
-        if length == 0 || left[..length] != right[..length] {
-            return Ok(right.is_empty());
+        let same = if left[..length] == right[..length] {
+            length
+        } else {
+            left.iter().zip(right).take_while(|(left, right)| left == right).count()
+        };
+        if same == 0 {
+            return Ok(());
         }
-        first.consume(length);
-        second.consume(length);
+        first.consume(same);
+        second.consume(same);
     }
 }
 
@@ -228,8 +242,13 @@ mod tests {
 
     #[test]
     fn the_beginning_of_a_segment_is_no_other_version() {
-        let found = [&b"abcd"[..], b"ab\0\0", b"ab", b"abx\0"].map(|archived| compare(b"abcd", archived));
-        assert_eq!(found, [Lookup::Identical, Lookup::Absent, Lookup::Absent, Lookup::Different]);
+        use Lookup::{Absent, Different, Identical};
+        let archived = [&b"abcd"[..], b"ab\0\0", b"ab", b"abx\0", b"ab\0d", b"abcde"];
+        for piece in 1..=5 {
+            let read = |bytes| std::io::BufReader::with_capacity(piece, bytes);
+            let found = archived.map(|archived| compare(&b"abcd"[..], read(archived)).unwrap());
+            assert_eq!(found, [Identical, Absent, Absent, Different, Different, Different], "{piece}");
+        }
     }
 
     #[test]
