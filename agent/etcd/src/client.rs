@@ -296,7 +296,7 @@ impl Client {
         end: Instant,
         expired: Option<&Token>,
     ) -> Result<Token, Error> {
-        match timeout_at(end, self.shared.login.token(connection.channel(), expired)).await {
+        match timeout_at(end, self.shared.login.token(connection, expired)).await {
             Ok(Ok(token)) => Ok(token),
             Ok(Err(status)) => {
                 let endpoint = connection.endpoint();

@@ -70,7 +70,7 @@ impl Connection {
     /// It is queried only once, because a member never changes its cluster and the channel never reconnects. No
     /// request is sent before the ID is known, so every error is [`Error::NotSent`].
     pub(crate) async fn cluster(&self, login: &Login, end: Instant) -> Result<u64, Error> {
-        let queries = self.cluster.get_or_try_init(|| cluster(self.channel(), login));
+        let queries = self.cluster.get_or_try_init(|| cluster(self, login));
         match timeout_at(end, queries).await {
             Ok(Ok(id)) => Ok(*id),
             Ok(Err(status)) => Err(Error::from_status(self.endpoint.clone(), status).into_not_sent()),
@@ -118,13 +118,13 @@ impl Connection {
 ///
 /// The first try carries no credentials. Older etcd versions answer it anyway, so the password is not sent to a
 /// foreign cluster.
-async fn cluster(channel: Channel, login: &Login) -> Result<u64, Status> {
-    let mut token = Token::default();
+async fn cluster(connection: &Connection, login: &Login) -> Result<u64, Status> {
+    let (channel, mut token) = (connection.channel(), Token::default());
     for _ in 0..2 {
         match cluster_by(token.on(channel.clone())).await {
             // The member requires a token, or the current one has expired.
             Err(status) if login.requires_token(&status) => {
-                token = login.token(channel.clone(), Some(&token)).await?;
+                token = login.token(connection, Some(&token)).await?;
             }
             result => return result,
         }

@@ -1,5 +1,6 @@
 //! Authentication: exchanges a user name and password for an etcd auth token.
 
+use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -10,9 +11,10 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
 use tonic::{Request, Status};
 
+use crate::connection::Connection;
 use crate::error::malformed;
 use crate::proto::etcdserverpb as pb;
-use crate::{Error, User};
+use crate::{Endpoint, Error, User};
 use pb::auth_client::AuthClient;
 
 /// The time limit of a login. etcd's password check is deliberately slow: about 0.1 s on an idle host.
@@ -64,6 +66,21 @@ struct TokenState {
     token: Option<(Token, Instant)>,
     /// The error and the time of the last rejected login.
     refused: Option<(Status, Instant)>,
+    /// For each member, a lock that is held while it checks the password.
+    checks: HashMap<Endpoint, Arc<tokio::sync::Mutex<()>>>,
+}
+
+impl TokenState {
+    /// The result of an earlier login, if it makes a new one unnecessary.
+    fn earlier(&self, expired: Option<&Token>) -> Option<Result<Token, Status>> {
+        match self {
+            TokenState { token: Some((token, _)), .. } if expired != Some(token) => Some(Ok(token.clone())),
+            TokenState { refused: Some((reason, at)), .. } if at.elapsed() < LOGIN_INTERVAL => {
+                Some(Err(reason.clone()))
+            }
+            TokenState { .. } => None,
+        }
+    }
 }
 
 impl Login {
@@ -71,29 +88,38 @@ impl Login {
         Login { user, state: Arc::default() }
     }
 
-    /// Returns the current token, or logs in over `channel` if there is none or it equals `expired`.
+    /// Returns the current token, or logs in over `connection` if there is none or it equals `expired`.
     ///
     /// The login runs as a separate task, so its token is kept for the next call even if this caller times
     /// out. Concurrent callers keep using the old token meanwhile.
-    pub(crate) async fn token(&self, channel: Channel, expired: Option<&Token>) -> Result<Token, Status> {
+    ///
+    /// A member gets one login at a time. It completes a password check even if the caller has given up, so a login for every
+    /// attempt would keep an overloaded member from finishing any of them in time.
+    pub(crate) async fn token(
+        &self,
+        connection: &Connection,
+        expired: Option<&Token>,
+    ) -> Result<Token, Status> {
         let Some(user) = self.user.clone() else { return Ok(Token::default()) };
-        let state = self.state.clone();
-        match &*lock(&state) {
-            TokenState { token: Some((token, _)), .. } if expired != Some(token) => return Ok(token.clone()),
-            TokenState { refused: Some((reason, at)), .. } if at.elapsed() < LOGIN_INTERVAL => {
-                return Err(reason.clone());
-            }
-            TokenState { .. } => {}
+        let (state, channel) = (self.state.clone(), connection.channel());
+        if let Some(result) = lock(&state).earlier(expired) {
+            return result;
+        }
+        let check = lock(&state).checks.entry(connection.endpoint().clone()).or_default().clone();
+        let check = check.lock_owned().await;
+        if let Some(result) = lock(&state).earlier(expired) {
+            return result;
         }
         let login = tokio::spawn(async move {
             let new = timeout(LOGIN_TIMEOUT, log_in(channel, user)).await;
             let new = new.unwrap_or_else(|_| Err(Status::deadline_exceeded("authentication timed out")));
             let (mut state, now) = (lock(&state), Instant::now());
             match &new {
-                Ok(token) => *state = TokenState { token: Some((token.clone(), now)), refused: None },
+                Ok(token) => (state.token, state.refused) = (Some((token.clone(), now)), None),
                 Err(reason) if rejects_credentials(reason) => state.refused = Some((reason.clone(), now)),
                 Err(_) => {}
             }
+            drop(check);
             new
         });
         login.await.unwrap_or_else(|error| Err(Status::internal(error.to_string())))

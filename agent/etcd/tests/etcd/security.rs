@@ -49,15 +49,37 @@ async fn tls_works_and_rejects_untrusted_clients() {
     fs::remove_dir_all(files.key.expect("a key").parent().expect("its directory")).expect("clean up");
 }
 
-/// Calls etcd's user management through its JSON gateway.
-fn administer(cluster: &Cluster, path: &str, body: &str) {
+fn http(cluster: &Cluster, request: &str, body: &str) -> String {
     let mut stream = TcpStream::connect(cluster.endpoint(0).to_string()).expect("connect to etcd");
     let length = body.len();
-    write!(stream, "POST /v3/auth/{path} HTTP/1.0\r\nContent-Length: {length}\r\n\r\n{body}")
-        .expect("ask etcd");
+    write!(stream, "{request} HTTP/1.0\r\nContent-Length: {length}\r\n\r\n{body}").expect("ask etcd");
     let mut answer = String::new();
     stream.read_to_string(&mut answer).expect("an answer");
-    assert!(answer.contains("200 OK"), "{path}: {answer}");
+    assert!(answer.contains("200 OK"), "{request}: {answer}");
+    answer
+}
+
+/// Calls etcd's user management through its JSON gateway.
+fn administer(cluster: &Cluster, path: &str, body: &str) {
+    http(cluster, &format!("POST /v3/auth/{path}"), body);
+}
+
+#[tokio::test]
+async fn concurrent_requests_share_one_login() {
+    let cluster = Cluster::start(1).await;
+    cluster.client().put("/a", "0", None, soon()).await.expect("a put");
+    administer(&cluster, "user/add", r#"{"name": "root", "password": "secret"}"#);
+    administer(&cluster, "user/grant", r#"{"user": "root", "role": "root"}"#);
+    administer(&cluster, "enable", "{}");
+    let user = Some(User { name: "root".to_owned(), password: "secret".to_owned() });
+    let config = Config { user, try_timeout: Duration::from_secs(5), ..cluster.config(&[0]) };
+    let client = Client::new(config).expect("a client");
+    let read = || client.read("/a", soon());
+    tokio::try_join!(read(), read(), read()).expect("three reads");
+    let metrics = http(&cluster, "GET /metrics", "");
+    let counter = r#"grpc_server_started_total{grpc_method="Authenticate""#;
+    let logins = metrics.lines().find(|line| line.starts_with(counter)).expect("etcd's counter");
+    assert!(logins.ends_with(" 1"), "{logins}");
 }
 
 #[tokio::test]
