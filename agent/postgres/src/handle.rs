@@ -1,6 +1,7 @@
 //! The handle to an instance, and its parts.
 
 use crate::config::{Binaries, Hba, Requested, Slots, Sockets};
+use crate::error::Error;
 use crate::process::Postmaster;
 use crate::settings::{DesiredConfig, Options, Settings, Setup};
 use crate::setup::LiveSetup;
@@ -9,7 +10,9 @@ use crate::util::progress::{Progress, ProgressTracker, SharedProgress};
 use crate::util::shared::Shared;
 use std::sync::{Arc, PoisonError};
 use std::time::Duration;
+use tokio::sync::{Mutex, OwnedMutexGuard};
 use tokio::task::AbortHandle;
+use tokio::time::{Instant, timeout_at};
 
 /// A handle to a PostgreSQL instance, which need not exist or be running. Clones share their state.
 #[derive(Clone, Debug)]
@@ -31,6 +34,8 @@ pub struct Postgres {
     pub(crate) rewind_options: Shared<Vec<String>>,
     /// The background task that sets up the roles.
     pub(crate) role_task: Shared<Option<AbortHandle>>,
+    /// Held while a segment is fetched into a temporary directory, whose name is the same for every caller.
+    fetching_wal: Arc<Mutex<()>>,
 }
 
 impl Postgres {
@@ -61,7 +66,13 @@ impl Postgres {
             start_timeout: Shared::default(),
             rewind_options: Shared::default(),
             role_task: Shared::default(),
+            fetching_wal: Arc::default(),
         }
+    }
+
+    pub(crate) async fn lock_fetched_wal(&self, deadline: Instant) -> Result<OwnedMutexGuard<()>, Error> {
+        let locked = timeout_at(deadline, Arc::clone(&self.fetching_wal).lock_owned()).await;
+        locked.map_err(|_| Error::TimedOut("wait for another check of the WAL"))
     }
 
     /// A snapshot of the settings together with the options.

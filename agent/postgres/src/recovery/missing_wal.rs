@@ -35,6 +35,7 @@ impl Postgres {
             )));
         }
         let opened = Position { timeline: timeline_sent(history, next, segment), ..next };
+        let _lock = self.lock_fetched_wal(deadline).await?;
         if end.lsn <= next.lsn || source_has(&self.setup(), source, opened, segment, deadline).await? {
             return Ok(false);
         }

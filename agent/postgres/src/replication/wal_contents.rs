@@ -74,12 +74,14 @@ impl Postgres {
     ) -> Result<Option<Vec<u8>>, Error> {
         let (settings, last) = (self.setup(), Position { lsn: end.lsn.saturating_sub(1), ..end });
         let (segment, dir) = (settings.control(deadline).await?.segment, settings.run_dir.join(COMPARED_WAL));
+        let lock = self.lock_fetched_wal(deadline).await?;
         let (receive, _) = settings.receive_wal(source, last, last.lsn, segment, &dir)?;
         let ended = receive.arg("--no-sync").finish(deadline).await;
         let name = segment_name(last.timeline, last.lsn, segment);
         let read = move || {
             let bytes = fs::read(dir.join(&name)).or_else(|_| fs::read(dir.join(name + ".partial")));
             drop(fs::remove_dir_all(dir));
+            drop(lock);
             bytes
         };
         let (bytes, ended) = (spawn_blocking(read).await.unwrap_or_else(|panic| Err(panic.into())), ended?);

@@ -51,6 +51,21 @@ async fn lacks(postgres: &Postgres, source: &Upstream) -> Result<bool, Error> {
 }
 
 #[test]
+fn concurrent_requests_for_a_segment_both_succeed() {
+    if as_postgres("missing_wal::concurrent_requests_for_a_segment_both_succeed") {
+        runtime().block_on(async {
+            let a = primary("a").await;
+            let b = join_as_standby(Node::new("b"), &a, &first_timeline()).await;
+            let (source, end) = (a.upstream(), a.position().await);
+            a.run_sql("CREATE TABLE t ()").await;
+            let fetch = || b.postgres.source_segment(&source, end, soon());
+            let (first, second) = tokio::try_join!(fetch(), fetch()).unwrap();
+            assert!(first.is_some() && second.is_some());
+        });
+    }
+}
+
+#[test]
 fn wal_is_missing_once_the_source_has_removed_it() {
     if as_postgres("missing_wal::wal_is_missing_once_the_source_has_removed_it") {
         runtime().block_on(async {
