@@ -126,7 +126,7 @@ fn sole_standby_is_not_restarted(cluster: &Cluster) -> Result<()> {
         "slots.cdc.plugin=pgoutput",
     ])?
     .checked()?;
-    b.wait_log("restarting PostgreSQL to load")?;
+    b.wait_log("not restarting PostgreSQL to load")?;
     ensure!(
         b.log().contains("because commits depend on this standby") && b.sql(started)? == before,
         "it has restarted"

@@ -243,7 +243,7 @@ fn logical_slot_added_and_removed(cluster: &Cluster) -> Result<()> {
             .context(format!("{node:?} did not log {text}"))
     };
     // The lines begin with the time.
-    let (copied, restarted) = (line(b, "copied a logical slot")?, line(c, "restarting PostgreSQL to load")?);
+    let (copied, restarted) = (line(b, "copied a logical slot")?, line(c, "event=slot_restart")?);
     ensure!(copied < restarted, "the restarts overlapped:\n{copied}\n{restarted}");
     ensure!(cluster.wait_healthy()? == *a, "the cluster failed over");
     patch(a, json!({ "slots": { "cdc": null } }))?;

@@ -12,12 +12,15 @@ use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
+/// How long a restart is postponed without a warning. Usually it only waits for another standby's restart.
+const WARNING_DELAY: Span = Span::secs(20);
+
 /// The interval between warnings about a postponed restart.
 const WARNING_INTERVAL: Span = Span::secs(600);
 
 /// Runs until the agent exits.
 pub async fn run(me: Name, status: StatusHandle, directory: Directory) {
-    let (mut restarts, mut postponed) = (CopyRestarts::default(), None);
+    let (mut restarts, mut postponed, mut warned) = (CopyRestarts::default(), None, None);
     loop {
         let has_slots = !status.logical_slots.get().is_empty();
         tick(if has_slots { POLL_INTERVAL } else { IDLE_TICK }).await;
@@ -39,8 +42,11 @@ pub async fn run(me: Name, status: StatusHandle, directory: Directory) {
             }
             restarts.restarted(now());
         }
-        if must_wait && postponed.is_none_or(|at| now().since(at) >= WARNING_INTERVAL) {
-            postponed = Some(now());
+        postponed = must_wait.then(|| postponed.unwrap_or_else(now));
+        if postponed.is_some_and(|at| now().since(at) >= WARNING_DELAY)
+            && warned.is_none_or(|at| now().since(at) >= WARNING_INTERVAL)
+        {
+            warned = Some(now());
             tracing::warn!(
                 "not restarting PostgreSQL to load the copy of a logical slot, because commits depend on this standby; a \
                  failover would lose the slot. Start another standby, or run `primacy restart {me}` when commits may pause"
