@@ -163,8 +163,10 @@ fn restore_command_hangs(cluster: &Cluster) -> Result<()> {
 fn restore_command_missing(cluster: &Cluster) -> Result<()> {
     cluster.parameters(json!({"logging_collector": "on"}));
     cluster.configure(json!({"postgresql": {"recovery_conf": {"restore_command": "/no/such/tool %f %p"}}}));
-    let [_primary] = cluster.start()?;
-    let [_, standby] = cluster.nodes();
+    let [primary, standby] = cluster.start()?;
+    // A standby asks the archive only for a complete segment, and only while it cannot stream.
+    standby.stop()?;
+    primary.sql_in("postgres", &["CREATE TABLE t ()", "SELECT pg_switch_wal()", "DROP TABLE t"])?;
     standby.start()?;
     standby.wait_log("FATAL:  could not restore file")?;
     standby.wait_log("delaying its next start")

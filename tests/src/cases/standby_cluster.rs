@@ -411,7 +411,10 @@ fn archive_shows_a_new_primary(cluster: &Cluster) -> Result<()> {
     cli(&a, &["demote-cluster", "--force", "--restore-command", &command])?;
     wait_rows(&[&b], 10)?;
     cli(&a, &["promote-cluster", "--accept-loss"])?;
-    super::procedures::deployment::wait_archiving(&a)?;
+    // The placeholders are archived in descending order.
+    wait_until("the last placeholder is archived", TIMEOUT, || {
+        Ok(archive.files().contains("00000002.history"))
+    })?;
     insert(&a)?;
     let refusal = b.cli(&["promote-cluster", "--force"])?;
     ensure!(!refusal.success && refusal.text.contains("may accept writes again"), "{}", refusal.text);

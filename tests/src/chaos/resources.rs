@@ -6,6 +6,7 @@ use anyhow::{Context, Result, ensure};
 
 use crate::client::Etcd;
 use crate::lab::Lab;
+use crate::lab::shell::retry;
 use crate::system::time::Timestamp;
 
 /// Each resource, and the growth that is attributed to chance.
@@ -30,8 +31,12 @@ impl Resources {
             memory = memory.max(resident.context("no RssAnon")?.parse()?);
             descriptors = descriptors.max(fs::read_dir(format!("/proc/{pid}/fd"))?.count() as u64);
         }
-        let size = Etcd::new(lab)?.members()?.iter().map(|member| member.db_size / 1_024).max();
-        let values = [memory, descriptors, size.context("no etcd member responds")?];
+        // The status request has a short timeout, which a busy machine can exceed.
+        let size = retry("etcd reports its size", 60, || {
+            let size = Etcd::new(lab)?.members()?.iter().map(|member| member.db_size / 1_024).max();
+            size.context("no etcd member responds")
+        })?;
+        let values = [memory, descriptors, size];
         self.0.push((Timestamp::now(), values));
         let parts: Vec<_> =
             RESOURCES.iter().zip(values).map(|((name, _), value)| format!("{name} {value}")).collect();
