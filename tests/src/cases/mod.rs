@@ -122,9 +122,11 @@ pub fn select(names: &[String]) -> Result<Vec<Case>> {
 /// Builds the released agents that the cases need. Call this before switching to root, whose `PATH`
 /// may lack cargo.
 pub fn prepare(cases: &[Case]) -> Result<()> {
-    for case in cases.iter().filter(|case| upgrade::CASES.iter().any(|upgrade| upgrade.name == case.name)) {
-        if case.name.ends_with(released::SECOND.commit) { released::SECOND } else { released::FIRST }
-            .agent()?;
+    for name in cases.iter().map(|case| case.name) {
+        if name.starts_with("upgrade-") || name == "archive-upgrade" {
+            let mut later = [released::SECOND, released::THIRD].into_iter();
+            later.find(|release| name.ends_with(release.commit)).unwrap_or(released::FIRST).agent()?;
+        }
     }
     Ok(())
 }
