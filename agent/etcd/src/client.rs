@@ -296,7 +296,8 @@ impl Client {
         end: Instant,
         expired: Option<&Token>,
     ) -> Result<Token, Error> {
-        match timeout_at(end, self.shared.login.token(connection, expired)).await {
+        let token = self.shared.login.token(connection.endpoint(), connection.channel(), expired);
+        match timeout_at(end, token).await {
             Ok(Ok(token)) => Ok(token),
             Ok(Err(status)) => {
                 let endpoint = connection.endpoint();

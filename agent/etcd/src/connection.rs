@@ -124,7 +124,7 @@ async fn cluster(connection: &Connection, login: &Login) -> Result<u64, Status> 
         match cluster_by(token.on(channel.clone())).await {
             // The member requires a token, or the current one has expired.
             Err(status) if login.requires_token(&status) => {
-                token = login.token(connection, Some(&token)).await?;
+                token = login.token(connection.endpoint(), channel.clone(), Some(&token)).await?;
             }
             result => return result,
         }

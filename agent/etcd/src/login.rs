@@ -11,7 +11,6 @@ use tonic::service::interceptor::InterceptedService;
 use tonic::transport::Channel;
 use tonic::{Request, Status};
 
-use crate::connection::Connection;
 use crate::error::malformed;
 use crate::proto::etcdserverpb as pb;
 use crate::{Endpoint, Error, User};
@@ -88,7 +87,7 @@ impl Login {
         Login { user, state: Arc::default() }
     }
 
-    /// Returns the current token, or logs in over `connection` if there is none or it equals `expired`.
+    /// Returns the current token, or logs in to `member` over `channel` if there is none or it equals `expired`.
     ///
     /// The login runs as a separate task, so its token is kept for the next call even if this caller times
     /// out. Concurrent callers keep using the old token meanwhile.
@@ -97,15 +96,16 @@ impl Login {
     /// attempt would keep an overloaded member from finishing any of them in time.
     pub(crate) async fn token(
         &self,
-        connection: &Connection,
+        member: &Endpoint,
+        channel: Channel,
         expired: Option<&Token>,
     ) -> Result<Token, Status> {
         let Some(user) = self.user.clone() else { return Ok(Token::default()) };
-        let (state, channel) = (self.state.clone(), connection.channel());
+        let state = self.state.clone();
         if let Some(result) = lock(&state).earlier(expired) {
             return result;
         }
-        let check = lock(&state).checks.entry(connection.endpoint().clone()).or_default().clone();
+        let check = lock(&state).checks.entry(member.clone()).or_default().clone();
         let check = check.lock_owned().await;
         if let Some(result) = lock(&state).earlier(expired) {
             return result;
