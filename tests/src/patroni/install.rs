@@ -23,6 +23,10 @@ const PACKAGES: [&str; 4] = [
 /// Installs the packages into `target/tools` unless they are there, and returns that directory.
 pub(crate) fn python_tools() -> Result<PathBuf> {
     let directory = paths::target().join("tools");
+    // Another lab may be installing them.
+    fs::create_dir_all(&directory)?;
+    let lock = fs::File::open(&directory)?;
+    lock.lock()?;
     let complete = directory.join("complete");
     let wanted = PACKAGES.join("\n");
     if fs::read_to_string(&complete).ok().as_ref() != Some(&wanted) {

@@ -140,6 +140,9 @@ const FETCH: &[&str] = &[
 /// Downloads, then installs. The download may be interrupted safely. The installation runs in its own
 /// session, so that neither Ctrl-C nor the exit of this program stops dpkg halfway.
 fn fetch_and_install(root: bool, packages: &[&str]) -> Result<()> {
+    // Another lab may be installing packages, and `apt-get update` does not wait for its own lock.
+    let lock = std::fs::File::open("/etc/apt").context("open /etc/apt")?;
+    lock.lock()?;
     println!("  apt-get update");
     run(&mut as_root(root, &["apt-get", "update", "-q"]))?;
     println!("  apt-get install --no-install-recommends {}", packages.join(" "));
