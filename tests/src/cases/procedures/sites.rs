@@ -290,7 +290,9 @@ pub fn boots(cluster: &Cluster, learns_late: bool) -> Result<()> {
     [a, b].into_iter().try_for_each(Node::start)?;
     if learns_late {
         let primary = sites.east_with("/primary")?;
-        set_restore(&archive.restore_command())?;
+        // Fetching the promotion takes longer than a lease lasts.
+        let timeline = west.sql("SELECT left(pg_walfile_name(pg_current_wal_lsn()), 8)")?;
+        set_restore(&format!("test %f != {timeline}.history || sleep 5; {}", archive.restore_command()))?;
         primary.wait_log("stopping the primary and the agent")?;
         primary.stop()?;
         primary.start()?;

@@ -47,7 +47,8 @@ impl Archiver {
                 self.promoted_site.set(None);
                 continue;
             }
-            let was_primary = node.is_primary(now());
+            // The lease in `node` may have ended during the lookup.
+            let was_primary = self.status.node_is(|node| node.is_primary(now()));
             sleep(INTERVAL).await;
             if was_primary && self.status.node_is(|node| node.is_primary(now()) && !node.is_paused()) {
                 tracing::error!(
