@@ -29,7 +29,13 @@ pub async fn run(agent: Handles, mut paused: bool) {
             () = tick(POLL_INTERVAL), if is_timed => {}
             else => return,
         }
-        let Some(Stored { section, revision }) = agent.directory.get().dynamic.clone() else { continue };
+        let contents = agent.directory.get();
+        // An agent that starts without the store takes the mode from its local copy. `primacy resume` could not end it
+        // if the store has no configuration, as in a cluster that was removed and created again.
+        if contents.is_loaded && contents.last_dynamic.is_none() && std::mem::take(&mut paused) {
+            agent.status.send(Command::Pause(false));
+        }
+        let Some(Stored { section, revision }) = contents.dynamic.clone() else { continue };
         is_timed = [pause::UNTIL, pause::REASON].iter().any(|key| section.contains_key(*key));
         let enabled = pause::details(&section).is_some();
         if std::mem::replace(&mut paused, enabled) != enabled {

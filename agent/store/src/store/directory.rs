@@ -33,7 +33,7 @@ pub const ARCHIVER_TIMEOUT: Duration = Duration::from_secs(8);
 #[derive(Clone, Debug, Default)]
 pub struct Directory {
     contents: Shared<Contents>,
-    /// Notified when the dynamic configuration has changed.
+    /// Notified when the dynamic configuration has changed, or is first known to be absent.
     pub dynamic_changed: watch::Sender<()>,
     /// Notified when a member key has changed.
     pub member_changed: Arc<Notify>,
@@ -64,6 +64,8 @@ pub struct Contents {
     pub notes: Notes,
     /// When the store last answered, in seconds since the Unix epoch.
     pub last_contact: u64,
+    /// Whether the store's keys have been read at least once.
+    pub is_loaded: bool,
 }
 
 /// The value of a member key, in Patroni's format.
@@ -165,7 +167,7 @@ impl Directory {
         let before = self.get();
         self.contents.update(change);
         let after = self.get();
-        if before.dynamic != after.dynamic {
+        if before.dynamic != after.dynamic || before.is_loaded != after.is_loaded {
             self.dynamic_changed.send_replace(());
         }
         if before.members != after.members {
@@ -227,6 +229,7 @@ impl Contents {
         self.switchover = None;
         self.notes.clear();
         self.dynamic = None;
+        self.is_loaded = true;
         for entry in entries {
             self.update(&paths.meaning(&entry.key), entry);
         }

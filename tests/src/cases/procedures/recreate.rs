@@ -20,6 +20,10 @@ fn save_config(node: &Node) -> Result<()> {
 /// The end of step 2 of "Recreating the cluster from one member".
 fn start_first(node: &Node) -> Result<()> {
     node.start()?;
+    restore_config(node)
+}
+
+fn restore_config(node: &Node) -> Result<()> {
     node.wait_ok("/primary")?;
     refused(node.cli(&["edit-config", "--replace", "/dev/null", "--force"])?, "is empty")?;
     node.cli(&["edit-config", "--replace", "dynamic.yml", "--force"])?.checked().map(drop)
@@ -77,6 +81,9 @@ pub fn in_maintenance_mode(cluster: &Cluster) -> Result<()> {
     let (site, [a, b, c]) = Deployment::start(cluster)?;
     save_config(&a)?;
     a.cli(&["pause", "--wait"])?.checked()?;
+    wait_until("the local copy has the pause", TIMEOUT, || {
+        a.sh("grep pause data.run/dynamic.json").map(|_| true)
+    })?;
     [&a, &b, &c].iter().try_for_each(|node| node.stop())?;
     for node in [&c, &a] {
         site.ledger.write(&a)?;
@@ -87,7 +94,12 @@ pub fn in_maintenance_mode(cluster: &Cluster) -> Result<()> {
     c.cli(&REMOVE)?.checked()?;
     refused(c.cli(&["adopt"])?, "h1 has not recorded a clean shutdown")?;
     a.cli(&["adopt", "--accept-loss", "--exclude", "h2", "--exclude", "h3"])?.checked()?;
-    start_first(&a)?;
+    println!("  the agent starts without etcd, from its copy of the removed cluster's configuration");
+    cluster.lab().set_rules(Rule::isolate(a.host))?;
+    a.start()?;
+    wait_until("the agent is paused", TIMEOUT, || Ok(a.get("/patroni")?.body["pause"] == true))?;
+    cluster.lab().set_rules(Vec::new())?;
+    restore_config(&a)?;
     [&b, &c].into_iter().try_for_each(start_other)?;
     site.check(&[&a, &b, &c], &Rows::new())
 }
