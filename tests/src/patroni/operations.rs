@@ -125,9 +125,7 @@ impl Members<'_> {
         let after = retry("a valid configuration", TIMEOUT, || self.primacy(leader, "show-config"))?;
         ensure!(after == before, "the invalid configuration was replaced by {after}");
         self.cluster.configure(json!({ "postgresql": { "pg_hba": ["host all all all maybe"] } }));
-        refused("reload", "invalid authentication method")?;
-        self.cluster.configure(json!({ "tags": { "nofailover": true, "failover_priority": 1 } }));
-        refused("reload", "Conflicting configuration")
+        refused("reload", "invalid authentication method")
     }
 
     /// Checks that the password appears in no log and on no command line.

@@ -63,7 +63,7 @@ impl Tools<'_> {
         let members = self.wait_for_all()?;
         let standby = &members.iter().find(|member| member.role == "Replica").context("a standby")?.member;
         let mut date = Command::new("date");
-        date.args(["--utc", "--date=3 seconds", "+%FT%TZ"]);
+        date.args(["--utc", "--date=10 seconds", "+%FT%TZ"]);
         let args =
             format!("switchover lab --candidate {standby} --scheduled {} --force", capture(date)?.trim());
         expect_output(self.ctl(&args), "Switchover scheduled")?;

@@ -68,7 +68,7 @@ pub fn run(lab: &Lab, options: &Options) -> Result<Tally> {
     for (args, expected) in PATRONICTL {
         log(&format!("patronictl {args}"), tools.patronictl(args, expected));
     }
-    log("patronictl switchover in 3 s", tools.scheduled_switchover());
+    log("patronictl switchover in 10 s", tools.scheduled_switchover());
     tools.wait_for_all()?;
     for (args, expected) in CHECK_PATRONI {
         log(&format!("check_patroni {args}"), tools.check_patroni(args, expected));

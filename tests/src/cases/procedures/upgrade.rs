@@ -23,7 +23,15 @@ pub fn from_release(cluster: &Cluster, release: Release) -> Result<()> {
         a.cli(&["restart", "--pending", "--force"])?;
         Ok(a.sql("SHOW wal_level")? == "logical" && b.sql("SHOW wal_level")? == "logical")
     })?;
-    wait_slot(&[&a, &b], "ready")?;
+    // From the third release on, the only synchronous standby does not restart by itself for the copy of the slot.
+    wait_until("the standby has loaded the slot", TIMEOUT, || {
+        let health = b.get("/patroni")?.body["logical_slots"]["cdc"].take();
+        if health == "awaits_restart" {
+            b.cli(&["restart", "--force", &b.name()])?.checked()?;
+        }
+        Ok(health == "ready")
+    })?;
+    wait_slot(&[&a], "ready")?;
     ensure!(a.sql(SLOT_RECORD)? == "primacy.logical_slots=main/cdc");
     let token = deployment::token(&a)?;
     let client = site.ledger.keep_writing(&[&a, &b, &c])?;
