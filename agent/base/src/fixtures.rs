@@ -16,6 +16,11 @@ pub fn init_fixture(name: &str) -> String {
     std::fs::read_to_string(init_path(name)).expect(name)
 }
 
+/// The text of a fixture that release 0.2.0 wrote.
+pub fn release_fixture(name: &str) -> String {
+    std::fs::read_to_string(init_path("../v1-0.2.0").join(name)).expect(name)
+}
+
 pub fn json(text: &str) -> Value {
     serde_json::from_str(text).expect(text)
 }

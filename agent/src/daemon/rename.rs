@@ -115,3 +115,15 @@ async fn transfer(client: &StoreClient, old: &Name, new: &Name, id: DataDirId) -
         sleep(RETRY_INTERVAL).await;
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reads_the_released_file() {
+        use primacy_base::fixtures::{release_fixture, round_trip};
+        let last: LastStart = round_trip(&release_fixture(&format!("data.run/{FILE_NAME}")));
+        assert_eq!(last.address, "192.0.2.2:8008");
+    }
+}

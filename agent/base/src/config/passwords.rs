@@ -108,4 +108,11 @@ mod tests {
         let error = read(r#"{"roles": "hunter2"}"#).expect_err("damaged").to_string();
         assert!(error.contains("passwords.json") && !error.contains("hunter2"), "{error}");
     }
+
+    #[test]
+    fn reads_the_released_file() {
+        use crate::fixtures::{release_fixture, round_trip};
+        let passwords: Passwords = round_trip(&release_fixture(&format!("tls/{}", Passwords::FILE)));
+        assert!(passwords.rest_alternative.is_some());
+    }
 }

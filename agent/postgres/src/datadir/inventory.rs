@@ -192,3 +192,15 @@ impl Quarantine<'_> {
         Ok(linked.map(|(_, location)| location).collect())
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reads_the_released_file() {
+        let file = include_bytes!("../../../fixtures/v1-0.2.0/data.run/directories.json");
+        let inventory: Inventory = format::decode(file).unwrap();
+        assert_eq!(format::encode(&inventory).unwrap(), file.trim_ascii_end());
+    }
+}

@@ -96,3 +96,15 @@ impl State {
             .collect()
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reads_the_released_file() {
+        use primacy_base::fixtures::{release_fixture, round_trip};
+        let state: State = round_trip(&release_fixture(&format!("tls/{FILE}")));
+        state.secrets.ca.expect("the new CA").authority().expect("a usable CA");
+    }
+}

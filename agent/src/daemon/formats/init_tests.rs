@@ -1,4 +1,5 @@
-//! Reads the fixtures in `agent/fixtures/v1-init`, which commit `127d6a4e` wrote for a cluster made by `init`.
+//! Reads the fixtures in `agent/fixtures/v1-init`, which commit `127d6a4e` wrote for a cluster made by `init`, and those of
+//! release 0.2.0.
 
 use super::tests::read_all;
 use crate::config::Settings;
@@ -8,7 +9,7 @@ use crate::store::hosts::Claim;
 use crate::store::paths::{Meaning, Paths};
 use crate::store::records::{decode, encode};
 use jiff::SignedDuration;
-use primacy_base::fixtures::{init_fixture, init_path, round_trip};
+use primacy_base::fixtures::{init_fixture, init_path, release_fixture, round_trip};
 use serde_json::{Value, json};
 
 #[test]
@@ -35,8 +36,13 @@ fn the_ca_accepts_its_token() {
 
 #[test]
 fn records_and_notes_are_read_whole() {
-    let (paths, keys) = (Paths { prefix: "/service/main/".into() }, init_fixture("etcd.tsv"));
-    let mut read = 0;
+    assert_eq!(read_keys("/service/main/", &init_fixture("etcd.tsv")), 19);
+    assert_eq!(read_keys("/service/lab/", &release_fixture("etcd.tsv")), 19);
+}
+
+/// Asserts that the records and notes among `keys` are written back unchanged, and returns their number.
+fn read_keys(prefix: &str, keys: &str) -> usize {
+    let (paths, mut read) = (Paths { prefix: prefix.into() }, 0);
     for (path, value) in keys.lines().filter_map(|line| line.split_once('\t')) {
         match paths.meaning(path.as_bytes()) {
             Meaning::Record(key) => {
@@ -52,13 +58,14 @@ fn records_and_notes_are_read_whole() {
         }
         read += 1;
     }
-    assert_eq!(read, 19);
+    read
 }
 
 #[test]
 fn the_journal_is_read_whole() {
-    let journal = init_fixture("data.run/journal.jsonl");
-    let moment = read_all(&journal);
-    assert_eq!(moment.events.len(), journal.matches(",\"event\":").count());
-    assert!(!moment.notes.iter().any(|note| note.contains("unreadable")), "{:?}", moment.notes);
+    for journal in [init_fixture, release_fixture].map(|read| read("data.run/journal.jsonl")) {
+        let moment = read_all(&journal);
+        assert_eq!(moment.events.len(), journal.matches(",\"event\":").count());
+        assert!(!moment.notes.iter().any(|note| note.contains("unreadable")), "{:?}", moment.notes);
+    }
 }

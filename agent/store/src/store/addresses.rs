@@ -138,6 +138,8 @@ mod tests {
     fn reads_the_released_file() {
         let file = primacy_base::fixtures::init_fixture(&format!("data.run/{FILE}"));
         assert_eq!(decode(&settings(), file.as_bytes()).keys().collect::<Vec<_>>(), ["db1", "db3"]);
+        let file = primacy_base::fixtures::release_fixture(&format!("data.run/{FILE}"));
+        assert_eq!(decode(&settings(), file.as_bytes()).into_values().flatten().count(), 2);
     }
 
     #[test]

@@ -113,4 +113,10 @@ mod tests {
             "the operator has accepted the loss"
         );
     }
+
+    #[test]
+    fn reads_the_released_file() {
+        use primacy_base::fixtures::{release_fixture, round_trip};
+        assert_eq!(round_trip::<Generation>(&release_fixture("data/primacy.generation.json")).number, 9);
+    }
 }

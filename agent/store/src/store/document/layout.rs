@@ -165,3 +165,19 @@ pub(super) fn record_entry(paths: &Paths, name: &str, revision: u64, value: &str
 pub(super) fn node_entry(key: &str, node: &Node) -> Entry {
     Entry { key: key.into(), value: node.value.clone(), revision: node.revision, lease: node.lease }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_released_document_is_read_and_written_unchanged() {
+        let (paths, text) = (
+            Paths { prefix: "/service/lab/".into() },
+            primacy_base::fixtures::release_fixture("document.json"),
+        );
+        let node = Node { value: text.into(), revision: 1, version: 1, lease: None };
+        let document = decode(&paths, &Listing::from([(key(&paths), node.clone())]), "").unwrap().unwrap();
+        assert!(matches!(encode(&paths, document), Ok(Write::Put(_, value)) if value == node.value));
+    }
+}

@@ -159,11 +159,12 @@ pub fn remembered_endpoints(settings: &Settings) -> Vec<Endpoint> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use primacy_base::fixtures::{init_fixture, round_trip};
+    use primacy_base::fixtures::{init_fixture, release_fixture, round_trip};
 
     #[test]
     fn reads_the_released_file() {
         let roster: Roster = round_trip(&init_fixture(&format!("etcd/{FILE}")));
         assert_eq!(roster.voter_endpoints().len(), 3);
+        round_trip::<Roster>(&release_fixture(&format!("etcd/{FILE}")));
     }
 }

@@ -57,4 +57,10 @@ mod tests {
         fs::write(&path, "{").unwrap();
         assert_eq!(resumed(), None);
     }
+
+    #[test]
+    fn reads_the_released_file() {
+        use primacy_base::fixtures::{release_fixture, round_trip};
+        assert_eq!(round_trip::<Checkpoint>(&release_fixture(&format!("etcd/{FILE}"))).revision, 7);
+    }
 }
