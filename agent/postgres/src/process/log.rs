@@ -2,6 +2,7 @@
 
 use crate::names::SERVER_LOG;
 use crate::process::Postmaster;
+use crate::util::child_process::relevant_lines;
 use crate::util::files;
 use std::fs;
 use std::path::PathBuf;
@@ -27,7 +28,7 @@ impl Postmaster {
     /// The last lines of the log, as an explanation of a failed start.
     pub(crate) fn startup_error(&self) -> String {
         let text = self.log_tail();
-        let lines: Vec<&str> = text.lines().collect();
+        let lines = relevant_lines(&text);
         // The lines after the fatal one often name the cause, such as an invalid parameter.
         let last = &lines[lines.len().saturating_sub(4)..];
         let fatal = fatal_line(&text).filter(|line| !last.contains(line));

@@ -384,8 +384,13 @@ fn die_with_this_thread(command: &mut Command) {
     unsafe { command.pre_exec(arrange) };
 }
 
+/// The lines of `text`, except PostgreSQL's reports of absent optional includes, which would displace the cause of an error.
+pub(crate) fn relevant_lines(text: &str) -> Vec<&str> {
+    text.lines().filter(|line| !line.contains("skipping missing configuration file")).collect()
+}
+
 fn tail(text: &str) -> String {
-    let text = text.trim();
+    let text = relevant_lines(text.trim()).join("\n");
     let skip = text.chars().count().saturating_sub(ERROR_CHARS_MAX);
     text.chars().skip(skip).collect::<String>().replace('\n', "; ")
 }
