@@ -37,7 +37,7 @@ pub async fn run(shared: Arc<Shared>) {
 
 /// Stops the search and closes the unused sessions that it found, because they would go stale.
 fn stop_search(search: &watch::Sender<bool>, offers: &mut mpsc::Receiver<Session>) {
-    let _ = search.send(false);
+    search.send_if_modified(std::mem::take);
     while offers.try_recv().is_ok() {}
 }
 
@@ -68,6 +68,8 @@ async fn write_on(
             outcome = session.write(Writer::MultiHost, shared) => match outcome {
                 Ok(ack) => {
                     shared.record_ack(ack);
+                    // A slow insert has started a search, in which each attempt forks a backend.
+                    stop_search(search, offers);
                     continue;
                 }
                 Err(Failure::Refused) => return None,
