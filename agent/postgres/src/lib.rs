@@ -56,7 +56,7 @@ mod version;
 pub mod files {
     #[allow(deprecated, reason = "the old names stay exported")]
     pub use crate::compat::old_files::*;
-    pub use crate::util::files::{persist, replace, sync_parent, wait_for_writes, write};
+    pub use crate::util::files::{persist, replace, sync_parent, update, wait_for_writes, write};
 }
 
 pub use compat::*;

@@ -1,7 +1,7 @@
 //! Cases for configuration, access rules and roles.
 
 use anyhow::{Result, ensure};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::harness::{Case, Cluster, Node, Shell, TIMEOUT, wait_until};
 
@@ -14,6 +14,7 @@ pub const CASES: &[Case] = &[
     Case::full("pgpassword-in-environment", pgpassword),
     Case::full("unknown-keys", unknown_keys),
     Case::full("maintained-pg-hba", maintained_pg_hba),
+    Case::full("pause-with-rejected-config", pause_with_rejected_config),
 ];
 
 const REWIND: &str = "user=rewinder password=lab-rewind dbname=postgres";
@@ -260,5 +261,26 @@ fn maintained_pg_hba(c: &Cluster) -> Result<()> {
         b.sh("cat etc/pg_hba.conf")?.trim() == "local all nobody peer",
         "the agent wrote the tool's file"
     );
+    Ok(())
+}
+
+/// Maintenance mode is saved for a start without etcd, although PostgreSQL rejects the rest of the configuration.
+fn pause_with_rejected_config(c: &Cluster) -> Result<()> {
+    let [a] = c.start()?;
+    let saved = || anyhow::Ok(serde_json::from_str::<Value>(&a.sh("cat data.run/dynamic.json")?)?);
+    wait_until("the configuration is saved", TIMEOUT, || saved().map(|_| true))?;
+    let accepted = saved()?;
+    let mut config = accepted.clone();
+    config["postgresql"]["parameters"]["work_mem"] = json!("much");
+    for is_paused in [true, false] {
+        config["pause"] = json!(is_paused);
+        c.etcdctl(&["put", "/service/lab/config", &config.to_string()])?;
+        wait_until("the agent has the mode", TIMEOUT, || {
+            Ok((a.get("/patroni")?.body["pause"] == true) == is_paused)
+        })?;
+        let mut expected = accepted.clone();
+        expected["pause"] = json!(is_paused);
+        assert_eq!(saved()?, expected);
+    }
     Ok(())
 }

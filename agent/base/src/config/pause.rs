@@ -11,6 +11,8 @@ pub const UNTIL: &str = "pause_until";
 /// The operator's reason for maintenance mode.
 pub const REASON: &str = "pause_reason";
 
+const KEYS: [&str; 3] = [PAUSE, UNTIL, REASON];
+
 /// The patch that turns maintenance mode on.
 pub fn enable(until: Option<Timestamp>, reason: Option<&str>) -> Section {
     let until = until.map(|until| until.to_string());
@@ -28,7 +30,14 @@ fn section<const N: usize>(pairs: [(&str, Value); N]) -> Section {
 
 /// Removes all keys of maintenance mode from a dynamic configuration.
 pub fn without(mut dynamic: Section) -> Section {
-    dynamic.retain(|key, _| ![PAUSE, UNTIL, REASON].contains(&key.as_str()));
+    dynamic.retain(|key, _| !KEYS.contains(&key.as_str()));
+    dynamic
+}
+
+/// Returns `dynamic` with the maintenance mode keys of `source`.
+pub fn with_keys_of(dynamic: Section, source: &Section) -> Section {
+    let mut dynamic = without(dynamic);
+    dynamic.extend(KEYS.iter().filter_map(|key| Some((key.to_string(), source.get(*key)?.clone()))));
     dynamic
 }
 

@@ -81,7 +81,10 @@ pub async fn write(path: PathBuf, content: Vec<u8>) -> Result<(), Error> {
 }
 
 /// Replaces a file with what `edit` makes of its contents; no other [`write()`] comes between. Returns whether it changed.
-pub(crate) async fn update(
+///
+/// # Errors
+/// If the file cannot be read or replaced. A missing file counts as empty.
+pub async fn update(
     path: PathBuf,
     edit: impl FnOnce(&[u8]) -> Vec<u8> + Send + 'static,
 ) -> Result<bool, Error> {

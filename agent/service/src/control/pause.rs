@@ -6,7 +6,7 @@ use super::Handles;
 use super::schedule::wall_time;
 use crate::config::{STORE, Section, parse_time, pause};
 use crate::host::clock::tick;
-use crate::store::dynamic_config::{Change, ChangeError, Stored, change};
+use crate::store::dynamic_config::{Change, ChangeError, Stored, change, save_pause};
 use jiff::Timestamp;
 use primacy_core::Command;
 use primacy_core::policy::schedule::Pause;
@@ -14,6 +14,9 @@ use std::time::Duration;
 
 /// How often `pause_until` is compared with the wall clock.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+
+/// How long a slow disk may delay a change of the mode.
+const SAVE_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// Follows the maintenance mode keys of the dynamic configuration until the agent exits. `paused` is the mode with which the
 /// node started.
@@ -39,6 +42,8 @@ pub async fn run(agent: Handles, mut paused: bool) {
         is_timed = [pause::UNTIL, pause::REASON].iter().any(|key| section.contains_key(*key));
         let enabled = pause::details(&section).is_some();
         if std::mem::replace(&mut paused, enabled) != enabled {
+            // `primacy pause --wait` returns once the node has the mode, and the operator may then stop the agent.
+            save(&agent, section.clone()).await;
             agent.status.send(Command::Pause(enabled));
         }
         let Some(cleared) = without_expired_pause(&section, Timestamp::now()) else { continue };
@@ -50,6 +55,17 @@ pub async fn run(agent: Handles, mut paused: bool) {
             }
         }
     }
+}
+
+/// Saves the mode for a start without the store. The write continues after [`SAVE_TIMEOUT`].
+async fn save(agent: &Handles, section: Section) {
+    let run_dir = agent.settings.get().postgres.run_dir();
+    let write = tokio::spawn(async move {
+        if let Err(error) = save_pause(section, &run_dir).await {
+            tracing::warn!(%error, "could not save maintenance mode; a start without {STORE} would use the previous mode");
+        }
+    });
+    let _ = tokio::time::timeout(SAVE_TIMEOUT, write).await;
 }
 
 /// Returns `dynamic` without the maintenance mode keys if they are due for removal.

@@ -181,6 +181,19 @@ pub async fn save_copy(section: &Section, prefix: &str, run_dir: &Path) -> anyho
     Ok(files::write(run_dir.join(SCOPE_FILE), prefix.into()).await?)
 }
 
+/// Saves only the maintenance mode keys of `section`, which apply even if the rest is rejected. Does nothing without a copy.
+///
+/// # Errors
+/// If the copy cannot be read or written.
+pub async fn save_pause(section: Section, run_dir: &Path) -> anyhow::Result<()> {
+    let edit = move |saved: &[u8]| match serde_json::from_slice(saved) {
+        Ok(copy) => encode(&pause::with_keys_of(copy, &section)),
+        Err(_) => saved.to_vec(),
+    };
+    files::update(run_dir.join(COPY_FILE), edit).await?;
+    Ok(())
+}
+
 /// Updates Patroni's copy, from which Patroni restores the `config` key if it takes the cluster back. The agent never reads
 /// this file, because a restored backup may contain that of another cluster.
 ///

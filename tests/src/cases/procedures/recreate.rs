@@ -81,9 +81,6 @@ pub fn in_maintenance_mode(cluster: &Cluster) -> Result<()> {
     let (site, [a, b, c]) = Deployment::start(cluster)?;
     save_config(&a)?;
     a.cli(&["pause", "--wait"])?.checked()?;
-    wait_until("the local copy has the pause", TIMEOUT, || {
-        a.sh("grep pause data.run/dynamic.json").map(|_| true)
-    })?;
     [&a, &b, &c].iter().try_for_each(|node| node.stop())?;
     for node in [&c, &a] {
         site.ledger.write(&a)?;
