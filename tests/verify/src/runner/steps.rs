@@ -165,11 +165,11 @@ const STEPS: &[Step] = &[
     step("deploy",      Full,   Foreground,  60, "@lab --name verify deploy"),
     step("kubernetes",  Full,   Foreground,  90, "@lab --name verify kubernetes"),
     step("scenarios",   Full,   Foreground,  15, "@lab --name verify scenario").aliases(&["stories"]),
-    step("postgres-14", Full,   Foreground,  60, "@verify --postgres 14 tests server-all clusters cases"),
-    step("postgres-16", Full,   Foreground,  60, "@verify --postgres 16 tests server-all clusters cases"),
-    step("postgres-17", Full,   Foreground,  60, "@verify --postgres 17 tests server-all clusters cases"),
-    step("postgres-18", Full,   Foreground,  60, "@verify --postgres 18 tests server-all clusters cases"),
-    step("postgres-19", Full,   Foreground,  60, "@verify --postgres 19 tests server-all clusters cases"),
+    step("postgres-14", Full,   Foreground,  60, "@verify --postgres 14 server-all clusters cases"),
+    step("postgres-16", Full,   Foreground,  60, "@verify --postgres 16 server-all clusters cases"),
+    step("postgres-17", Full,   Foreground,  60, "@verify --postgres 17 server-all clusters cases"),
+    step("postgres-18", Full,   Foreground,  60, "@verify --postgres 18 server-all clusters cases"),
+    step("postgres-19", Full,   Foreground,  60, "@verify --postgres 19 server-all clusters cases"),
 ];
 
 /// The steps of a default or full run, limited to `names` unless that is empty.
