@@ -21,6 +21,9 @@ pub const CONNECT_TIMEOUT: Duration = Duration::from_millis(300);
 /// The statement timeout. The outcome of a transaction that exceeds it is unknown.
 pub const STATEMENT_TIMEOUT: Duration = Duration::from_secs(1);
 
+/// The timeout for reading all rows, of which an hour of writes leaves about 200,000.
+const READ_ALL_TIMEOUT: Duration = Duration::from_secs(120);
+
 const CREATE: &str = "create table if not exists lab_rows (id bigint primary key, writer text not null)";
 
 /// Inserts a row and returns its timeline and WAL position. The timeline is parsed from the current WAL file
@@ -115,7 +118,7 @@ impl Session {
 
     async fn rows_from(&self, first: i64) -> Result<HashSet<i64>> {
         let query = "select id from lab_rows where id >= $1";
-        let rows = timeout(10 * STATEMENT_TIMEOUT, self.client.query(query, &[&first])).await??;
+        let rows = timeout(READ_ALL_TIMEOUT, self.client.query(query, &[&first])).await??;
         Ok(rows.iter().map(|row| row.get(0)).collect())
     }
 }
