@@ -117,6 +117,12 @@ mod tests {
     use std::sync::Arc;
 
     #[test]
+    fn reads_the_released_file() {
+        use primacy_base::fixtures::{release_fixture, round_trip};
+        assert!(round_trip::<LastLeader>(&release_fixture(&format!("data.run/{LAST_LEADER}"))).is_final);
+    }
+
+    #[test]
     fn a_copy_is_complete_only_if_its_history_has_the_leaders_end() {
         let at = |epoch, lsn| Position { epoch: Epoch(epoch), lsn: Lsn(lsn) };
         let last = LastLeader { name: None, system: SystemId(1), end: at(2, 500), is_final: true };

@@ -101,3 +101,15 @@ fn read(dir: &Path, path: &Path) -> Option<(PathBuf, Credential)> {
     let content = dir.join(path).is_file().then(|| fs::read(dir.join(path)))?.ok()?;
     Some((path.to_owned(), Credential::Content(BASE64_STANDARD.encode(content))))
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn reads_the_released_file() {
+        let file = include_bytes!("../../../fixtures/v1-0.2.0/data.run/credentials.json");
+        let copies: Copies = format::decode(file).unwrap();
+        assert_eq!(format::encode(&copies).unwrap(), file.trim_ascii_end());
+    }
+}

@@ -122,3 +122,14 @@ impl Demoter {
         false
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use primacy_base::fixtures::{release_fixture, round_trip};
+
+    #[test]
+    fn reads_the_released_file() {
+        assert_eq!(round_trip::<Request>(&release_fixture(&format!("data.run/{FILE}"))).epoch, Epoch(1));
+    }
+}

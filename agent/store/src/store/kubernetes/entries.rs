@@ -195,6 +195,19 @@ mod tests {
     use super::*;
 
     #[test]
+    fn reads_the_released_configmap() {
+        use primacy_base::fixtures::{json, release_fixture};
+        let entries = Entries::new(Some(json(&release_fixture("configmap.json"))));
+        let (lease, expiry) = (1911571755764705720, 1798678949097);
+        assert_eq!(entries.lease(lease), Some((expiry, 14000)));
+        let listing = entries.listing("/", expiry - 1);
+        let member = &listing["/members/shop-1"];
+        assert_eq!((member.revision, member.lease), (1798678936576755, Some(lease)));
+        assert_eq!(listing["/primacy/document"].revision, 1798678936491495);
+        assert!(!listing.contains_key("/members/shop-0"), "its lease has expired");
+    }
+
+    #[test]
     fn any_key_has_an_entry_name_of_its_own() {
         assert_eq!(entry_name("members/db_1.eu"), "members.db_5F1_2Eeu");
         for key in ["config", "members/db_1.eu", "members/db_1/eu", "primacy/hosts/%2F ä"] {
