@@ -26,6 +26,7 @@ fn main() -> ExitCode {
     if arguments.get(1).is_some_and(|first| first == "guard") {
         return primacy_guard::main(&arguments[2..]);
     }
+    host::memory::release_large_buffers();
     let cli = Cli::parse_from(cli::arguments::arguments(arguments.clone()));
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,

@@ -7,6 +7,7 @@ pub mod escape;
 pub mod files;
 pub mod init;
 pub mod machine;
+pub mod memory;
 pub mod open_files;
 pub mod priority;
 pub mod process;
