@@ -192,7 +192,7 @@ fn announce_start(settings: &Settings) {
 /// Starts the tasks that apply configuration changes to the agent and then to PostgreSQL.
 fn spawn_reloaders(agent: AgentReloader, postgres: PostgresReloader, hangup: Signal, directory: &Directory) {
     let (jobs, queue) = mpsc::unbounded_channel();
-    tokio::spawn(postgres.run(queue));
+    tokio::spawn(postgres.run(queue, directory.clone()));
     tokio::spawn(agent.run(hangup, directory.clone(), jobs));
 }
 

@@ -4,6 +4,7 @@ use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 
 use super::harness::{Case, Cluster, Node, Shell, TIMEOUT, wait_until};
+use crate::lab::shell::retry;
 
 pub const CASES: &[Case] = &[
     Case::full("members-only-access", members_only_access),
@@ -15,6 +16,7 @@ pub const CASES: &[Case] = &[
     Case::full("unknown-keys", unknown_keys),
     Case::full("maintained-pg-hba", maintained_pg_hba),
     Case::full("pause-with-rejected-config", pause_with_rejected_config),
+    Case::full("pause-during-slow-reload", pause_during_slow_reload),
 ];
 
 const REWIND: &str = "user=rewinder password=lab-rewind dbname=postgres";
@@ -282,5 +284,16 @@ fn pause_with_rejected_config(c: &Cluster) -> Result<()> {
         expected["pause"] = json!(is_paused);
         assert_eq!(saved()?, expected);
     }
+    Ok(())
+}
+
+/// A reload that began before maintenance mode, and waits for a frozen PostgreSQL, does not remove the mode from the saved copy.
+fn pause_during_slow_reload(c: &Cluster) -> Result<()> {
+    let [a, b] = c.start()?;
+    b.freeze()?;
+    a.cli(&["edit-config", "--force", "-p", "work_mem=8MB"])?.checked()?;
+    a.cli(&["pause"])?.checked()?;
+    let saved = retry("the parameter is saved", TIMEOUT, || b.sh("grep 8MB data.run/dynamic.json"))?;
+    ensure!(serde_json::from_str::<Value>(&saved)?["pause"] == true, "{saved}");
     Ok(())
 }

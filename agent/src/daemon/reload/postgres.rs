@@ -5,11 +5,12 @@
 
 use super::job::{Changes, Job, Trigger, read};
 use crate::config::live::LiveSettings;
-use crate::config::{KeyWarning, STORE, Section, Settings, Source};
+use crate::config::{KeyWarning, STORE, Section, Settings, Source, pause};
 use crate::host::clock::{now, tick};
 use crate::instance::{desired_config, reload_postgres, skipped_by};
 use crate::status::StatusHandle;
 use crate::status::restart::PendingRestart;
+use crate::store::directory::Directory;
 use crate::store::dynamic_config::{save_copy, save_patroni_copy};
 use primacy_postgres::{DesiredConfig, Error, Instant, Postgres};
 use serde_json::{Value, json};
@@ -86,7 +87,7 @@ impl PostgresReloader {
     }
 
     /// Runs until the agent exits.
-    pub async fn run(mut self, mut jobs: UnboundedReceiver<Job>) {
+    pub async fn run(mut self, mut jobs: UnboundedReceiver<Job>, directory: Directory) {
         let pending = self.status.pending.claim();
         let (mut request, mut revision) = (0, 0);
         let mut last_round = Instant::now();
@@ -100,7 +101,7 @@ impl PostgresReloader {
             let (changes, delivery) = match next {
                 Ok(Some(job)) => {
                     (request, revision) = (job.request, job.revision);
-                    (job.result.clone().unwrap_or_default(), self.process(job).await)
+                    (job.result.clone().unwrap_or_default(), self.process(job, &directory).await)
                 }
                 Ok(None) => return,
                 Err(()) if self.is_idle() && last_round.elapsed() < IDLE_INTERVAL => {
@@ -162,6 +163,17 @@ impl PostgresReloader {
         self.hba_problem = problem;
     }
 
+    /// Saves the accepted dynamic configuration with the current maintenance mode, which may be newer than the last job.
+    async fn update_copy(&self, directory: &Directory) {
+        let Some(mut dynamic) = self.dynamic.clone() else { return };
+        if let Some(latest) = &directory.get().last_dynamic {
+            dynamic = pause::with_keys_of(dynamic, latest);
+        }
+        if let Err(error) = save_copy(&dynamic, &self.settings.get().prefix, &self.run_dir).await {
+            tracing::warn!(%error, "could not save the dynamic configuration; a start without {STORE} would use an older one");
+        }
+    }
+
     async fn update_patroni_copy(&self) {
         let Some(dynamic) = &self.dynamic else { return };
         if let Err(error) = save_patroni_copy(dynamic, &self.settings.get().postgres.data_dir).await {
@@ -176,7 +188,7 @@ impl PostgresReloader {
     }
 
     /// Returns `None` if there is nothing to report.
-    async fn process(&mut self, job: Job) -> Option<Delivery> {
+    async fn process(&mut self, job: Job, directory: &Directory) -> Option<Delivery> {
         let accepted = self.last_valid_file.get_or_insert_with(|| job.last_valid_file.clone()).clone();
         let Trigger::Dynamic(section) = job.trigger else {
             let delivery = match job.result {
@@ -205,11 +217,7 @@ impl PostgresReloader {
         if delivery.is_some() {
             self.last_valid_file = Some(job.last_valid_file);
         }
-        if let Some(dynamic) = &self.dynamic
-            && let Err(error) = save_copy(dynamic, &self.settings.get().prefix, &self.run_dir).await
-        {
-            tracing::warn!(%error, "could not save the dynamic configuration; a start without {STORE} would use an older one");
-        }
+        self.update_copy(directory).await;
         if !std::mem::replace(&mut self.confirmed_by_store, true) {
             self.catch_up().await;
         }
