@@ -10,7 +10,8 @@ use crate::system::packages::{self, Requirement};
 use crate::system::stores::Store;
 
 pub const CASES: &[Case] = &[
-    Case::quick("consul-commands", commands).on(Store::Consul),
+    // Debian has no Consul, and the quick cases must run without micromamba.
+    Case::full("consul-commands", commands).on(Store::Consul),
     Case::quick("zookeeper-commands", commands).on(Store::ZooKeeper),
     Case::full("consul-damaged-document", damaged_document).on(Store::Consul),
     Case::full("zookeeper-damaged-document", damaged_document).on(Store::ZooKeeper),
