@@ -5,7 +5,7 @@
 //! or a trait implementation. Types from crates that this package does not depend on are left to inference.
 //!
 //! If a line stops compiling, restore the item, usually as an alias in its crate's `compat.rs`. Do not edit the line.
-//! cargo-semver-checks cannot do this job, because it treats the hidden aliases as removed.
+//! cargo-semver-checks cannot do this job, because it does not compare types.
 
 #![allow(deprecated, unused, drop_bounds, refining_impl_trait, clippy::all)]
 
