@@ -1,6 +1,8 @@
 //! Helpers for the tests against a real PostgreSQL. PostgreSQL refuses to run as root, so a test that is
 //! started as root runs itself again as the user `postgres`.
 
+use primacy_guard::kill::Instance;
+use primacy_guard::proc::Proc;
 use primacy_postgres::{
     DataDirState, DesiredConfig, Instant, Position, Postgres, Runner, Settings, TimelineHistory, Upstream,
     User,
@@ -103,12 +105,12 @@ impl Runner for DirectRunner {
 
     async fn kill_all(&self) -> Result<(), String> {
         if let Some(child) = self.child.lock().unwrap().as_mut() {
-            // The idle children of a killed postmaster exit by themselves immediately.
             child.kill().map_err(|e| e.to_string())?;
             child.wait().map_err(|e| e.to_string())?;
-            std::thread::sleep(Duration::from_millis(300));
         }
-        Ok(())
+        // Children, such as an archiver that waits to retry, can outlive the postmaster and hold its shared memory.
+        let proc = Proc::open().map_err(|e| e.to_string())?;
+        Instance::new(&self.data_dir, None, proc.into()).kill(Duration::from_secs(60))
     }
 
     async fn any_left(&self) -> Result<bool, String> {
