@@ -95,6 +95,7 @@ impl Runner {
                 .args(&arguments)
                 .env(VARIABLE, bug)
                 .env("PROPTEST_CASES", "128")
+                .env("PROPTEST_DISABLE_FAILURE_PERSISTENCE", "1")
                 .output();
             output.with_context(|| format!("could not run {}", program.display()))
         };
