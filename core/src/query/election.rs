@@ -168,9 +168,7 @@ fn last_leader_time(state: &State, record: &LeaseRecord) -> Time {
         // If none does, it leads again.
         Some(_) => after_turns(state, 2),
         // This host has rebooted, so a server left unfenced in maintenance mode is gone.
-        None if record.holder == *state.me() => {
-            state.store.changed_at() + lease::leader_timeout(state, record)
-        }
+        None if record.holder == *state.me() => lease::leader_down_at(state, record),
         None => state.store.changed_at() + record.ttl,
     }
 }
@@ -189,7 +187,7 @@ fn manual_failover_time(state: &State, record: &LeaseRecord) -> Time {
     if record.released.is_some() {
         failover_time(state, record)
     } else {
-        state.store.changed_at() + lease::leader_timeout(state, record)
+        lease::leader_down_at(state, record)
     }
 }
 
