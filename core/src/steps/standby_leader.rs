@@ -115,11 +115,11 @@ fn lead(
     }
     if state.requests.is_restarting() {
         restart::stop_server(state, out);
+    } else if primary::switch_over_if_disk_full(state, out) {
+        // This precedes the promotion of the cluster, which fails on a full disk.
     } else if standby_cluster::wants_promotion(state) && ready {
         return promote_cluster(state, out, timeline);
-    } else if query::switchover::request(state).is_some_and(|request| switch_over(state, out, &request))
-        || primary::switch_over_if_disk_full(state, out)
-    {
+    } else if query::switchover::request(state).is_some_and(|request| switch_over(state, out, &request)) {
         return None;
     } else if source != Some((REMOTE.into(), epoch)) {
         let op = Op::Follow(REMOTE.into());
