@@ -44,7 +44,7 @@ pub fn records(
     Some(records)
 }
 
-fn last_rebuild(view: &View) -> Option<&WalSeal> {
+pub(crate) fn last_rebuild(view: &View) -> Option<&WalSeal> {
     view.pledges.values().map(|seal| &*seal.value).find(|seal| seal.member.as_str() == MARK)
 }
 

@@ -3,7 +3,7 @@
 use crate::protocol::instance::{Data, Instance, Observation, PersistentState};
 use crate::protocol::view::View;
 use crate::protocol::visitor::{StateVisitor, visit_persistent_state};
-use crate::rules::{adopt, lineage, standby_cluster};
+use crate::rules::{adopt, lineage, rebuild, standby_cluster};
 use crate::types::{DataDirId, Epoch, Lsn, Name, Nonce};
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -28,6 +28,11 @@ pub(crate) struct LocalInstance {
     /// removed. A later leader may begin another timeline with the same number and switch point.
     #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "Option::is_none"))]
     unelected: Option<Epoch>,
+}
+
+/// A nonce that marks a local timeline as different from the elected one with this nonce.
+fn other_nonce(nonce: Nonce) -> Nonce {
+    Nonce(nonce.0 ^ (1 << 63))
 }
 
 impl LocalInstance {
@@ -149,13 +154,18 @@ impl LocalInstance {
         // A record without a leader's name only reports the rollback.
         let record = self.unelected.and_then(|timeline| view.epochs.get(&timeline));
         if let Some(twin) = record.filter(|record| !record.holder.as_str().is_empty()) {
-            lineage::extend(&mut self.persistent.lineage, &[(twin.epoch, Nonce(twin.nonce.0 ^ (1 << 63)))]);
+            lineage::extend(&mut self.persistent.lineage, &[(twin.epoch, other_nonce(twin.nonce))]);
             self.unelected = None;
         }
         let Some(data) = self.data().filter(|data| !lineage::is_known(&self.persistent, data)) else {
             return;
         };
-        let followed = lineage::followed(view, &self.persistent, data);
+        let mut followed = lineage::followed(view, &self.persistent, data);
+        // A rebuilt store describes one data directory. The lost store may have granted the same number and switch point twice.
+        let rebuilt = rebuild::last_rebuild(view).map_or(Epoch(0), |mark| mark.position.epoch);
+        for (_, nonce) in followed.iter_mut().filter(|(epoch, _)| *epoch <= rebuilt) {
+            *nonce = other_nonce(*nonce);
+        }
         lineage::extend(&mut self.persistent.lineage, &followed);
         // The timeline of a manual promotion is not counted, since no election assigned its number.
         self.note_epoch(followed.last().map_or(Epoch(0), |(epoch, _)| *epoch));
