@@ -2,8 +2,9 @@
 
 use crate::query::{lease, timing};
 use crate::state::State;
+use crate::state::election::GivenGrant;
 use crate::state::settings::Adjustments;
-use crate::types::{Config, NEVER, Span, Time};
+use crate::types::{Config, FOREVER, Lsn, NEVER, Span, Time};
 
 pub(crate) fn apply(state: &mut State, now: Time, config: &Config) {
     adjust(state, now, Adjustments { configured: config.clone(), ..state.settings.adjustments() });
@@ -61,6 +62,19 @@ pub(crate) fn on_heartbeat_committed(state: &mut State, now: Time, sent: Time) {
 /// Applies pending timings on a member that neither holds the lease nor may be about to receive it.
 pub(crate) fn apply_pending_without_lease(state: &mut State, now: Time) {
     if !state.lease.is_held() && !state.role.is_claiming() {
+        delay_shorter_timeout(state, now);
         state.settings.apply_pending(now);
+    }
+}
+
+/// The local TTL is the timeout for a lease that never expires. A shorter one counts from now, because the leader has sent its
+/// heartbeats at the old interval so far. The wait is kept as a failsafe grant, and never ends later than it did before.
+fn delay_shorter_timeout(state: &mut State, now: Time) {
+    let (Some(pending), Some(record)) = (state.settings.pending(), state.store.lease_record()) else {
+        return;
+    };
+    let until = lease::expiry(state, record).min(now + pending.ttl);
+    if record.ttl == FOREVER && pending.ttl < state.config().ttl && now < until {
+        state.election.add_grant(GivenGrant { epoch: record.epoch, until, end: Lsn(0) });
     }
 }

@@ -48,13 +48,13 @@ pub(crate) fn is_leader_current(state: &State, now: Time) -> bool {
         && state.store.quorum().is_some_and(needs_this_member);
     blocks_election
         || state.store.lease_record().is_some_and(|record| {
-            let heard_until = if is_permitted(state, record) {
-                state.store.changed_at() + record.suspect_after
+            let timeout = if is_permitted(state, record) {
+                record.suspect_after
             } else {
-                lease::leader_down_at(state, record)
+                lease::leader_timeout(state, record)
             };
             let probed_until = state.election.leader_reached() + Span(record.suspect_after.0 / 2);
-            now < heard_until.max(probed_until)
+            now < (state.store.changed_at() + timeout).max(probed_until)
         })
 }
 

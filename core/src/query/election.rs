@@ -61,9 +61,7 @@ pub(crate) fn base_eligibility(state: &State) -> Option<(Eligibility, Time)> {
         data.position.epoch > active.epoch && !standby_cluster::is_promoted_since(state, data.position.epoch);
     // A manual failover may have left the active history, and the other members may have been rewound to follow it. If its leader
     // fails before the activation, its timeline must remain electable.
-    let is_latest =
-        data.position.epoch == record.epoch && state.local.lineage_ends_with(record.epoch, record.nonce);
-    let has_history = || (newer && is_latest) || is_in_active_history(state, data);
+    let has_history = || (newer && is_on_latest_branch(state, data)) || is_in_active_history(state, data);
     if synchronous && newer && !led && has_history() {
         return Some((Eligibility::Complete, failover_time(state, record)));
     }
@@ -72,6 +70,24 @@ pub(crate) fn base_eligibility(state: &State) -> Option<(Eligibility, Time)> {
             .then(|| (Eligibility::Pledged, seal_time(state, record)));
     }
     ((listed || led || newer) && has_history()).then(|| (Eligibility::Listed, failover_time(state, record)))
+}
+
+/// Whether the local timeline, which was never activated, is the elected one, and no later leader has returned to an activated one.
+/// Only published switch points count, because no member follows an epoch without one.
+fn is_on_latest_branch(state: &State, data: &Data) -> bool {
+    let (view, persistent, timeline) = (state.store.view(), state.local.persistent(), data.position.epoch);
+    let latest = view.epochs.range(timeline.next()..).rfind(|(_, record)| record.fork.is_some());
+    was_elected(state, timeline)
+        && latest.is_none_or(|(epoch, _)| {
+            let shared = lineage::divergence_point(view, *epoch, persistent, data);
+            shared.is_some_and(|point| point.epoch > state.store.active_epoch())
+        })
+}
+
+/// Whether a local timeline is the one that the store records under its number.
+fn was_elected(state: &State, timeline: Epoch) -> bool {
+    let record = state.store.view().epochs.get(&timeline);
+    record.is_some_and(|record| state.local.persistent().lineage.contains(&(timeline, record.nonce)))
 }
 
 /// The eligibility in a standby cluster, where the quorum record is the only evidence of a member's history.
@@ -118,11 +134,8 @@ fn inactive_timelines<'a>(state: &State, data: &'a Data) -> impl Iterator<Item =
 /// allowed, because no other member may be able to lead.
 pub(crate) fn is_in_active_history(state: &State, data: &Data) -> bool {
     let (view, persistent) = (state.store.view(), state.local.persistent());
-    let was_elected = |epoch: &Epoch| {
-        view.epochs.get(epoch).is_some_and(|record| persistent.lineage.contains(&(*epoch, record.nonce)))
-    };
     let active_part = Data { position: comparable_position(state, data), ..data.clone() };
-    inactive_timelines(state, data).all(|(epoch, _)| was_elected(epoch))
+    inactive_timelines(state, data).all(|(epoch, _)| was_elected(state, *epoch))
         && lineage::contains(view, state.store.active_epoch(), persistent, &active_part) == Some(true)
 }
 
@@ -168,7 +181,9 @@ fn last_leader_time(state: &State, record: &LeaseRecord) -> Time {
         // If none does, it leads again.
         Some(_) => after_turns(state, 2),
         // This host has rebooted, so a server left unfenced in maintenance mode is gone.
-        None if record.holder == *state.me() => lease::leader_down_at(state, record),
+        None if record.holder == *state.me() => {
+            state.store.changed_at() + lease::leader_timeout(state, record)
+        }
         None => state.store.changed_at() + record.ttl,
     }
 }
@@ -187,7 +202,7 @@ fn manual_failover_time(state: &State, record: &LeaseRecord) -> Time {
     if record.released.is_some() {
         failover_time(state, record)
     } else {
-        lease::leader_down_at(state, record)
+        state.store.changed_at() + lease::leader_timeout(state, record)
     }
 }
 

@@ -92,13 +92,6 @@ pub(crate) fn leader_timeout(state: &State, record: &LeaseRecord) -> Span {
     if record.ttl == FOREVER { state.config().ttl } else { record.ttl }
 }
 
-/// The time from which the leader counts as down. Where the local TTL applies, a new one counts from its change, because the
-/// leader has sent its heartbeats at the old interval until then.
-pub(crate) fn leader_down_at(state: &State, record: &LeaseRecord) -> Time {
-    let ttl_changed_at = state.settings.ttl_changed_at().filter(|_| record.ttl == FOREVER);
-    state.store.changed_at().max(ttl_changed_at.unwrap_or_default()) + leader_timeout(state, record)
-}
-
 /// The end of the failsafe grant that this member has given to the current leader.
 pub(crate) fn granted_until(state: &State) -> Time {
     let record = state.store.lease_record();
@@ -110,5 +103,5 @@ pub(crate) fn granted_until(state: &State) -> Time {
 
 /// The time at which another member's unreleased lease expires, as seen from this node.
 pub(crate) fn expiry(state: &State, record: &LeaseRecord) -> Time {
-    leader_down_at(state, record).max(granted_until(state))
+    (state.store.changed_at() + leader_timeout(state, record)).max(granted_until(state))
 }

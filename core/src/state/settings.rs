@@ -96,10 +96,6 @@ impl Settings {
         self.config_changes.synchronous_since
     }
 
-    pub fn ttl_changed_at(&self) -> Option<Time> {
-        self.config_changes.ttl_changed_at
-    }
-
     /// Whether a request obtained at `asked` carried the current TTL.
     pub fn had_current_ttl(&self, asked: Time) -> bool {
         self.config_changes.ttl_changed_at.is_none_or(|changed| asked > changed)
