@@ -32,6 +32,7 @@ impl World {
         {
             return;
         }
+        let left = operation.left.or_else(|| self.divergence_without_lineage(host));
         for ((epoch, by), end) in &self.record.acknowledged {
             let Some(reached) = data.reaches(*epoch, *by) else { continue };
             let (held, elected) = (reached.min(*end), self.elected_end(*epoch, *by));
@@ -47,8 +48,6 @@ impl World {
             if needed > start && !elsewhere && !self.record.forgetful {
                 self.record.wrong = Some((host, DataViolation::Destroyed));
             }
-            // A restored backup without the agent's state has no known divergence point, and is reported as a whole.
-            let is_anonymous = self.record.forgetful && machine.saved.lineage.is_empty();
             // A member that an operator re-clones cannot report a failover that it has not learned of.
             let is_uninformed = machine.given_up == Some(machine.saved.copy)
                 && machine.node().is_some_and(|node| node.view().epoch() < self.store.view.epoch());
@@ -56,10 +55,8 @@ impl World {
             let leader = self.store.view.reign.as_ref().and_then(|lease| self.setup.host(&lease.holder));
             let is_compared = machine.given_up == Some(machine.saved.copy)
                 && leader.is_some_and(|leader| self.is_unrewindable(host, leader));
-            let reported = is_anonymous
-                || is_compared
-                || is_uninformed
-                || operation.left.is_some_and(|left| left.lsn <= needed.max(start));
+            let reported =
+                is_compared || is_uninformed || left.is_some_and(|left| left.lsn <= needed.max(start));
             if held > needed.max(start) && !reported {
                 self.record.wrong = Some((host, DataViolation::Unreported));
             }

@@ -3,8 +3,10 @@
 use super::event::HostId;
 use super::postgres::Data;
 use super::state::World;
-use primacy_core::instance::PersistentState;
-use primacy_core::policy::copied;
+use primacy_core::instance::{self, PersistentState};
+use primacy_core::policy::{copied, standby_cluster};
+use primacy_core::{Lsn, Position, lineage};
+use std::sync::Arc;
 
 impl World {
     /// Replaces the data directory of a host without power. `saved` is the state that its agent will find there, which has
@@ -13,6 +15,19 @@ impl World {
         let machine = self.host(host);
         machine.postgres.data = Some(data);
         machine.saved = PersistentState { highest: machine.saved.highest.max(saved.highest), ..saved };
+    }
+
+    /// Where the loss report for a backup without the agent's state begins. The core knows no such position, so the agent compares
+    /// the backup's history file with the leader's timelines.
+    pub(super) fn divergence_without_lineage(&self, host: HostId) -> Option<Position> {
+        let machine = &self.hosts[usize::from(host)];
+        let view = machine.node().map_or(self.history(), |node| node.view());
+        let data = machine.postgres.data.as_ref().filter(|_| machine.saved.lineage.is_empty())?;
+        let own = instance::Data { system: data.system, position: data.position(), forks: data.forks() };
+        let path = lineage::path(view, view.epoch())?.into_iter();
+        let forks = path.filter_map(|(epoch, _)| Some((epoch, view.epochs.get(&epoch)?.fork?))).collect();
+        let position = Position { epoch: view.epoch(), lsn: Lsn(u64::MAX) };
+        standby_cluster::divergence(&own, &instance::Data { position, forks: Arc::new(forks), ..own })
     }
 
     /// Whether the agent of this host lets an operation give its data directory a new ID.
