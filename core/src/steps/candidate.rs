@@ -59,7 +59,8 @@ pub(super) fn step(state: &mut State, out: &mut Output, candidate: &Candidate) -
 
 /// Claims the lease once all better candidates have had their turn and the possible data loss is acceptable.
 fn claim_in_turn(state: &mut State, out: &mut Output, candidate: &Candidate, seal: &WalSeal) -> Option<Role> {
-    if operator::is_loss_accepted(state, seal.epoch) {
+    // A member that has been excluded since the request is a candidate only for its WAL seal, and has not awaited the lease's expiry.
+    if operator::is_loss_accepted(state, seal.epoch) && state.config().priority > 0 {
         // The operator chose this member, so it does not wait for better candidates.
         return claiming::begin(state, out, ClaimKind::Takeover(Eligibility::Consented));
     }

@@ -142,6 +142,19 @@ fn manual_failover_still_waits_for_expiry() {
     assert_eq!(b.store.epoch(), Epoch(3));
 }
 
+#[test]
+fn member_excluded_after_manual_failover_request_only_seals() {
+    let mut b = follower();
+    become_candidate(&mut b);
+    b.command(Command::Failover { consent: true });
+    b.reconfigure(Config { acks: 1, priority: 0, ..config("b") });
+    for wait in [secs(1), secs(5)] {
+        b.wake_at(b.now + wait);
+        b.settle();
+        assert_eq!((b.role(), b.store.epoch()), ("candidate", Epoch(2)));
+    }
+}
+
 /// Early failover is delayed after a new leader is activated. Otherwise hosts that all stall occasionally
 /// would fail over repeatedly.
 #[test]
