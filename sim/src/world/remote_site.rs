@@ -71,7 +71,8 @@ impl World {
     pub(super) fn request_site_change(&mut self, remote: HostId) -> bool {
         let site = self.host(remote);
         (site.trusting, site.consents) = (!site.trusting, true);
-        if site.trusting && self.hosts.iter().all(|machine| machine.postgres.data.is_none()) {
+        // A cluster that has had no leader cannot pass its data to the other site, even if a member has run initdb.
+        if site.trusting && site.postgres.data.is_none() && self.store.view.reign.is_none() {
             self.take_over_remotely(remote, Data::new(remote));
         }
         true
