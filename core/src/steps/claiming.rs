@@ -87,7 +87,7 @@ fn highest_used_epoch(state: &State, written: Epoch) -> Epoch {
 
 fn send_claim(state: &mut State, out: &mut Output, claim: &Claim) {
     let (epoch, nonce, holder) = (claim.epoch, claim.nonce, state.me().clone());
-    let ttl = claimed_ttl(state, claim.kind);
+    let ttl = claimed_ttl(state, claim);
     let record = LeaseRecord {
         epoch,
         holder: holder.clone(),
@@ -151,10 +151,12 @@ fn standby_records(state: &State, claim: &Claim) -> Vec<Record> {
 }
 
 /// The TTL to publish. A resumed lease is never shortened, because the guard may still have the previous agent's deadline.
-fn claimed_ttl(state: &State, kind: ClaimKind) -> Span {
-    match (kind, state.store.lease_record()) {
+fn claimed_ttl(state: &State, claim: &Claim) -> Span {
+    // A standby leader sets no kill deadline, so its guard may still be as maintenance mode left it before a demotion.
+    let is_unfenced = state.fencing.has_no_deadline() && claim.lease != LeaseKind::Standby;
+    match (claim.kind, state.store.lease_record()) {
         // The guard's state overrides the store's, which may have been restored to a time before maintenance mode.
-        (ClaimKind::Resume, _) if state.fencing.has_no_deadline() => FOREVER,
+        (ClaimKind::Resume, _) if is_unfenced => FOREVER,
         (ClaimKind::Resume, Some(record)) => record.ttl.max(state.config().ttl),
         (_, _) => state.config().ttl,
     }
