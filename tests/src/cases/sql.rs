@@ -166,6 +166,7 @@ fn restore_command_missing(cluster: &Cluster) -> Result<()> {
     let [primary, standby] = cluster.start()?;
     // A standby asks the archive only for a complete segment, and only while it cannot stream.
     standby.stop()?;
+    primary.sql("ALTER ROLE replicator NOLOGIN")?;
     primary.sql_in("postgres", &["CREATE TABLE t ()", "SELECT pg_switch_wal()", "DROP TABLE t"])?;
     standby.start()?;
     standby.wait_log("FATAL:  could not restore file")?;
