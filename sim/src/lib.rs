@@ -15,6 +15,7 @@ mod archive;
 pub mod bugs;
 pub mod checkout;
 pub mod cluster;
+mod conformance;
 #[cfg(madsim)]
 pub mod driver;
 pub mod engine;
@@ -38,5 +39,7 @@ pub mod run;
 pub mod scenario;
 pub mod schedule;
 pub mod shrink;
+#[doc(hidden)]
+pub mod spec;
 pub mod states;
 pub mod world;

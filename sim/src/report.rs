@@ -173,8 +173,10 @@ pub const FLOORS: [(&str, u64); 31] = [
 /// Describes each coverage minimum that a sweep missed. Rare events vary a lot in a short sweep, so a count
 /// may be three standard deviations (of a Poisson distribution) below its minimum.
 pub fn below_floor(counts: &Counts, seeds: u64) -> Vec<String> {
-    let missed =
-        FLOORS.iter().chain(&[(crate::run::CRASH_FAILOVER, 150)]).filter_map(|(label, per_thousand)| {
+    let missed = FLOORS
+        .iter()
+        .chain(&[(crate::run::CRASH_FAILOVER, 150), (crate::conformance::LABELS[0], 250_000)])
+        .filter_map(|(label, per_thousand)| {
             let (reached, mean) =
                 (counts.told.get(label).copied().unwrap_or(0), per_thousand * seeds / 1_000);
             let floor = mean.saturating_sub(3 * mean.isqrt());

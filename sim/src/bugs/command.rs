@@ -125,7 +125,7 @@ fn run(
             let (name, checker, started) = (&bug.name, runner.checker.name, Instant::now());
             let tables = [&committed, &local].into_iter().filter(|_| !options.search);
             let known: Vec<_> = tables.filter_map(|table| table.get(name, checker)).collect();
-            let outcome = catch(runner, name, &known);
+            let outcome = catch(runner, name, &known).and_then(|detection| at_step(bug, checker, detection));
             let seconds = started.elapsed().as_secs();
             match outcome {
                 Ok(detection) => {
@@ -165,6 +165,18 @@ fn catch(runner: &mut Runner, bug: &str, known: &[&Detection]) -> Result<Detecti
     });
     let detection = repeated.map_or_else(|| runner.detect(bug, None), Ok)?;
     runner.control(&detection.case)?;
+    Ok(detection)
+}
+
+/// Rejects a detection by the simulator at another step of the proved model than the bug names.
+fn at_step(bug: &Bug, checker: &str, detection: Detection) -> Result<Detection> {
+    if let Some(step) = bug.fails_at.as_ref().filter(|_| checker == "sim") {
+        let Detection { case, catch: Catch { what, .. } } = &detection;
+        ensure!(
+            what.contains(&format!("the step `{step}`")),
+            "case {case} does not fail at `{step}`: {what}"
+        );
+    }
     Ok(detection)
 }
 

@@ -30,6 +30,8 @@ pub struct Bug {
     /// For each checker that cannot catch the bug, the reason.
     #[serde(default)]
     pub missed_by: BTreeMap<String, String>,
+    /// The step of the proved model at which the simulator must catch the bug.
+    pub(super) fails_at: Option<String>,
     /// The changes to the sources, all active together.
     #[serde(rename = "edit")]
     pub edits: Vec<Edit>,

@@ -37,6 +37,7 @@
 //! | I45 | `run::slow_hosts` | A reachable leader is kept while its requests succeed within a quarter of `ttl`. |
 //! | I46 | `protocol` | Each message and operation of an agent is a legal step of the protocol. |
 //! | I47 | `policies`, `run::merged_updates` | Transactions and watches on one document behave like those on separate keys. |
+//! | I48 | `conformance` | A run is an execution of the proved model. |
 
 pub(crate) mod adjusted_lease;
 pub(crate) mod crash_failover;

@@ -15,12 +15,12 @@ use std::sync::Arc;
 
 /// A failsafe grant that a member has sent.
 #[derive(Clone, Copy)]
-struct Grant {
-    member: HostId,
-    epoch: Epoch,
+pub(crate) struct Grant {
+    pub member: HostId,
+    pub epoch: Epoch,
     /// The true time at which it was given, in microseconds.
     given: u64,
-    duration: Span,
+    pub duration: Span,
 }
 
 /// What the agents have sent so far.
@@ -31,8 +31,12 @@ pub(crate) struct Protocol {
     /// The recent failsafe requests: the member, the time on the leader's clock, and the duration.
     requests: Vec<(HostId, Time, Span)>,
     grants: Vec<Grant>,
+    /// The grants that the caller has not taken yet.
+    pub(crate) new_grants: Vec<Grant>,
     /// The store's contents before each rollback from which the cluster has not recovered.
     lost_views: Vec<Arc<View>>,
+    /// For each host, the contents of the rolled-back store when that host last held its lease.
+    last_held: [Option<Arc<View>>; HOSTS_MAX as usize],
     /// For each host, its last operation.
     operations: [Option<OpId>; HOSTS_MAX as usize],
     /// For each host, the true time of an operator's last consent to a failover, and the epoch that it may end.
@@ -55,6 +59,12 @@ impl Protocol {
         }
         if world.record.forgotten.is_none() {
             self.lost_views.clear();
+            self.last_held.fill(None);
+        } else if may_differ
+            && let Some(lease) = world.store.view.reign.as_ref().filter(|lease| lease.released.is_none())
+            && let Some(holder) = world.setup.host(&lease.holder)
+        {
+            self.last_held[usize::from(holder)] = Some(Arc::clone(&world.store.view));
         }
         let first = std::mem::replace(&mut self.next_message, world.next_flight);
         let sent = world.flights.iter().rev().take_while(|envelope| envelope.id >= first);
@@ -152,6 +162,7 @@ impl Protocol {
     fn add_grant(&mut self, world: &World, member: HostId, grant: &FailsafeGrant) -> Option<&'static str> {
         let request = self.requests.iter().rfind(|(to, asked, _)| (*to, *asked) == (member, grant.asked));
         self.grants.push(Grant { member, epoch: grant.epoch, given: world.now, duration: request?.2 });
+        self.new_grants.extend(self.grants.last());
         let lease = active_lease(world).filter(|lease| lease.epoch == grant.epoch)?;
         let view = &world.store.view;
         let listed = view.rule.as_ref()?.quorum.members.get(&grant.member)?;
@@ -193,8 +204,9 @@ impl Protocol {
         if world.store.view.reign.as_ref().is_some_and(|lease| lease.released.is_some()) {
             return None;
         }
-        // The leader may not know of a rollback yet.
-        let views = self.lost_views.iter().chain([&world.store.view]);
+        // The leader may not know of a rollback yet, or of its replacement since.
+        let views =
+            self.lost_views.iter().chain(&self.last_held[usize::from(host)]).chain([&world.store.view]);
         let safe_until = views.filter_map(|view| {
             let lease =
                 view.reign.as_ref().filter(|lease| is_held_by(world, lease, host) && lease.epoch == epoch)?;

@@ -1,6 +1,7 @@
 //! Runs whose caller applies every event and chooses its time. The run only checks the invariants.
 
 use super::state::Run;
+use crate::conformance::Monitor;
 use crate::plan::{Knobs, Plan};
 use crate::world::World;
 use crate::world::event::HostId;
@@ -10,12 +11,9 @@ impl Run {
     pub(crate) fn checking(world: World, seed: u64) -> Run {
         let ttl_ms = world.setup.configs[0].ttl.0 / 1_000;
         let knobs = Knobs { clock_ppm: vec![0; world.hosts.len()], ..Knobs::quiet(ttl_ms) };
-        Run::in_world(
-            world,
-            seed,
-            &Plan { knobs, troubles: Vec::new(), length_ms: 0, bereaved: false },
-            false,
-        )
+        let plan = Plan { knobs, troubles: Vec::new(), length_ms: 0, bereaved: false };
+        // Invariant I48 needs to see each change separately.
+        Run { conformance: Monitor::default(), ..Run::in_world(world, seed, &plan, false) }
     }
 
     /// Records, for invariant I18, whether this host has a successor now that its agent asks for one.

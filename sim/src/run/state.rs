@@ -9,6 +9,7 @@ use super::setup::setup;
 use super::transitions::TransitionCounts;
 use super::watch_lag::WatchLag;
 use crate::archive::Archive;
+use crate::conformance::Monitor;
 use crate::invariants::protocol::Protocol;
 use crate::invariants::{
     Violation, crash_failover, failover_settings, hung_primary, needless_failover, progress,
@@ -69,6 +70,7 @@ pub struct Run {
     pub(super) releases: crash_failover::Releases,
     pub(super) isolation: failover_settings::Isolation,
     pub(super) protocol: Protocol,
+    pub(super) conformance: Monitor,
     pub(super) switchover_attempts: hung_primary::SwitchoverAttempts,
     /// An empty output buffer, reused across steps to avoid allocations.
     pub(super) output: StepOutput,
@@ -146,6 +148,7 @@ impl Run {
             releases: crash_failover::Releases::default(),
             isolation: failover_settings::Isolation::default(),
             protocol: Protocol::default(),
+            conformance: Monitor::new(plan),
             switchover_attempts: hung_primary::SwitchoverAttempts::default(),
             output: StepOutput::default(),
             unanswered_probes: [0; HOSTS_MAX as usize],
@@ -228,6 +231,7 @@ impl Run {
                 *self.counts.roles.entry(node.role().label()).or_default() += 1;
             }
         }
+        self.conformance.count(&mut self.counts.told);
         self.moves.drain_into(&mut self.counts.moves);
         Outcome {
             counts: std::mem::take(&mut self.counts),

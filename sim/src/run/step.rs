@@ -2,6 +2,7 @@
 
 use super::labels::{event_code, event_label, reply_text};
 use super::state::{Phase, Run, probe_offset};
+use crate::invariants::protocol::Grant;
 use crate::invariants::steady::{self, Scope};
 use crate::invariants::{Violation, failover_settings, first_violation, quiescence};
 use crate::plan::name;
@@ -82,11 +83,19 @@ impl Run {
         if let Event::Fault(Fault::StoreRestored | Fault::StoreWiped) = event {
             self.protocol.note_rollback(&self.world);
         }
+        let only_adds_wal = matches!(event, Event::Commit(_) | Event::Replicate(_));
+        if scope == Scope::World && !only_adds_wal {
+            self.conformance.extend_wal(&self.world);
+        }
         let happened = match *event {
             Event::Fault(Fault::WritesLost(host)) => self.lose_writes(host, |world| world.writes_lost(host)),
             _ => self.world.apply(event, &mut self.output),
         };
         if !happened {
+            // An operator stops the old primary even if no agent then takes the request.
+            if let Event::Operate(..) = event {
+                self.check_conformance(&[], true);
+            }
             return self.output.clear();
         }
         self.counts.steps += 1;
@@ -94,6 +103,9 @@ impl Run {
         self.add_to_fingerprint(self.world.now);
         self.add_to_fingerprint(event_code(event));
         let scope = scope.confirm(&self.world, &self.output);
+        if scope == Scope::Heartbeat {
+            self.check_conformance(&[], false);
+        }
         if let Scope::Wal(..) | Scope::Heartbeat = scope {
             return self.process_without_input();
         }
@@ -117,6 +129,7 @@ impl Run {
     /// Lets an externally driven agent change the world at time `now`, in microseconds.
     pub fn apply_external(&mut self, now: u64, action: impl FnOnce(&mut World, &mut StepOutput)) {
         self.world.now = self.world.now.max(now);
+        self.conformance.extend_wal(&self.world);
         action(&mut self.world, &mut self.output);
         self.counts.steps += 1;
         self.add_to_fingerprint(self.world.now);
@@ -161,6 +174,8 @@ impl Run {
         self.inputs.append(&mut self.output.inputs);
         let roles_may_differ = scope == Scope::World || !self.output.moves.is_empty();
         let legality = self.protocol.advance(&self.world, &self.output.told, scope == Scope::World);
+        let grants = std::mem::take(&mut self.protocol.new_grants);
+        self.check_conformance(&grants, scope == Scope::World);
         self.output.clear();
         let violation = if let Scope::Agent(host, _) = scope {
             steady::agent_violation(&self.world, host)
@@ -187,6 +202,13 @@ impl Run {
         // The remaining checks assume that all WAL comes from this cluster.
         if self.world.setup.remote_site().is_none() {
             self.advance_observers(roles_may_differ);
+        }
+    }
+
+    fn check_conformance(&mut self, grants: &[Grant], may_differ: bool) {
+        if let Err(description) = self.conformance.advance(&self.world, &self.output.told, grants, may_differ)
+        {
+            self.record_violation(Violation { id: "I48", what: format!("proved model: {description}") });
         }
     }
 

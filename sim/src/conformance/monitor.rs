@@ -1,0 +1,134 @@
+//! Follows a run with the model, for as long as the model's assumptions hold.
+
+use super::execution::{Execution, IllegalStep};
+use super::projection;
+use crate::invariants::protocol::Grant;
+use crate::plan::Plan;
+use crate::spec::sets::{Epoch, MEMBERS};
+use crate::world::World;
+use crate::world::event::HostId;
+use primacy_core::event::Eligibility;
+use primacy_core::store::Key;
+use primacy_core::{Event, Revision};
+use std::collections::BTreeMap;
+
+/// The labels of lease writes that were checked against all conditions, against those for one writer, and not at all.
+pub(crate) const LABELS: [&str; 3] =
+    ["lease write in model", "lease write in model without WAL", "lease write outside model"];
+
+/// The default checks nothing.
+#[derive(Clone, Default)]
+pub(crate) struct Monitor {
+    /// The clock error that the members are configured for; `None` if a clock exceeds it.
+    rate_ppm: Option<u64>,
+    /// `None` after a rollback of the store, in a standby cluster, and after a failover that was forced on a running primary.
+    execution: Option<Box<Execution>>,
+    /// The last revisions of the lease, the heartbeat and the quorum record.
+    revisions: [Revision; 3],
+    /// The last epoch that each member has claimed with an operator's consent.
+    forced: [Epoch; MEMBERS],
+    /// The counts for [`LABELS`].
+    lease_writes: [u64; 3],
+}
+
+impl Monitor {
+    pub(crate) fn new(plan: &Plan) -> Monitor {
+        let knobs = &plan.knobs;
+        let rate_ppm =
+            Some(knobs.rate_ppm).filter(|most| knobs.clock_ppm.iter().all(|it| it.unsigned_abs() <= *most));
+        // A cluster with a second site begins as a standby cluster.
+        let execution = rate_ppm
+            .filter(|_| !plan.has_remote_site())
+            .map(|rate_ppm| Box::new(Execution { rate_ppm, ..Execution::default() }));
+        Monitor { rate_ppm, execution, ..Monitor::default() }
+    }
+
+    /// Catches up with commits and replication, which are too frequent to follow one by one. Call this before any other change
+    /// of a server.
+    pub(crate) fn extend_wal(&mut self, world: &World) {
+        if let Some(execution) = &mut self.execution {
+            execution.has_lost_wal |= world.record.forgetful;
+            execution.extend_wal(world);
+        }
+    }
+
+    /// An operator has replaced a data directory, possibly by one with the same ID.
+    pub(crate) fn replace_directory(&mut self, host: HostId) {
+        if let Some(execution) = &mut self.execution {
+            execution.discard(host.into());
+        }
+    }
+
+    /// Checks the changes since the last call. `may_differ` is false if no server and no record but the heartbeat has changed.
+    pub(crate) fn advance(
+        &mut self,
+        world: &World,
+        told: &[(HostId, Event)],
+        grants: &[Grant],
+        may_differ: bool,
+    ) -> Result<(), String> {
+        for (host, event) in told {
+            if let Event::Stands { epoch, right: Eligibility::Consented, .. } = event {
+                self.forced[usize::from(*host)] = epoch.0;
+            }
+        }
+        let revisions = [Key::Reign, Key::Beat, Key::Rule].map(|key| world.store.view.revision(&key));
+        let before = std::mem::replace(&mut self.revisions, revisions);
+        let (has_new_lease, has_new_quorum) = (before[..2] != revisions[..2], before[2] != revisions[2]);
+        let is_modelled = world.record.forgotten.is_none() && !world.is_standby_cluster();
+        self.execution.take_if(|_| !is_modelled);
+        if let Some(execution) = &mut self.execution {
+            execution.has_lost_wal |= world.record.forgetful;
+            execution.pass_time(world);
+            if let Some(lease) = world.store.view.reign.as_ref().filter(|_| has_new_lease) {
+                let m = projection::member(world, &lease.holder).ok_or("the lease names no member")?;
+                execution.write_lease(world, lease, m, self.forced[m] == lease.epoch.0);
+            }
+            if let Some(record) = world.store.view.rule.as_ref().filter(|_| has_new_quorum) {
+                let m =
+                    projection::member(world, &record.leader).ok_or("the quorum record names no leader")?;
+                execution.write_quorum(world, record, m);
+            }
+            if may_differ {
+                execution.arm_guards(world);
+                execution.promote_servers(world);
+                execution.extend_wal(world);
+                execution.stop_servers(world);
+                execution.configure_servers(world);
+            }
+            execution.stop_servers(world);
+            execution.arm_guards(world);
+            execution.change_seals(world);
+            execution.read_lease(world);
+            grants.iter().for_each(|grant| execution.give_grant(grant));
+        }
+        match self.execution.as_ref().and_then(|execution| execution.illegal) {
+            Some(IllegalStep { condition: "operator-stops-primary", .. }) => self.execution = None,
+            Some(IllegalStep { step, member, condition }) => {
+                let name = world.setup.name(member as HostId);
+                return Err(format!("the step `{step}` of {name} breaks the condition `{condition}`"));
+            }
+            None => {}
+        }
+        if has_new_lease {
+            self.lease_writes[self.execution.as_ref().map_or(2, |it| it.has_lost_wal.into())] += 1;
+            self.resume(world, is_modelled);
+        }
+        Ok(())
+    }
+
+    fn resume(&mut self, world: &World, is_modelled: bool) {
+        let is_due = self.execution.as_ref().is_none_or(|it| it.has_lost_wal && !world.record.forgetful);
+        if let Some(resumed) =
+            self.rate_ppm.filter(|_| is_due && is_modelled).and_then(|it| Execution::resume(world, it))
+        {
+            self.execution = Some(Box::new(resumed));
+        }
+    }
+
+    /// Adds how much of the run was checked to its statistics.
+    pub(crate) fn count(&mut self, counts: &mut BTreeMap<&'static str, u64>) {
+        counts
+            .extend(LABELS.into_iter().zip(std::mem::take(&mut self.lease_writes)).filter(|(_, it)| *it > 0));
+    }
+}
