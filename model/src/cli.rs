@@ -2,6 +2,7 @@
 
 use crate::checker::Checker;
 use crate::cluster::{self, Description};
+use crate::proof;
 use crate::worlds::{WORLDS, WorldSpec};
 use anyhow::{Context, Result, bail};
 use clap::{Args, Parser, Subcommand};
@@ -9,7 +10,7 @@ use primacy_sim::bugs;
 use std::num::NonZeroU16;
 use std::path::PathBuf;
 
-/// Check every reachable state of small Primacy clusters.
+/// Check every reachable state of small Primacy clusters, or prove the protocol for any size.
 #[derive(Parser)]
 #[command(name = "primacy-model", version)]
 pub struct Cli {
@@ -24,6 +25,9 @@ pub enum Command {
     /// Explore worlds and check the invariants in every state.
     #[command(after_help = "Exit status: 0 proved, 1 failed, 2 bad input, 3 incomplete.")]
     Check(CheckOptions),
+    /// Prove one writer and synchronous durability for any number of members. Needs Z3.
+    #[command(after_help = "Exit status: 0 proved, 1 failed, 2 bad input or no solver, 3 unknown.")]
+    Prove(proof::Options),
     /// Inject known bugs into a copy of the core and check that the model checker catches them. Needs a checkout.
     #[command(alias = "mistakes")]
     Bugs(bugs::Options),

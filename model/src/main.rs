@@ -1,4 +1,4 @@
-//! `primacy-model`: explores every state of small, bounded Primacy clusters.
+//! `primacy-model`: explores every state of small, bounded Primacy clusters, and proves the protocol without bounds.
 
 mod adapter;
 mod canon;
@@ -12,6 +12,7 @@ mod explore;
 mod limits;
 mod liveness;
 mod outcome;
+mod proof;
 mod report;
 mod scenario;
 mod search;
@@ -24,6 +25,7 @@ use check::Check;
 use clap::Parser;
 use cli::{Cli, Command};
 use primacy_sim::bugs;
+use proof::Proof;
 use std::io::Write;
 use std::process::ExitCode;
 
@@ -50,6 +52,9 @@ fn main() -> Result<ExitCode> {
         }
         Command::Check(options) => {
             Ok(or_usage_error(Check::new(options)).run(&mut stdout)?.exit_code().into())
+        }
+        Command::Prove(options) => {
+            Ok(or_usage_error(Proof::new(options)).run(&mut stdout)?.exit_code().into())
         }
         Command::Bugs(options) => bugs::command(&[CHECKER], &options).map(|()| ExitCode::SUCCESS),
         Command::Explore { world, source, port } => {

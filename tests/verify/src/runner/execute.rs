@@ -51,7 +51,7 @@ fn perform(step: &Step, resume: bool, log: &Path, report: &dyn Fn(&str)) -> Resu
     fs::create_dir_all(log.parent().context("the log path has no directory")?)?;
     let file = File::create(log).with_context(|| format!("could not create {}", log.display()))?;
     let mut command = match step.action {
-        Action::InstallPackages => return packages::install().map(drop),
+        Action::InstallPackages => return packages::install_for_verify().map(drop),
         Action::Run(line) if resume && line.starts_with("@verify") => parse(&format!("{line} --resume")),
         Action::Run(line) => parse(line),
         Action::Prepare(prepare) => prepare()?,

@@ -139,6 +139,7 @@ const STEPS: &[Step] = &[
     step("exhaust",     Full,   Background,  30, "@primacy-sim exhaust switchover failover clean-stop"),
     step("exhaust-all", Full,   Background,  60, "@primacy-sim exhaust --every 7 --pairs 3000").aliases(&["exhaust"]),
     step("bugs",        Full,   Background,  60, "@primacy-sim bugs").aliases(&["mistakes"]),
+    step("proof",       Always, Background,  20, "@primacy-model prove"),
     step("model",       Quick,  Background,  20, QUICK_MODEL),
     step("model",       Full,   Background,  30, "@primacy-model check"),
     step("model-bugs",  Full,   Background,  60, "@primacy-model bugs").aliases(&["bugs", "mistakes"]),

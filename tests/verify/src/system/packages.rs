@@ -94,6 +94,11 @@ pub fn install() -> Result<Vec<&'static str>> {
     install_for(REQUIRED)
 }
 
+/// Like [`install`], and adds the solver for the proof and its tests.
+pub(crate) fn install_for_verify() -> Result<Vec<&'static str>> {
+    install_for(&[REQUIRED, &[Requirement { package: "z3", program: "z3" }]].concat())
+}
+
 /// Like [`install`], for the third-party tools that `cargo lab tools` uses.
 pub fn install_tools() -> Result<Vec<&'static str>> {
     install_for(TOOLS)

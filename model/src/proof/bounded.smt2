@@ -1,0 +1,20 @@
+; The types of the model in a search for an execution: four members, and two WAL records in each of three epochs.
+
+(define-sort Member () (_ BitVec 2))
+(define-sort Members () (_ BitVec 4))
+(define-fun default-Member () Member #b00)
+(define-fun default-Members () Members #x0)
+(define-fun only ((m Member)) Members (bvshl #x1 (concat #b00 m)))
+(define-fun has ((s Members) (m Member)) Bool (distinct (bvand s (only m)) #x0))
+(define-fun without ((s Members) (m Member)) Members (bvand s (bvnot (only m))))
+(define-fun one ((s Members) (m Member)) Int (ite (has s m) 1 0))
+(define-fun size ((s Members)) Int (+ (one s #b00) (one s #b01) (one s #b10) (one s #b11)))
+(define-fun common ((a Members) (b Members)) Int (size (bvand a b)))
+
+(define-sort Wal () (_ BitVec 6))
+(define-fun default-Wal () Wal #b000000)
+(define-fun through ((e Int)) Wal (ite (<= e 0) #b000000 (ite (= e 1) #b000011 (ite (= e 2) #b001111 #b111111))))
+(define-fun merge ((a Wal) (b Wal)) Wal (bvor a b))
+(define-fun includes ((a Wal) (b Wal)) Bool (= (bvand a b) b))
+(define-fun includes_through ((a Wal) (b Wal) (e Int)) Bool (includes a (bvand b (through e))))
+(define-fun ends_by ((a Wal) (e Int)) Bool (includes (through e) a))
