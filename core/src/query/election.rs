@@ -4,7 +4,7 @@ use super::{early_failover, lease, maintenance, operator, ranking, standby_clust
 use crate::protocol::event::Eligibility;
 use crate::protocol::instance::{Data, Instance};
 use crate::protocol::records::{LeaseRecord, Released};
-use crate::rules::lineage;
+use crate::rules::{lineage, rebuild};
 use crate::state::State;
 use crate::types::{Epoch, Position, Time};
 
@@ -77,7 +77,9 @@ pub(crate) fn base_eligibility(state: &State) -> Option<(Eligibility, Time)> {
 fn is_on_latest_branch(state: &State, data: &Data) -> bool {
     let (view, persistent, timeline) = (state.store.view(), state.local.persistent(), data.position.epoch);
     let latest = view.epochs.range(timeline.next()..).rfind(|(_, record)| record.fork.is_some());
-    was_elected(state, timeline)
+    // The store may lack the ancestors of a timeline from before its rebuild, and no member could then follow it.
+    timeline > rebuild::last_epoch(view)
+        && was_elected(state, timeline)
         && latest.is_none_or(|(epoch, _)| {
             let shared = lineage::divergence_point(view, *epoch, persistent, data);
             shared.is_some_and(|point| point.epoch > state.store.active_epoch())

@@ -303,7 +303,10 @@ impl World {
         };
         let node = self.hosts[usize::from(host)].node();
         let published = node.and_then(|node| Some(node.view().beat.as_ref()?.end)).min(end(host));
-        let reached = self.setup.host(to).and_then(end);
+        // A directory that has just replaced the listed one cannot take the lease.
+        let listed = node.and_then(|node| node.view().rule.as_ref()?.quorum.members.get(to));
+        let is_listed = |to: &HostId| listed.is_none_or(|id| self.hosts[usize::from(*to)].saved.copy == *id);
+        let reached = self.setup.host(to).filter(is_listed).and_then(end);
         if reached.is_some() && reached < published && !self.record.forgetful {
             self.record.wrong = Some((host, DataViolation::Short));
         }

@@ -5,6 +5,7 @@ use super::host::Host;
 use super::host::SimGuard;
 use super::state::World;
 use primacy_core::event::Eligibility;
+use primacy_core::pause::NEVER;
 use primacy_core::role::ClaimKind;
 use primacy_core::store::{LeaseRecord, View};
 use primacy_core::{Epoch, Name, Node, Role};
@@ -78,7 +79,12 @@ impl World {
 
     /// Records a forced failover. The operator gave up the commits that the new leader lacks, and asserted that the old one was
     /// stopped, so the invariants exempt the overlap with one in failsafe mode.
-    pub(crate) fn audit_forced_failover(&mut self, before: Option<&LeaseRecord>, by: HostId) {
+    pub(crate) fn audit_forced_failover(
+        &mut self,
+        before: Option<&LeaseRecord>,
+        by: HostId,
+        last_heartbeat: u64,
+    ) {
         let Some(before) = before else { return };
         let consented = |role: &Role| matches!(role, Role::Claiming(claim) if claim.kind == ClaimKind::Takeover(Eligibility::Consented));
         let forced = self.hosts[usize::from(by)].node().is_some_and(|node| consented(node.role()));
@@ -88,7 +94,23 @@ impl World {
         let has_granted = |(host, machine): (HostId, &Host)| {
             host != by && machine.node().is_some_and(|node| self.local(host) < node.granted_until())
         };
-        if forced && leader.map_or_else(|| (0..).zip(&self.hosts).any(has_granted), Node::is_in_failsafe) {
+        // So it does if that agent has been restarted, or has needed no grants.
+        let is_extended = |leader: HostId| {
+            let machine = &self.hosts[usize::from(leader)];
+            let expiry = machine.clock.at(last_heartbeat) + before.ttl;
+            !self.setup.instant
+                && matches!(machine.guard, SimGuard::Armed { until, .. } if expiry < until && until < NEVER)
+        };
+        let is_in_failsafe = || {
+            leader.map_or_else(|| (0..).zip(&self.hosts).any(has_granted), Node::is_in_failsafe)
+                || self.setup.host(&before.holder).is_some_and(is_extended)
+        };
+        // The agent that has sent the claim may have died since.
+        let claimant = &self.hosts[usize::from(by)];
+        let is_gone = claimant.node().is_none()
+            || self.store.view.reign.as_ref().is_some_and(|lease| lease.boot != claimant.boot);
+        let was_forced = !self.setup.instant && is_gone && claimant.consents && self.record.consented;
+        if (forced || was_forced) && is_in_failsafe() {
             self.record.overruled =
                 Some((before.holder.clone(), before.epoch, self.now + before.ttl.0 * 6 / 5));
         }

@@ -165,7 +165,7 @@ impl World {
         let granted = |record: &Record| matches!(record, Record::Reign(lease) if lease.released.is_none());
         if written.as_ref().is_some_and(|(_, records)| records.iter().any(granted)) {
             self.audit_early_failover(before.as_deref(), last_heartbeat);
-            self.audit_forced_failover(before.as_deref(), host);
+            self.audit_forced_failover(before.as_deref(), host, last_heartbeat);
             self.audit_lease_grant();
         }
         if let Some((_, records)) = &written {
