@@ -33,5 +33,8 @@ fn script(dropped: &str, goal: &str) -> String {
     let declarations = VARIABLES.map(|name| format!("(declare-const {name} Real)\n(assert (>= {name} 0))\n"));
     let kept = CONDITIONS.iter().filter(|(name, _)| *name != dropped).map(|(_, term)| *term);
     let terms = Vec::from_iter(kept).join(" ");
-    format!("{}(assert (and (< rho 1) {terms} {goal}))\n", declarations.concat())
+    format!(
+        "(set-option :pp.decimal true)\n{}(assert (and (< rho 1) {terms} {goal}))\n",
+        declarations.concat()
+    )
 }

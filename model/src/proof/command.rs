@@ -33,7 +33,8 @@ impl Proof {
         Proof::of(&source::text(), options)
     }
 
-    pub(super) fn of(model: &str, options: Options) -> Result<Proof> {
+    pub(super) fn of(model: &str, mut options: Options) -> Result<Proof> {
+        options.names.iter_mut().for_each(|word| word.retain(|letter| letter != '*'));
         let mut queries = all_queries(model).context("cannot translate the model in sim/src/spec")?;
         for word in &options.names {
             let is_known = queries.iter().any(|query| query.name.contains(word));
@@ -65,7 +66,12 @@ impl Proof {
             worst = worst.max(verdict);
             passed += usize::from(verdict == Verdict::Proved);
         }
-        if is_whole && worst == Verdict::Proved {
+        if !is_whole {
+            writeln!(
+                out,
+                "this is only a part of the proof; run it without names to establish the properties"
+            )?;
+        } else if worst == Verdict::Proved {
             writeln!(
                 out,
                 "one_writer, fencing and durability hold for any number of members, epochs and faults"

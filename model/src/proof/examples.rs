@@ -4,7 +4,7 @@
 
 use super::encode::{Domain, Encoder};
 use super::query::{Execution, Expected, Query};
-use super::source::Source;
+use super::source::{Sort, Source};
 use anyhow::{Result, ensure};
 
 /// Sequences that the tables abbreviate.
@@ -14,7 +14,7 @@ const PHRASES: [(&str, &str); 3] = [
     ("ELECT", "follow seal read"),
 ];
 
-/// A name, steps that obey every condition and force no failover, and what holds after them. Another member than the leader of the
+/// A name, steps that obey every condition, and what holds after them. Another member than the leader of the
 /// quorum record is then the primary.
 const FAILOVERS: &[(&str, &str, &str)] = &[
     (
@@ -42,6 +42,12 @@ const FAILOVERS: &[(&str, &str, &str)] = &[
         "LEAD set_quorum set_standbys follow write receive report ELECT LEAD acknowledge",
         "!self.acknowledged.ends_by(0)",
     ),
+    (
+        "synchronous-failover",
+        "LEAD set_quorum set_standbys COMMIT ELECT stop wait LEAD",
+        "!self.acknowledged.ends_by(0) && self.now >= self.expiry[self.leader]",
+    ),
+    ("forced-failover", "LEAD set_quorum stop LEAD", "self.guaranteed_from == self.epoch"),
     ("switchover", "LEAD set_quorum set_standbys COMMIT stop release LEAD", "!self.acknowledged.ends_by(0)"),
 ];
 
@@ -50,14 +56,15 @@ const ONE_WRITER: &[(&str, &str)] = &[
     ("guard-stops-primary", "LEAD read wait LEAD"),
     ("operator-stops-primary", "LEAD LEAD"),
     ("epoch-increases", "LEAD set_quorum set_standbys seal read LEAD withdraw follow"),
-    ("claimant-is-not-writable", "LEAD claim read LEAD"),
+    ("store-keeps-writes", "LEAD recover_store LEAD"),
+    ("claimant-is-not-writable", "LEAD claim read wait LEAD"),
     ("claim-compares-seals", "LEAD set_quorum set_standbys follow read LEAD"),
     ("claim-compares-heartbeat", "wait LEAD LEAD"),
     ("early-failover-is-synchronous", "LEAD set_quorum seal read LEAD"),
     ("early-failover-follows-activation", "claim set_quorum LEAD seal read LEAD"),
     ("enough-seals", "LEAD set_quorum grant arm read wait LEAD"),
     ("heartbeat-compares-lease", "claim release LEAD heartbeat arm promote"),
-    ("ttl-covers-deadline", "LEAD heartbeat read LEAD"),
+    ("ttl-covers-deadline", "LEAD heartbeat read wait LEAD"),
     ("release-follows-stop", "LEAD release LEAD"),
     ("no-grant-while-sealed", "LEAD set_quorum seal grant arm read wait LEAD"),
     ("grants-follow-activation", "LEAD read wait LEAD"),
@@ -72,6 +79,10 @@ const ONE_WRITER: &[(&str, &str)] = &[
     ("quorum-covers-standbys", "LEAD set_quorum seal read LEAD"),
     ("standbys-cover-quorum", "LEAD set_quorum set_standbys seal read LEAD"),
 ];
+
+/// In the synchronous modes, failsafe grants are needed only for this property.
+const FENCING: &[(&str, &str)] =
+    &[("no-grant-while-sealed", "LEAD set_quorum seal read claim grant arm wait")];
 
 /// For each condition, the steps after which the primary lacks an acknowledged commit without it.
 const DURABILITY: &[(&str, &str)] = &[
@@ -111,9 +122,10 @@ pub fn queries(source: &Source) -> Result<Vec<Query>> {
         let goal = format!("self.holder != self.leader && self.writes[self.holder] > 0 && {goal}");
         queries.push(search(source, format!("reachable/{name}"), steps, &goal, None)?);
     }
-    for (property, table) in [("one_writer", ONE_WRITER), ("durability", DURABILITY)] {
+    for (property, table) in [("one_writer", ONE_WRITER), ("fencing", FENCING), ("durability", DURABILITY)] {
         for (dropped, steps) in table {
-            let (name, goal) = (format!("without/{dropped}"), format!("!self.{property}()"));
+            let suffix = if property == "fencing" { "/fencing" } else { "" };
+            let (name, goal) = (format!("without/{dropped}{suffix}"), format!("!self.{property}()"));
             queries.push(search(source, name, steps, &goal, Some((dropped, property)))?);
         }
     }
@@ -142,17 +154,32 @@ fn search(
         (Encoder::new(source, Domain::Bounded), Vec::new(), Vec::new());
     for step in order.split(' ') {
         let step = source.method(step)?;
-        symbols.extend(encoder.step(step)?);
+        let arguments = encoder.step(step)?;
+        for ((parameter, sort), value) in step.parameters.iter().zip(&arguments) {
+            encoder.assert(&plausible(&name, parameter, sort, value, &arguments[0]));
+        }
+        symbols.extend(arguments);
         steps.push((step.name.clone(), step.parameters.clone()));
     }
     let dropped = violation.map(|(dropped, _)| dropped);
     encoder.assert_conditions(|condition| Some(condition) != dropped);
-    if dropped != Some("operator-stops-primary") {
-        let forced = symbols.iter().filter(|symbol| symbol.starts_with("is_forced."));
-        forced.for_each(|is_forced| encoder.assert(&format!("(not {is_forced})")));
-    }
     let goal = encoder.predicate(goal)?;
     encoder.assert(&goal);
     let expected = Expected::Execution(Execution { steps, violation });
     Ok(Query { name, scripts: vec![encoder.script], symbols, expected })
+}
+
+/// Restricts an argument of a step of `member` to what can occur in a real cluster. The proof holds without these restrictions.
+fn plausible(query: &str, parameter: &str, sort: &Sort, value: &str, member: &str) -> String {
+    match (parameter, sort) {
+        ("listed" | "standbys" | "replicas" | "grantors", _) => format!("(not (has {value} {member}))"),
+        ("to" | "source", _) => format!("(distinct {value} {member})"),
+        ("is_forced", _) if !query.contains("forced") && !query.contains("operator") => {
+            format!("(not {value})")
+        }
+        ("ttl", _) => format!("(<= 1 {value} 5)"),
+        ("epoch" | "acks" | "needed", _) => format!("(<= {value} 3)"),
+        (_, Sort::Natural) => format!("(<= {value} 20)"),
+        _ => "true".into(),
+    }
 }

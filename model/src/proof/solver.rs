@@ -1,6 +1,6 @@
 //! Runs Z3 on one query.
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, bail, ensure};
 use std::io::Write;
 use std::num::NonZeroU32;
 use std::path::PathBuf;
@@ -64,7 +64,9 @@ impl Solver {
             scope.spawn(move || stdin.write_all(input.as_bytes()));
             child.wait_with_output()
         })?;
-        parse(&String::from_utf8_lossy(&output.stdout)).context(output.status)
+        // Z3 exits with 1 if it is asked for values and has no solution.
+        ensure!(matches!(output.status.code(), Some(0 | 1)), "the solver ended with {}", output.status);
+        parse(&String::from_utf8_lossy(&output.stdout))
     }
 }
 

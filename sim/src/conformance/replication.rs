@@ -104,7 +104,7 @@ impl Execution {
         }
     }
 
-    /// Acknowledges all that a primary could if no link were cut, which includes all that it has acknowledged in the world.
+    /// Acknowledges all that a primary could if no link were cut, so that later quorum records and leaders must have it.
     fn acknowledge(&mut self, m: Member) {
         for last in 0..MEMBERS {
             let (model, wal) = (&self.model, &self.model.wal[last]);

@@ -52,7 +52,8 @@ pub struct Model {
     pub wal: [Wal; MEMBERS],
     /// For each primary, the WAL that each standby has reported as flushed.
     pub reported: [[Wal; MEMBERS]; MEMBERS],
-    /// Whether a member was eligible at its last claim.
+    /// The epoch of a member's last claim, and whether it was eligible then.
+    pub claimed: [Epoch; MEMBERS],
     pub was_eligible: [bool; MEMBERS],
     /// The WAL that a member had at its last claim or has acknowledged synchronously since.
     pub confirmed: [Wal; MEMBERS],
@@ -78,13 +79,20 @@ impl Model {
         self.assume("guard-stops-primary", all(|m| self.writes[m] == 0 || self.now < self.deadline[m]));
     }
 
+    /// The store returns from an outage with this lease record.
+    pub fn recover_store(&mut self, holder: Member, epoch: Epoch) {
+        self.assume("store-keeps-writes", holder == self.holder && epoch == self.epoch);
+        self.holder = holder;
+        self.epoch = epoch;
+    }
+
     /// A member reads the lease and the heartbeat, and begins to wait for the expiry.
     pub fn read(&mut self, m: Member) {
         self.has_read[m] = true;
         self.read_at[m] = self.now;
     }
 
-    /// A member acquires the lease. An operator who forces the failover gives up the acknowledged commits.
+    /// A member acquires the lease. An operator who forces the failover keeps the old primary stopped, and gives up the acknowledged commits.
     pub fn claim(&mut self, m: Member, epoch: Epoch, ttl: Time, electors: Members, is_forced: bool) {
         let old = self.holder;
         if is_forced {
@@ -104,11 +112,17 @@ impl Model {
         }
         self.was_eligible[m] = is_forced || self.is_eligible(m, electors);
         self.confirmed[m] = self.wal[m].clone();
+        self.claimed[m] = epoch;
         self.electors[old] = electors;
         self.epoch = epoch;
         self.holder = m;
+        let deadline = self.deadline[m];
         self.deadline[m] = 0;
         self.heartbeat(m, ttl);
+        // A primary that still runs keeps the deadline of its earlier epoch.
+        if self.writes[m] > 0 {
+            self.deadline[m] = deadline;
+        }
     }
 
     /// A leader renews or resumes its lease, possibly with another TTL. Maintenance mode is a very long TTL.
@@ -368,9 +382,11 @@ impl Model {
         let is_handed_over = is_released && wal.includes(&self.confirmed[self.holder]);
         let is_leader = m == self.leader && self.same_directory.has(m);
         let is_complete = !wal.ends_by(self.active());
+        let was_elected =
+            self.claimed[m] > self.active() && self.was_eligible[m] && wal.includes(&self.confirmed[m]);
         let is_best_sealed = self.can_replace(electors, self.leader)
             && all(|e| !electors.has(e) || wal.includes_through(&self.sealed_wal[e], self.active()));
         let may_lose_commits = self.active() == 0 || self.is_asynchronous(self.leader);
-        is_handed_over || is_leader || is_complete || is_best_sealed || may_lose_commits
+        is_handed_over || is_leader || is_complete || was_elected || is_best_sealed || may_lose_commits
     }
 }

@@ -20,6 +20,7 @@ impl Model {
         self.writes[self.holder] == 0 || self.wal[self.holder].includes(&self.acknowledged)
     }
 
+    /// A new commit needs reports from enough standbys, which only those that stream can send.
     fn is_writer(&self, m: Member) -> bool {
         any_set(|replicas| {
             self.is_satisfied(m, replicas) && all(|r| !replicas.has(r) || self.can_stream(r, m))
@@ -69,6 +70,12 @@ impl Model {
             && (!self.is_asynchronous(leader) || self.guaranteed_from >= self.active())
             && (!self.is_activated(leader) || self.confirmed[leader].includes(commits))
             && all(|m| self.keeps(m, &self.reported[leader][m]))
+            && all(|m| self.claimed[m] <= self.epoch)
+            && all(|m| {
+                self.claimed[m] <= self.active()
+                    || !self.was_eligible[m]
+                    || self.is_complete(&self.confirmed[m])
+            })
             && all(|m| m == leader || self.has_late_commits(commits, m))
     }
 

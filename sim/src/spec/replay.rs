@@ -27,6 +27,7 @@ pub fn replay<'a>(steps: impl IntoIterator<Item = (&'a str, &'a [u64])>) -> Opti
         let m = first as Member;
         match (name, rest) {
             ("wait", []) => model.wait(first),
+            ("recover_store", &[epoch]) => model.recover_store(m, epoch as Epoch),
             ("read", []) => model.read(m),
             ("claim", &[epoch, ttl, by, forced]) => {
                 model.claim(m, epoch as Epoch, ttl, Members(by), forced > 0)
