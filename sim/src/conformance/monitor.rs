@@ -8,7 +8,8 @@ use crate::spec::sets::{Epoch, MEMBERS};
 use crate::world::World;
 use crate::world::event::HostId;
 use primacy_core::event::Eligibility;
-use primacy_core::store::Key;
+use primacy_core::pause::FOREVER;
+use primacy_core::store::{Key, Record};
 use primacy_core::{Event, Revision};
 use std::collections::BTreeMap;
 
@@ -21,7 +22,7 @@ pub(crate) const LABELS: [&str; 3] =
 pub(crate) struct Monitor {
     /// The clock error that the members are configured for; `None` if a clock exceeds it.
     rate_ppm: Option<u64>,
-    /// `None` after a rollback of the store, in a standby cluster, and after a failover that was forced on a running primary.
+    /// `None` after a rollback of the store, in a standby cluster, and after an operator has broken an assumption.
     execution: Option<Box<Execution>>,
     /// The last revisions of the lease, the heartbeat and the quorum record.
     revisions: [Revision; 3],
@@ -50,6 +51,12 @@ impl Monitor {
             execution.has_lost_wal |= world.record.forgetful;
             execution.extend_wal(world);
         }
+    }
+
+    /// An operator has started the primary without a kill deadline. The model assumes that no write can still end maintenance mode then.
+    pub(crate) fn note_manual_start(&mut self, world: &World) {
+        let expires = |record: &Record| matches!(record, Record::Reign(lease) if lease.ttl != FOREVER || lease.released.is_some());
+        self.execution.take_if(|_| world.pending_writes().any(|(_, txn)| txn.put.iter().any(expires)));
     }
 
     /// An operator has replaced a data directory, possibly by one with the same ID.

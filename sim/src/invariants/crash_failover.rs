@@ -127,6 +127,8 @@ impl Releases {
             Event::Leads { .. } => *can_recover = !world.is_standby_cluster(),
             // A recovery would be of no use, because no standby could connect to receive the WAL.
             Event::Released { .. } if !world.accepts_connections(host) => {}
+            // The server has not crashed. Its storage has hung since the shutdown, so the agent cannot read the final position.
+            Event::Released { .. } if machine.postgres.data.as_ref().is_some_and(|data| data.clean) => {}
             Event::Released { clean: false } if *can_recover && !machine.postgres.full => {
                 // The agent may have exited in the same step.
                 let view = machine.node().map_or(&*world.store.view, |node| node.view());

@@ -111,6 +111,7 @@ impl Run {
         }
         match event {
             Event::Fault(Fault::StoreRebuilt) => self.note_rebuild(),
+            Event::Fault(Fault::StartedByHand(_)) => self.conformance.note_manual_start(&self.world),
             Event::Fault(Fault::StoreRestored) => self.restored_at = self.world.now,
             _ => {}
         }

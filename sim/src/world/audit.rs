@@ -341,6 +341,15 @@ impl World {
         }
     }
 
+    /// Audits a heartbeat. If a rollback has undone an early failover, the replaced leader regains its lease without a claim.
+    pub(crate) fn audit_renewal(&mut self, host: HostId) {
+        let epoch = self.store.view.epoch();
+        if self.record.is_outvoted(host, epoch) && self.history().epoch() > epoch {
+            self.audit_lease_grant();
+            self.record.retaken |= self.is_unwarned();
+        }
+    }
+
     /// Counts the consecutive probes at which an agent could have reported an epoch lost in a rollback and
     /// did not. An agent with a pending store request is exempt, because the store may be unreachable for it.
     pub(crate) fn count_unreported_rollback(&mut self, host: HostId) {

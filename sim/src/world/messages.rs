@@ -167,6 +167,8 @@ impl World {
             self.audit_early_failover(before.as_deref(), last_heartbeat);
             self.audit_forced_failover(before.as_deref(), host, last_heartbeat);
             self.audit_lease_grant();
+        } else if written.as_ref().is_some_and(|(_, records)| records.iter().any(is_lease_record)) {
+            self.audit_renewal(host);
         }
         if let Some((_, records)) = &written {
             self.audit_activation(quorum_record.as_deref(), records, output);
