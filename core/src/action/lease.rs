@@ -57,7 +57,7 @@ pub(crate) fn check(state: &mut State, out: &mut Output) {
     let given_up = query::failsafe::retry_deadline(state).is_some_and(|deadline| out.now >= deadline);
     // The release cannot be written, so do not wait for it: the stopped server can serve reads as a standby.
     let stopped = given_up && state.role.is_demoting() && maintenance::is_stopped_and_idle(state);
-    if out.now >= kill_deadline || stopped || lease::may_predate_rollback(state) {
+    if out.now >= kill_deadline || stopped || heartbeat::may_predate_rollback(state, out.now) {
         return demote::on_lease_lost(state, out, None);
     }
     // Stopping the primary in maintenance mode must not release the lease.
@@ -83,11 +83,11 @@ pub(crate) fn send_heartbeat(state: &mut State, out: &mut Output) {
     }
     let written = records.iter().map(Record::key).filter(|key| *key != Key::Reign);
     let relied_on = records.iter().flat_map(synchronous_members).map(|name| Key::Member(name.clone()));
-    // A release also compares the quorum record. A member that reports a store rollback rewrites that record,
-    // so the release of a lease that the rollback brought back fails.
-    let releasing = (records.iter().any(is_release) || lease::may_have_released(state)).then_some(Key::Rule);
-    let others =
-        written.chain(relied_on).chain(releasing).map(|key| (key.clone(), state.store.revision(&key)));
+    // A member that reports a store rollback rewrites the quorum record. Comparing it fails the release or renewal of a lease that the
+    // rollback has brought back.
+    let quorum = (records.iter().any(is_release) || heartbeat::may_have_successor(state, out.now))
+        .then_some(Key::Rule);
+    let others = written.chain(relied_on).chain(quorum).map(|key| (key.clone(), state.store.revision(&key)));
     let compare = lease.expected_revisions().into_iter().chain(others).collect();
     let (epoch, active) = (lease.epoch, state.store.active_epoch());
     let activating =
@@ -141,7 +141,7 @@ fn on_refused(state: &mut State, out: &mut Output, floor: Revision, view: View) 
     if !lease::owns_record(state) {
         return;
     }
-    if lease::may_predate_rollback(state) {
+    if heartbeat::may_predate_rollback(state, out.now) {
         return demote::on_lease_lost(state, out, None);
     }
     state.lease.resynchronize(state.store.view(), state.settings.config().lease_duration());

@@ -53,6 +53,9 @@ pub(crate) fn on_heartbeat_committed(state: &mut State, now: Time, sent: Time) {
         if let Some(previous) = previous {
             state.settings.note_previous_kill_deadline(previous);
             state.lease.reset_deadline(sent + state.config().lease_duration());
+        } else {
+            // The lease has no deadline in maintenance mode, but its grants would count for the new TTL afterwards.
+            state.lease.forget_grants();
         }
     } else if timing::has_guard_caught_up(state) && timing::is_record_current(state) {
         state.settings.forget_previous_kill_deadline();

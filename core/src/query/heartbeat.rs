@@ -2,7 +2,7 @@
 //!
 //! All of a leader's writes travel in heartbeats, so they are totally ordered and each one also renews the lease.
 
-use super::{lease, maintenance, replication, standby_cluster, switchover, timing};
+use super::{early_failover, lease, maintenance, replication, standby_cluster, switchover, timing};
 use crate::protocol::instance::Instance;
 use crate::protocol::records::{EpochRecord, LeaseRecord, Record, Released};
 use crate::rules::adopt;
@@ -46,6 +46,21 @@ pub(crate) fn due_records(state: &State, now: Time) -> Vec<Record> {
 pub(crate) fn is_suspended(state: &State) -> bool {
     let foreign = state.role.is_demoting() && matches!(state.instance(), Instance::Foreign(_));
     state.role.has_kill_failed() || foreign || maintenance::is_primary_stopped(state)
+}
+
+/// Whether another member may have been elected although this lease has not expired: a heartbeat with an unknown outcome may have
+/// released it, or an early failover has become possible.
+pub(crate) fn may_have_successor(state: &State, now: Time) -> bool {
+    let may_have_released =
+        state.lease.has_unconfirmed() && state.role.is_demoting() && !state.instance().is_running();
+    may_have_released || early_failover::leader_until(state).is_some_and(|until| now >= until)
+}
+
+/// Whether the lease may have been taken over before the store was rolled back. The leader must not write then, because a heartbeat
+/// would override another member's report of the rollback.
+pub(crate) fn may_predate_rollback(state: &State, now: Time) -> bool {
+    (state.role.halted().is_some() || state.store.reported_rollback().is_some())
+        && may_have_successor(state, now)
 }
 
 /// The start of the lease's timeline, if PostgreSQL is writable on that timeline.

@@ -48,17 +48,6 @@ pub(crate) fn hands_over_running(state: &State) -> bool {
     hands_over && state.lease.is_standby() && matches!(state.instance(), Instance::Standby { .. })
 }
 
-/// Whether a heartbeat with an unknown outcome may have released the lease.
-pub(crate) fn may_have_released(state: &State) -> bool {
-    state.lease.has_unconfirmed() && state.role.is_demoting() && !state.instance().is_running()
-}
-
-/// Whether the lease may have been released and taken over before the store was rolled back. The leader must not write
-/// then, because a heartbeat would override another member's report of the rollback.
-pub(crate) fn may_predate_rollback(state: &State) -> bool {
-    may_have_released(state) && (state.role.halted().is_some() || state.store.reported_rollback().is_some())
-}
-
 /// The WAL position for this leader to publish, against which later candidates measure their lag.
 ///
 /// The value does not decrease if PostgreSQL cannot be probed. It keeps the previous leader's value until the epoch is

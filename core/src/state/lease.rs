@@ -355,6 +355,11 @@ impl LeaderLease {
     pub fn reset_deadline(&mut self, deadline: Time) {
         let Some(lease) = &mut self.lease else { return };
         lease.authority = deadline;
+        self.forget_grants();
+    }
+
+    pub fn forget_grants(&mut self) {
+        let Some(lease) = &mut self.lease else { return };
         lease.grants.clear();
         lease.grant_ends.clear();
         lease.granted_since = None;
