@@ -70,7 +70,9 @@ impl Member {
         let oldest = self.unarchived(history).take(1).chain(unknown).map(|file| file.segment).min();
         let from = retain_from(oldest, self.current, FREE);
         while self.held.first().is_some_and(|file| file.segment < from) {
-            self.recycled.extend(self.held.pop_first().filter(|file| !repository.has(*file)));
+            // A rewind discards diverged WAL, even if a forced failover to another member makes it part of the history again.
+            let is_needed = |file: &File| !repository.has(*file) && (is_local(file) || !is_diverged(file));
+            self.recycled.extend(self.held.pop_first().filter(is_needed));
         }
     }
 

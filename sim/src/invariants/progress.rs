@@ -1,6 +1,6 @@
 //! I10 (progress): within a bound after all faults are repaired, there is exactly one writable primary and
-//! all other members stream from it. Every node knows its current data directory, and every restart request
-//! has been answered.
+//! all other members stream from it. Every node knows its current data directory, and every restart or
+//! switchover request has been answered.
 
 use super::topology;
 use crate::world::World;
@@ -72,6 +72,10 @@ pub fn healthy(world: &World) -> Result<HostId, String> {
     }
     if let Some((host, _)) = all().find(|(_, machine)| machine.node().is_some_and(Node::is_restarting)) {
         return Err(format!("{} has not answered a restart request", world.setup.name(host)));
+    }
+    let view = &world.store.view;
+    if view.switchover.as_ref().is_some_and(|it| it.epoch == view.epoch() && it.refused.is_none()) {
+        return Err(format!("{} has not answered a switchover request", world.setup.name(primary)));
     }
     let machine = &world.hosts[usize::from(primary)];
     let is_recorded = world.store.view.rule.as_ref().is_some_and(|it| it.leader_copy == machine.saved.copy);

@@ -25,6 +25,6 @@ impl Commit {
 pub(super) struct LostWrites {
     /// The last such commit of each timeline, with the host that has lost it.
     pub commits: Vec<Commit>,
-    /// Whether too few listed members have kept one of them for every election to find it.
+    /// Whether too few listed members have kept one of them for every election to find it, or its host has resumed the lease.
     pub is_at_risk: bool,
 }

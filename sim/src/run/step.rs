@@ -253,6 +253,7 @@ impl Run {
             self.switchover_attempts.record(*host, event);
             match event {
                 primacy_core::Event::Consented { .. } => self.note_manual_failover(*host),
+                primacy_core::Event::Resumed { .. } => self.note_resumed_lease(*host),
                 // A standby may have become electable since the last periodic check.
                 primacy_core::Event::PrimaryHangs { .. } => self.record_successor(*host),
                 _ => {}

@@ -334,7 +334,9 @@ impl World {
         };
         self.record.kept_quiet = self.record.forgotten.is_some() && self.hosts.iter().any(has_not_reported);
         let before = self.record.forgotten.as_ref().and_then(|before| before.reign.as_ref());
-        if let Some(before) = before.filter(|_| self.is_unwarned()) {
+        // A leader that succeeds itself knows of it.
+        let holder = self.store.view.reign.as_ref().map(|lease| &lease.holder);
+        if let Some(before) = before.filter(|before| Some(&before.holder) != holder && self.is_unwarned()) {
             let known = self.record.overruled.as_ref().filter(|(_, epoch, _)| *epoch == before.epoch);
             let until = known.map_or(self.now + before.ttl.0 * 6 / 5, |(_, _, until)| *until);
             self.record.overruled = Some((before.holder.clone(), before.epoch, until));
