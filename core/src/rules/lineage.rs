@@ -151,16 +151,21 @@ pub fn followed(view: &View, saved: &PersistentState, data: &Data) -> Vec<(Epoch
     let own = data.forks.range(..=data.position.epoch);
     let unknown: Vec<_> =
         own.filter(|(epoch, _)| !saved.lineage.iter().any(|(known, _)| known == *epoch)).collect();
-    let before =
-        unknown.first().and_then(|(first, _)| saved.lineage.iter().rfind(|(known, _)| known < *first));
-    let source =
-        before.and_then(|(last, nonce)| view.epochs.get(last).filter(|record| record.nonce == *nonce));
-    let Some(source) = source else { return Vec::new() };
+    let Some(&(first, parent)) = unknown.first() else { return Vec::new() };
+    let elected =
+        |(epoch, nonce): &(Epoch, Nonce)| view.epochs.get(epoch).filter(|record| record.nonce == *nonce);
+    let earlier = saved.lineage.iter().filter(|(known, _)| known < first);
+    if earlier.clone().next_back().and_then(elected).is_none() {
+        return Vec::new();
+    }
+    // The lineage also lists leaders that this member has failed to follow, so the upstream may be any since the parent timeline.
+    let sources = earlier.filter(|(known, _)| *known >= parent.epoch).filter_map(elected);
     let learned = unknown.into_iter().map(|(epoch, fork)| {
         let record = view.epochs.get(epoch)?;
         // Epoch records written after a store rollback have no leader name, so they never count as the same
         // leader.
-        let same = record.holder == source.holder && !record.holder.as_str().is_empty();
+        let same = sources.clone().any(|source| source.holder == record.holder)
+            && !record.holder.as_str().is_empty();
         let known = record.fork.map_or(same, |verified| verified == *fork);
         known.then_some((*epoch, record.nonce))
     });
@@ -361,6 +366,23 @@ mod tests {
         }
         let own = data(&[(1, at(0, 0)), (2, at(1, 100)), (3, at(2, 150))]);
         assert_eq!(followed(&view, &saved(&[(1, 10), (2, 20)]), &own), []);
+    }
+
+    #[test]
+    fn learns_the_upstreams_timeline_after_failing_to_follow_another_leader() {
+        let mut view = history();
+        let unpublished = EpochRecord::clone(&view.epochs[&Epoch(3)]);
+        let other = EpochRecord { holder: "b".into(), ..EpochRecord::clone(&view.epochs[&Epoch(4)]) };
+        view.put(Record::Epoch(other), Revision(9));
+        view.put(
+            Record::Epoch(EpochRecord { epoch: Epoch(5), nonce: Nonce(50), ..unpublished }),
+            Revision(9),
+        );
+        let saved = saved(&[(1, 10), (2, 20), (4, 40)]);
+        let stayed = data(&[(1, at(0, 0)), (2, at(1, 100)), (5, at(2, 200))]);
+        assert_eq!(followed(&view, &saved, &stayed), [(Epoch(5), Nonce(50))]);
+        let moved = data(&[(1, at(0, 0)), (2, at(1, 100)), (4, at(2, 200)), (5, at(4, 220))]);
+        assert_eq!(followed(&view, &saved, &moved), []);
     }
 
     #[test]
