@@ -200,7 +200,9 @@ impl Protocol {
 
     /// A kill deadline rests on a heartbeat that the store has applied, or on grants that members have given.
     fn check_deadline(&self, world: &World, host: HostId, epoch: Epoch, until: Time) -> Option<&'static str> {
-        let node = world.hosts[usize::from(host)].node().filter(|_| until != NEVER)?;
+        // A deadline that has passed permits no write, and the grants behind it are no longer kept.
+        let node =
+            world.hosts[usize::from(host)].node().filter(|_| world.local(host) < until && until != NEVER)?;
         if world.store.view.reign.as_ref().is_some_and(|lease| lease.released.is_some()) {
             return None;
         }
