@@ -258,6 +258,8 @@ sections! {
     /// Cluster-wide settings that Patroni does not have.
     struct DynamicPrimacy {
         pub Flag: automatic_restart = false;
+    } without fields {
+        Text: stale_route_timeout = "10s";
     }
 
     struct Authentication {

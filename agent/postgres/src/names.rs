@@ -137,6 +137,8 @@ pub const PREVIOUS_WAL_DIR: &str = "waldir";
 pub const INVENTORY: &str = "directories.json";
 /// The last leader of a cluster that `primacy remove` has deleted, for `primacy adopt`.
 pub const LAST_LEADER: &str = "last-leader.json";
+/// Present from a promotion until the former primary has ended its client sessions.
+pub const ROUTED: &str = "routed.json";
 /// A copy of the certificates, keys and keytabs in the data directory.
 pub const CREDENTIALS: &str = "credentials.json";
 /// The port number in the name of the socket through which `pg_rewind` reads a source.

@@ -7,6 +7,7 @@ pub mod archive;
 pub mod clone_source;
 pub mod document;
 pub mod etcd;
+pub mod former_primary;
 pub mod pooler;
 pub mod quarantine;
 pub mod reclone_space;

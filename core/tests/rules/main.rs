@@ -20,6 +20,7 @@ mod election;
 mod election_quorum;
 mod failsafe;
 mod fencing;
+mod former_primary;
 mod health;
 mod heartbeats;
 mod late_answers;

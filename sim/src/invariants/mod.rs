@@ -38,6 +38,7 @@
 //! | I46 | `protocol` | Each message and operation of an agent is a legal step of the protocol. |
 //! | I47 | `policies`, `run::merged_updates` | Transactions and watches on one document behave like those on separate keys. |
 //! | I48 | `conformance` | A run is an execution of the proved model. |
+//! | I49 | `policies` | No writer stays on a former primary, and a reader is disconnected at most once. |
 
 pub(crate) mod adjusted_lease;
 pub(crate) mod crash_failover;

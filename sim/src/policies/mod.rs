@@ -4,6 +4,7 @@
 
 mod clone_source;
 mod document;
+mod former_primary;
 mod retry;
 mod routing;
 mod schedule;
@@ -22,6 +23,7 @@ const INTERVAL_US: u64 = 2_000_000;
 pub(crate) struct Policies {
     clone_source: clone_source::Check,
     document: document::Check,
+    former_primary: former_primary::Check,
     retry: retry::Check,
     routing: routing::Check,
     schedule: schedule::Check,
@@ -37,6 +39,7 @@ impl Policies {
         Policies {
             clone_source: clone_source::Check::default(),
             document: document::Check::new(seed),
+            former_primary: former_primary::Check::new(seed),
             retry: retry::Check::default(),
             routing: routing::Check::new(seed),
             schedule: schedule::Check::default(),
@@ -65,6 +68,7 @@ impl Policies {
         self.supervision.advance(world, rng).map_err(violated("I24", "supervision"))?;
         self.schedule.advance(world, rng).map_err(violated("I25", "schedule"))?;
         self.document.advance().map_err(violated("I47", "document"))?;
+        self.former_primary.advance(world).map_err(violated("I49", "former primary"))?;
         self.retry.advance(world, rng).map_err(violated("I26", "peer requests"))
     }
 }

@@ -40,6 +40,7 @@ mod setup;
 mod slot_copies;
 mod slots;
 mod sql;
+mod stale_routes;
 mod standby_cluster;
 mod storage;
 mod stores;
@@ -101,6 +102,7 @@ pub const AREAS: &[(&str, &[Case])] = &[
     ("proxy-sessions", proxy_sessions::CASES),
     ("drivers", drivers::CASES),
     ("routes", routes::CASES),
+    ("stale-routes", stale_routes::CASES),
     ("migrate", migrate::CASES),
 ];
 

@@ -71,6 +71,8 @@ pub struct Settings {
     pub loop_wait: Duration,
     /// The leader runs a rolling restart when a parameter needs one.
     pub automatic_restart: bool,
+    /// How long routes may lead writers to a former primary, which then ends its client sessions. Zero disables that.
+    pub stale_route_timeout: Span,
     /// The member's tags, which are published unchanged in its member key.
     pub tags: Section,
     /// The dynamic configuration that the first primary writes to the store.
@@ -260,6 +262,7 @@ fn build(
     postgres.disk_reserve = storage::reserve(&document["primacy"]["disk_reserve_mb"], &mut errors);
     let slots = slots::config(&file.bootstrap.dcs, core.acks > 0, &mut postgres, &mut ignored, &mut errors);
     let standby_cluster = super::standby_cluster::config(document, &mut postgres, &mut errors);
+    let stale_route_timeout = stale_route_timeout(document, &mut errors);
     literals::check_names(&postgres, &mut errors);
     if let Some(managed) = &store.managed {
         managed_etcd::check(managed, &postgres, &rest, &mut errors);
@@ -287,6 +290,7 @@ fn build(
         loop_wait: Duration::from_secs(loop_wait),
         tags: document["tags"].as_object().cloned().unwrap_or_default(),
         automatic_restart: file.bootstrap.dcs.primacy.automatic_restart(),
+        stale_route_timeout,
         callbacks,
         proxy: ProxySettings::read(&document["proxy"]),
         log,
@@ -328,6 +332,21 @@ fn initial_dynamic(document: &Value, core: &Config, loop_wait: u64) -> Section {
         dynamic.entry(key).or_insert(json!(value));
     }
     dynamic
+}
+
+fn stale_route_timeout(document: &Value, errors: &mut Errors) -> Span {
+    let text = match &document["bootstrap"]["dcs"]["primacy"]["stale_route_timeout"] {
+        Value::Null => return Span::secs(10),
+        Value::String(text) => text.clone(),
+        other => other.to_string(),
+    };
+    let micros = parse_duration(&text).and_then(|timeout| u64::try_from(timeout.as_micros()).ok());
+    if micros.is_none() {
+        errors.push(format!(
+            "bootstrap.dcs.primacy.stale_route_timeout: expected {DURATION_SYNTAX}, found {text:?}"
+        ));
+    }
+    micros.map_or(Span::ZERO, Span)
 }
 
 fn source_addresses(texts: &[String], errors: &mut Errors) -> Vec<IpAddr> {

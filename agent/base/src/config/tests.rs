@@ -827,3 +827,19 @@ fn keys_that_decide_the_data_are_found_in_each_source() {
         ["citus", "zookeeper"]
     );
 }
+
+#[test]
+fn stale_route_timeout_is_a_duration() {
+    let timeout = |value: &str| {
+        let dynamic =
+            read::<Section>(&format!("primacy: {{stale_route_timeout: {value}}}")).expect("a section");
+        Settings::read(GOOD, Some(&dynamic), std::iter::empty())
+            .map(|(settings, _)| settings.stale_route_timeout)
+    };
+    for (value, seconds) in [("null", 10), ("0", 0), ("45", 45), ("2min", 120)] {
+        assert_eq!(timeout(value).expect(value), primacy_core::Span::secs(seconds));
+    }
+    for value in ["-1", "soon", "[1]", "99999999999999d"] {
+        assert!(timeout(value).expect_err(value).to_string().contains("stale_route_timeout"));
+    }
+}

@@ -8,7 +8,7 @@ use super::operations::{Executor, examine};
 use super::reconfigure::Reconfigurer;
 use super::replication::{Follower, SlotManager, member_addresses};
 use super::timing::{RETRY_INTERVAL, probe_deadline};
-use super::{adapter, archive};
+use super::{adapter, archive, former_primary};
 use crate::config::live::LiveSettings;
 use crate::host::clock::sleep_until;
 use crate::status::StatusHandle;
@@ -76,6 +76,7 @@ impl InstanceManager {
 
         let archiver = archive::start(&ctx);
         losses::publish_existing(&ctx);
+        tokio::spawn(former_primary::run(ctx.clone()));
         tokio::spawn(kept_wal::run(ctx.clone()));
         tokio::spawn(retention::run(ctx.clone()));
         tokio::spawn(crate::telemetry::log_rotation::run(ctx.postgres.log_path()));

@@ -12,6 +12,7 @@
 //! | `manager` | [`InstanceManager`], the driver's entry point; owns the components |
 //! | `operations`, `reconfigure` | perform one operation; apply changed settings between operations |
 //! | [`other_site`] | the servers of another site, for the promotion and demotion of a cluster |
+//! | `former_primary` | ends the client sessions that stale routes have led to this standby |
 //! | `monitor` | probes, hang detection, storage checks, progress |
 //! | `replication`, [`archive`] | the upstream connection, slots, member addresses; the WAL archive |
 //! | [`preflight`], [`adoption`], `parameters` | checks before anything is changed; an instance that is being adopted |
@@ -27,6 +28,7 @@ mod convert;
 pub mod credential_files;
 mod datadir;
 mod fencing;
+mod former_primary;
 mod manager;
 mod monitor;
 mod operations;

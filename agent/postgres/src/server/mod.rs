@@ -9,6 +9,7 @@ pub(crate) mod hooks;
 pub(crate) mod limits;
 pub(crate) mod logins;
 pub(crate) mod observe;
+pub(crate) mod old_sessions;
 pub(crate) mod process;
 pub(crate) mod reconfigure;
 pub(crate) mod roles;
