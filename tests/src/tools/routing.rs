@@ -224,7 +224,7 @@ fn keepalived_settings(host: Host) -> String {
     format!(
         "global_defs {{\n    script_user root\n    enable_script_security\n}}\n\
          vrrp_script leads {{\n    script \"/usr/bin/curl -fs -o /dev/null http://{own}:8008/primary\"\n    interval 1\n    \
-         timeout 1\n    rise 1\n    fall 1\n}}\n\
+         timeout 3\n    rise 1\n    fall 2\n}}\n\
          vrrp_instance primary {{\n    state BACKUP\n    interface {DEVICE}\n    virtual_router_id 51\n    priority 100\n    \
          advert_int 1\n    unicast_src_ip {own}\n    unicast_peer {{\n        {}\n    }}\n    \
          virtual_ipaddress {{\n        {VIRTUAL_IP}/32\n    }}\n    track_script {{\n        leads\n    }}\n}}\n",
