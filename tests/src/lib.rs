@@ -15,6 +15,7 @@
 //! | [`cases`] | Regression cases for the whole agent, each on its own cluster |
 //! | [`chaos`] | Random, overlapping faults generated from a seed |
 //! | [`faults`] | The catalogue of named faults, and the code that runs and reports them |
+//! | [`application`] | Real drivers and pools, connected directly or through a proxy |
 //! | [`cluster`] | The fixture of cases, faults, benchmarks and Patroni checks: a cluster and its nodes |
 //! | [`analysis`] | Pure functions that find outages, data loss and split brain in the clients' history |
 //! | [`client`] | Continuous writers and readers, a health check poller, and HTTP and etcd clients |
@@ -25,6 +26,7 @@
 //! | [`system`], [`tally`] | The real machine's clock, paths, processes and packages; counting of results |
 
 pub mod analysis;
+pub mod application;
 pub mod bench;
 pub mod cases;
 pub mod chaos;

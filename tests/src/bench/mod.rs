@@ -32,6 +32,8 @@ pub struct Arguments {
 
 #[derive(Debug, clap::Subcommand)]
 enum Benchmark {
+    /// Measures the outages of psycopg, pgJDBC and node-postgres with their pools, beside Patroni with HAProxy.
+    Clients(compare::clients::Arguments),
     /// Drives one three-member etcd with the traffic of many clusters.
     Fleet(fleet::Arguments),
     /// Overloads a cluster with clients, reconnect storms and bulk loads, and fails if a role changes.
@@ -44,6 +46,7 @@ enum Benchmark {
 pub fn run(arguments: &Arguments, options: &Options) -> Result<bool> {
     match &arguments.benchmark {
         None => compare::run(&arguments.comparison, options),
+        Some(Benchmark::Clients(arguments)) => compare::clients::run(arguments, options),
         Some(Benchmark::Fleet(arguments)) => fleet::run(arguments, options),
         Some(Benchmark::Overload(arguments)) => overload::run(arguments, options),
         Some(Benchmark::Proxy(arguments)) => proxy::run(arguments, options),

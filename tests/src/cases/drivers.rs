@@ -6,24 +6,28 @@
 //! - `cancel` cancels the query in three sessions, and prints `cancelled` for each.
 //! - `follow` prints `connected`, and then repeats the query and prints its result. After an error it prints `lost:` and
 //!   connects again.
+//!
+//! The cases for a power loss and for long statements use the pools of [`application`] and the printed connection strings.
 
 use std::fs;
-use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
+use clap::ValueEnum;
 
 use super::harness::{Case, Cluster, Job, Node, TIMEOUT, wait_until};
 use super::pgbouncer::{Pooler, section};
 use super::procedures::deployment;
+use crate::application::{self, Application, Driver, JAVA, LOGIN, Route};
 use crate::network::{Action, CLIENT, Peer, Rule};
-use crate::system::command::capture;
-use crate::system::drivers::{self, JDBC, PYTHON};
+use crate::system::drivers::{CLASS_PATH, PYTHON};
 
 pub const CASES: &[Case] = &[
     Case::full("drivers-cancel", cancel),
     Case::full("drivers-hold", hold_and_reconnect),
     Case::full("drivers-pgbouncer", through_pgbouncer),
+    Case::full("drivers-power-loss", power_loss),
+    Case::full("drivers-long-statements", long_statements),
 ];
 
 const DRIVERS: [&str; 5] = ["libpq", "psycopg", "asyncpg", "node-postgres", "jdbc"];
@@ -36,13 +40,12 @@ const WRITE: &str = "SELECT host(inet_server_addr()) FROM pg_sleep(0.2) WHERE tx
 /// Longer than pgJDBC's `sslResponseTimeout` and `connectTimeout`.
 const OUTAGE: Duration = Duration::from_secs(12);
 
+/// Well above the time after which a direct connection gives up a silent host.
+const LONG_STATEMENT: Duration = Duration::from_secs(10);
+
 /// Puts the clients and the CA certificate on the client host, and starts `N` members with these further settings.
 fn start<const N: usize>(cluster: &Cluster, settings: &serde_json::Value) -> Result<[Node; N]> {
-    let (directory, lock) = drivers::install()?;
-    let mut copy = Command::new("cp");
-    copy.arg("-r").arg(directory).arg(cluster.client().home());
-    capture(copy)?;
-    drop(lock);
+    application::install(cluster)?;
     let nodes = cluster.nodes::<N>();
     let first = &nodes[0];
     deployment::init(first, &[])?.checked()?;
@@ -51,7 +54,7 @@ fn start<const N: usize>(cluster: &Cluster, settings: &serde_json::Value) -> Res
     first.configure(serde_json::json!({ "bootstrap": { "dcs": { "ttl": 30 } } }));
     first.start()?;
     first.wait_ok("/primary")?;
-    first.sql("CREATE ROLE app LOGIN PASSWORD 'app'")?;
+    application::create_schema(first)?;
     for node in &nodes[1..] {
         deployment::join(node, first, &[])?.checked()?;
         node.start()?;
@@ -89,12 +92,11 @@ fn spawn(cluster: &Cluster, driver: &str, variables: &str, mode: &str, query: &s
     let program = match driver {
         "libpq" => "sh client.sh".to_owned(),
         "node-postgres" => "node client.mjs".to_owned(),
-        "jdbc" => format!("java -XX:TieredStopAtLevel=1 -XX:-UsePerfData -cp {JDBC}:. Client"),
+        "jdbc" => format!("{JAVA} -cp {CLASS_PATH}:. Client"),
         _ => format!("PYTHONPATH=python {PYTHON} -u client.py {driver}"),
     };
-    let login = format!("PGHOST={} PGDATABASE=postgres PGUSER=app PGPASSWORD=app", CLIENT.address());
-    let command =
-        format!("env --chdir=drivers --unset=PGCONNECT_TIMEOUT {login} {variables} {program} {mode}");
+    let login = format!("{LOGIN} PGHOST={}", CLIENT.address());
+    let command = format!("env --chdir=drivers {login} {variables} {program} {mode}");
     cluster.client().spawn(&command.split_whitespace().chain([query]).collect::<Vec<_>>())
 }
 
@@ -176,6 +178,84 @@ fn hold_and_reconnect(cluster: &Cluster) -> Result<()> {
     cluster.wait_healthy()?;
     second.crash()?;
     wait_writing(&mut clients, &cluster.wait_primary()?, 3)
+}
+
+/// The host stays off, and sends no reset. Only retransmissions notice that while a request is unacknowledged, and only
+/// keepalives while a client waits for a result. pgJDBC gets `socketTimeout`, because sysctls would also help the other clients.
+fn power_loss(cluster: &Cluster) -> Result<()> {
+    let [first, ..] = start::<3>(cluster, &serde_json::json!({}))?;
+    let routes = [Route::proxy(cluster, &first)?, Route::direct(cluster, &first)?.with_socket_timeout()];
+    for query_seconds in [0.0, 1.0] {
+        println!("  each insert takes {query_seconds} s");
+        deployment::wait_voters(&cluster.wait_healthy()?, 3)?;
+        let applications = Application::start_all(cluster, Driver::value_variants(), &routes, query_seconds)?;
+        let old = cluster.wait_healthy()?;
+        old.host.others().into_iter().try_for_each(|host| cluster.node(host).wait_ok("/quorum"))?;
+        cluster.lab().set_rules(Rule::isolate(old.host))?;
+        old.crash()?;
+        for application in applications {
+            application.wait_moved_from(old.host)?;
+            let report = application.report(&cluster.wait_primary()?)?;
+            println!("    {}: {report}", application.name);
+            ensure!(report.lost == 0, "{}: {report}", application.name);
+        }
+        cluster.lab().set_rules(Vec::new())?;
+        old.start()?;
+    }
+    Ok(())
+}
+
+fn long_statements(cluster: &Cluster) -> Result<()> {
+    let [node] = start::<1>(cluster, &serde_json::json!({}))?;
+    let routes = [Route::proxy(cluster, &node)?, Route::direct(cluster, &node)?];
+    let applications =
+        Application::start_all(cluster, Driver::value_variants(), &routes, LONG_STATEMENT.as_secs_f64())?;
+    blocked_copies(cluster, &node, &routes)?;
+    for application in applications {
+        let report = application.report(&node)?;
+        ensure!(
+            report.failed + report.lost == 0,
+            "{}: {report}\n{}",
+            application.name,
+            application.messages()
+        );
+    }
+    Ok(())
+}
+
+/// A `COPY` waits for a table lock before the client sends data, but for a row lock while the data fills the TCP window.
+fn blocked_copies(cluster: &Cluster, node: &Node, [proxy, direct]: &[Route; 2]) -> Result<()> {
+    let unlimited = format!("{} tcp_user_timeout=0", direct.libpq);
+    let (table_lock, row_lock) = ("LOCK TABLE %", "INSERT INTO % VALUES (1)");
+    let copies = [
+        ("table_lock_direct", table_lock, &direct.libpq, true),
+        ("table_lock_proxy", table_lock, &proxy.libpq, true),
+        ("row_lock_direct", row_lock, &direct.libpq, false),
+        ("row_lock_no_timeout", row_lock, &unlimited, true),
+        ("row_lock_proxy", row_lock, &proxy.libpq, true),
+    ];
+    for (table, ..) in copies {
+        node.sql(&format!("CREATE UNLOGGED TABLE {table} (id int UNIQUE); GRANT ALL ON {table} TO app"))?;
+    }
+    let locks = copies.map(|(table, lock, ..)| lock.replace('%', table)).join(";");
+    let _holder = node.spawn_sql("postgres", &["BEGIN", &locks, "SELECT pg_sleep(600)"])?;
+    let holder = "FROM pg_stat_activity WHERE query = 'SELECT pg_sleep(600)'";
+    node.wait_sql(&format!("SELECT count(*) {holder}"), "1")?;
+    let jobs = copies.map(|(table, _, conninfo, _)| {
+        let script =
+            format!("seq -f %1000.0f 30000 | env {LOGIN} psql -Xw '{conninfo}' -c 'COPY {table} FROM STDIN'");
+        cluster.client().spawn(&["sh", "-c", &script])
+    });
+    node.wait_sql("SELECT count(*) FROM pg_locks WHERE NOT granted", &copies.len().to_string())?;
+    std::thread::sleep(2 * LONG_STATEMENT);
+    node.sql(&format!("SELECT pg_terminate_backend(pid) {holder}"))?;
+    for ((table, _, _, must_survive), job) in copies.into_iter().zip(jobs) {
+        let output = job?.wait(TIMEOUT)?;
+        println!("  {table}: {}", output.text.lines().next().unwrap_or_default());
+        // Whether `tcp_user_timeout` applies to a closed window depends on the kernel.
+        ensure!(output.success || !must_survive, "{table}: {}", output.text);
+    }
+    Ok(())
 }
 
 fn through_pgbouncer(cluster: &Cluster) -> Result<()> {

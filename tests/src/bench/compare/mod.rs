@@ -3,11 +3,13 @@
 //! | Module | Purpose |
 //! |---|---|
 //! | `outage`, `bare`, `rejoin`, `cpu` | One run of a row |
+//! | `clients` | The outages of real drivers and pools, as a separate command |
 //! | `stage` | The state of the cluster before a run |
 //! | `probe`, `timeline` | The client that measures outages, and the times of logged events |
 //! | `row`, `results`, `table`, `plot` | The results as JSON, Markdown and SVG |
 
 mod bare;
+pub mod clients;
 mod cpu;
 mod outage;
 mod plot;

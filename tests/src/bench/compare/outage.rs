@@ -80,7 +80,11 @@ pub fn measure(stage: &Stage, row: Row) -> Result<Sample> {
 }
 
 /// Returns the time of the fault, and the thread that waits for the response to a switchover request.
-fn inject(cluster: &Cluster, row: Row, primary: Host) -> Result<(Timestamp, Option<JoinHandle<Result<()>>>)> {
+pub fn inject(
+    cluster: &Cluster,
+    row: Row,
+    primary: Host,
+) -> Result<(Timestamp, Option<JoinHandle<Result<()>>>)> {
     match row {
         Row::NetsplitIdle | Row::NetsplitPgbench => {
             Ok((cluster.lab().set_rules(Rule::isolate(primary))?, None))

@@ -53,7 +53,8 @@ fn summary(results: &Results) -> String {
     text
 }
 
-fn cell(series: &Series) -> String {
+/// The median and the range of a series.
+pub fn cell(series: &Series) -> String {
     let (median, (min, max)) = (series.median().unwrap_or_default().value, series.range());
     let unit = if series.row == Row::Cpu { "%" } else { "s" };
     format!("{} {unit} ({} to {})", figure(median), figure(min), figure(max))

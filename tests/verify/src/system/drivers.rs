@@ -12,20 +12,23 @@ use super::paths;
 
 /// Debian's Python, which the user postgres can run.
 pub const PYTHON: &str = "/usr/bin/python3";
-/// Debian's pgJDBC.
-pub const JDBC: &str = "/usr/share/java/postgresql.jar";
+/// Debian's pgJDBC and HikariCP, with a logger that discards the pool's messages.
+pub const CLASS_PATH: &str = "/usr/share/java/postgresql.jar:/usr/share/java/HikariCP.jar:\
+                              /usr/share/java/slf4j-api.jar:/usr/share/java/slf4j-nop.jar";
 
 const DEBIAN: &[Requirement] = &[
     Requirement { package: "python3-pip", program: "/usr/bin/pip3" },
     Requirement { package: "npm", program: "npm" },
     Requirement { package: "default-jdk-headless", program: "javac" },
-    Requirement { package: "libpostgresql-jdbc-java", program: JDBC },
+    Requirement { package: "libpostgresql-jdbc-java", program: "/usr/share/java/postgresql.jar" },
+    Requirement { package: "libhikaricp-java", program: "/usr/share/java/HikariCP.jar" },
 ];
 /// psycopg's binary package has a libpq that encrypts cancel requests.
-const PYPI: &[&str] = &["psycopg[binary]==3.3.9", "asyncpg==0.32.0", "asyncpg-stubs==0.32.0"];
+const PYPI: &[&str] =
+    &["psycopg[binary]==3.3.9", "psycopg-pool==3.3.4", "asyncpg==0.32.0", "asyncpg-stubs==0.32.0"];
 const NPM: &[&str] = &["pg@8.23.1", "@types/pg@8.23.1", "@types/node@18"];
 
-/// Installs what is missing, and compiles the Java client with all warnings as errors. Returns the directory, and a lock
+/// Installs what is missing, and compiles the Java clients with all warnings as errors. Returns the directory, and a lock
 /// that keeps other processes from changing it.
 pub fn install() -> Result<(PathBuf, File)> {
     let directory = paths::target().join("drivers");
@@ -40,8 +43,9 @@ pub fn install() -> Result<(PathBuf, File)> {
         fs::copy(source.path(), directory.join(source.file_name()))?;
     }
     let mut javac = Command::new("javac");
-    javac.args(["-J-XX:TieredStopAtLevel=1", "-Xlint:all", "-Werror"]).arg(directory.join("Client.java"));
-    capture(javac).context("compile the JDBC client")?;
+    javac.args(["-J-XX:TieredStopAtLevel=1", "-Xlint:all", "-Werror", "-cp", CLASS_PATH]);
+    javac.args(["Client.java", "Pool.java"].map(|name| directory.join(name)));
+    capture(javac).context("compile the JDBC clients")?;
     paths::chown_to_target_owner(&directory);
     Ok((directory, lock))
 }
