@@ -1,17 +1,18 @@
 //! A real etcd cluster on loopback, whose members can be frozen and killed.
 
 use std::fs::{self, File};
-use std::net::TcpListener;
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command};
-use std::sync::atomic::{AtomicU16, AtomicU32, Ordering};
+use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
 use primacy_etcd::{Client, Config, Endpoint, Instant};
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, waitpid};
 
+use crate::ports::reserve_port;
+
 /// The time allowed for a cluster to start or elect a leader on a loaded machine.
-const STARTUP_TIMEOUT: Duration = Duration::from_secs(15);
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub struct Cluster {
     members: Vec<Member>,
@@ -31,6 +32,7 @@ pub struct Security {
 struct Member {
     process: Child,
     endpoint: Endpoint,
+    log: PathBuf,
 }
 
 impl Cluster {
@@ -42,9 +44,9 @@ impl Cluster {
     /// Like `start`, with TLS or authentication settings.
     pub async fn start_secured(security: Security, size: usize) -> Cluster {
         let directory = new_directory();
-        let ports: Vec<(u16, u16)> = (0..size).map(|_| (free_port(), free_port())).collect();
+        let ports: Vec<(u16, u16)> = (0..size).map(|_| (reserve_port(), reserve_port())).collect();
         let members = (0..size).map(|index| Member::start(index, &ports, &directory, &security)).collect();
-        let cluster = Cluster { members, directory, security };
+        let mut cluster = Cluster { members, directory, security };
         cluster.wait_until_writable().await;
         cluster
     }
@@ -108,15 +110,18 @@ impl Cluster {
         let directory = self.directory.join("replacement");
         fs::create_dir_all(&directory).expect("create a directory");
         // etcd derives a new cluster's ID from its peer addresses, so a new peer port gives a new ID.
-        self.members[member] = Member::start(0, &[(port, free_port())], &directory, &self.security);
+        self.members[member] = Member::start(0, &[(port, reserve_port())], &directory, &self.security);
         self.wait_until_writable().await;
     }
 
-    async fn wait_until_writable(&self) {
+    async fn wait_until_writable(&mut self) {
         let end = Instant::now() + STARTUP_TIMEOUT;
         for member in 0..self.members.len() {
             let client = self.client_of(&[member]);
             while let Err(error) = client.put("started", "", None, soon()).await {
+                if let Some(ended) = self.members.iter_mut().position(Member::has_ended) {
+                    panic!("etcd has ended:\n{}", self.log(ended));
+                }
                 assert!(Instant::now() < end, "etcd did not start: {error}\n{}", self.log(member));
                 tokio::time::sleep(Duration::from_millis(50)).await;
             }
@@ -124,7 +129,7 @@ impl Cluster {
     }
 
     fn log(&self, member: usize) -> String {
-        fs::read_to_string(self.directory.join(format!("{member}.log"))).unwrap_or_default()
+        fs::read_to_string(&self.members[member].log).unwrap_or_default()
     }
 }
 
@@ -142,7 +147,8 @@ impl Member {
         let client = format!("{scheme}://127.0.0.1:{}", ports[index].0);
         let peer = url(ports[index].1);
         let all = ports.iter().enumerate().map(|(i, (_, peer))| format!("m{i}={}", url(*peer)));
-        let log = File::create(directory.join(format!("{index}.log"))).expect("create a log");
+        let path = directory.join(format!("{index}.log"));
+        let log = File::create(&path).expect("create a log");
         let process = Command::new("etcd")
             .args(["--name", &format!("m{index}"), "--logger", "zap", "--log-outputs", "stderr"])
             .args(["--listen-client-urls", &client, "--advertise-client-urls", &client])
@@ -157,11 +163,15 @@ impl Member {
             .spawn()
             .expect("these tests need etcd in PATH: install the Debian package etcd-server");
         let endpoint = format!("127.0.0.1:{}", ports[index].0).parse().expect("an endpoint");
-        Member { process, endpoint }
+        Member { process, endpoint, log: path }
     }
 
     fn pid(&self) -> Pid {
         Pid::from_child(&self.process)
+    }
+
+    fn has_ended(&mut self) -> bool {
+        matches!(self.process.try_wait(), Ok(Some(_)))
     }
 
     fn end(&mut self) {
@@ -173,18 +183,6 @@ impl Member {
 /// The default deadline of one call.
 pub fn soon() -> Instant {
     Instant::now() + Duration::from_secs(5)
-}
-
-/// An unused port below the ephemeral range, so that no outgoing connection takes it.
-pub fn free_port() -> u16 {
-    static NEXT: AtomicU16 = AtomicU16::new(0);
-    let start = (std::process::id() % 600) as u16 * 20;
-    loop {
-        let port = 20_000 + (start + NEXT.fetch_add(1, Ordering::Relaxed)) % 12_000;
-        if TcpListener::bind(("127.0.0.1", port)).is_ok() {
-            return port;
-        }
-    }
 }
 
 pub fn new_directory() -> PathBuf {

@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use primacy_etcd::{Cause, Client, Config, Error, Instant, Loss, Notice};
 
-use crate::cluster::{Cluster, free_port, soon};
+use crate::cluster::{Cluster, soon};
+use crate::ports::reserve_port;
 
 #[tokio::test]
 async fn frozen_member_yields_unknown_outcome_and_ends_watches() {
@@ -115,7 +116,7 @@ async fn a_read_gets_past_a_frozen_leader() {
 #[tokio::test]
 async fn a_refused_connection_is_surely_not_sent_and_the_next_member_takes_over() {
     let cluster = Cluster::start(1).await;
-    let closed = format!("127.0.0.1:{}", free_port());
+    let closed = format!("127.0.0.1:{}", reserve_port());
     let endpoints = [closed.clone(), cluster.endpoint(0).to_string()];
     let client = Client::new(Config::new(endpoints)).expect("a client");
 

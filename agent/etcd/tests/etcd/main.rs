@@ -5,6 +5,8 @@ mod failures;
 mod foreign_clusters;
 mod late_responses;
 mod leases;
+#[path = "../../../testing/ports.rs"]
+mod ports;
 mod security;
 mod transactions;
 mod unresponsive;

@@ -1,6 +1,10 @@
 //! Helpers for the tests against a real PostgreSQL. PostgreSQL refuses to run as root, so a test that is
 //! started as root runs itself again as the user `postgres`.
 
+#[path = "../../../testing/ports.rs"]
+mod ports;
+
+use ports::reserve_port;
 use primacy_guard::kill::Instance;
 use primacy_guard::proc::Proc;
 use primacy_postgres::{
@@ -118,11 +122,6 @@ impl Runner for DirectRunner {
     }
 }
 
-/// An unused port. Fixed ports would collide with concurrent test runs.
-pub fn free_port() -> u16 {
-    TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap().port()
-}
-
 pub struct Node {
     pub postgres: Postgres,
     pub runner: DirectRunner,
@@ -145,7 +144,7 @@ impl Node {
         fs::create_dir_all(root.join("run")).unwrap();
         let user = |name: &str| User { name: name.into(), password: Some(SECRET.into()), ..User::default() };
         let data_dir = root.join("data");
-        let port = free_port();
+        let port = reserve_port();
         let postgres = Postgres::new(Settings {
             name: name.into(),
             scope: "test".into(),

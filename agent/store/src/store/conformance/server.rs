@@ -5,9 +5,9 @@ use crate::config::Settings;
 use crate::store::StoreClient;
 use crate::store::backend::Backend as _;
 use crate::store::document::Native as _;
+use crate::store::testing::reserve_port;
 use primacy_verify::system::paths;
 use primacy_verify::system::stores::{Server, Store};
-use std::net::TcpListener;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 use tempfile::TempDir;
@@ -38,8 +38,7 @@ impl TestServer {
             .expect("no installation has failed")
             .expect("the server");
         let directory = TempDir::new().expect("a directory");
-        let listeners = [(); 4].map(|()| TcpListener::bind("127.0.0.1:0").expect("a free port"));
-        let ports = listeners.map(|listener| listener.local_addr().expect("an address").port());
+        let ports = [(); 4].map(|()| reserve_port());
         let files = Server {
             directory: directory.path().to_owned(),
             addresses: vec!["127.0.0.1".to_owned()],
@@ -85,6 +84,9 @@ impl TestServer {
         let (client, deadline) = (self.client(keys), Instant::now() + TIMEOUT * 3);
         while let Err(error) = client.get_all(Duration::from_secs(1)).await {
             let log = || std::fs::read_to_string(self.files.directory.join("log")).unwrap_or_default();
+            if let Some(Ok(Some(status))) = self.process.as_mut().map(Child::try_wait) {
+                panic!("the server has ended with {status}:\n{}", log());
+            }
             assert!(Instant::now() < deadline, "{error}\n{}", log());
             tokio::time::sleep(Duration::from_millis(100)).await;
         }

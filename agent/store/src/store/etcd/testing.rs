@@ -1,21 +1,30 @@
 //! A real single-member etcd for the tests of this crate and of those above it.
 
+#[path = "../../../../testing/ports.rs"]
+mod ports;
+
+pub(in crate::store) use ports::reserve_port;
+
 use super::client::{ATTEMPT_TIMEOUT, EtcdClient};
 use crate::store::StoreClient;
 use crate::store::paths::Paths;
 use primacy_etcd::{Client, Config, Instant, Keys};
-use std::net::{SocketAddr, TcpListener};
-use std::path::PathBuf;
-use std::process::{Child, Command, Stdio};
+use std::fs::{self, File};
+use std::net::SocketAddr;
+use std::process::{Child, Command};
 use std::time::Duration;
+use tempfile::TempDir;
 
 /// The prefix of the test cluster's keys.
 const PREFIX: &str = "/s/c/";
 
+/// The time allowed for a start on a loaded machine.
+const STARTUP_TIMEOUT: Duration = Duration::from_secs(60);
+
 /// An etcd process on a free loopback port. Dropping it stops the process and deletes its data.
 pub struct TestStore {
     child: Child,
-    pub(super) dir: PathBuf,
+    pub(super) dir: TempDir,
     pub(super) address: SocketAddr,
 }
 
@@ -26,24 +35,30 @@ impl TestStore {
     }
 
     pub(super) async fn start_with(options: &[&str]) -> TestStore {
-        let (address, peer) = (free_address(), free_address());
-        let dir =
-            std::env::temp_dir().join(format!("primacy-store-{}-{}", std::process::id(), address.port()));
+        let [address, peer] = [(); 2].map(|()| SocketAddr::from(([127, 0, 0, 1], reserve_port())));
+        let dir = TempDir::with_prefix("primacy-store-").expect("a directory");
+        let log = File::create(dir.path().join("log")).expect("a log");
         let (client_url, peer_url) = (format!("http://{address}"), format!("http://{peer}"));
         let child = Command::new("etcd")
             .args(["--name", "one", "--data-dir"])
-            .arg(&dir)
+            .arg(dir.path().join("data"))
             .args(["--listen-client-urls", &client_url, "--advertise-client-urls", &client_url])
             .args(["--listen-peer-urls", &peer_url, "--initial-advertise-peer-urls", &peer_url])
             .args(["--initial-cluster", &format!("one={peer_url}"), "--unsafe-no-fsync"])
             .args(options)
-            .stdout(Stdio::null())
-            .stderr(Stdio::null())
+            .stdout(log.try_clone().expect("the log"))
+            .stderr(log)
             .spawn()
             .expect("etcd starts");
-        let store = TestStore { child, dir, address };
-        let deadline = Instant::now() + Duration::from_secs(10);
-        store.raw().read(Keys::one("x"), deadline).await.expect("etcd answers");
+        let mut store = TestStore { child, dir, address };
+        let (client, deadline) = (store.raw(), Instant::now() + STARTUP_TIMEOUT);
+        while let Err(error) = client.read(Keys::one("x"), Instant::now() + Duration::from_secs(1)).await {
+            let log = || fs::read_to_string(store.dir.path().join("log")).unwrap_or_default();
+            if let Ok(Some(status)) = store.child.try_wait() {
+                panic!("etcd has ended with {status}:\n{}", log());
+            }
+            assert!(Instant::now() < deadline, "etcd does not answer: {error}\n{}", log());
+        }
         store
     }
 
@@ -65,7 +80,6 @@ impl Drop for TestStore {
     fn drop(&mut self) {
         let _ = self.child.kill();
         let _ = self.child.wait();
-        let _ = std::fs::remove_dir_all(&self.dir);
     }
 }
 
@@ -82,6 +96,19 @@ pub(super) fn client_with(config: Config) -> EtcdClient {
     EtcdClient { etcd, paths: Paths { prefix: PREFIX.to_owned() } }
 }
 
-fn free_address() -> SocketAddr {
-    TcpListener::bind("127.0.0.1:0").and_then(|listener| listener.local_addr()).expect("a free port")
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::collections::BTreeSet;
+
+    #[tokio::test]
+    #[should_panic(expected = "no-such-option")]
+    async fn a_failed_start_shows_the_output_of_etcd() {
+        TestStore::start_with(&["--no-such-option"]).await;
+    }
+
+    #[test]
+    fn a_port_without_a_server_stays_reserved() {
+        assert_eq!((0..20).map(|_| reserve_port()).collect::<BTreeSet<_>>().len(), 20);
+    }
 }

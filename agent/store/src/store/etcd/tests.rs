@@ -570,7 +570,7 @@ async fn warns_of_large_database() {
 #[tokio::test]
 async fn saves_cluster_id() {
     let etcd = TestStore::start().await;
-    let run_dir = etcd.dir.join("run");
+    let run_dir = etcd.dir.path().join("run");
     std::fs::create_dir_all(&run_dir).expect("a directory");
     assert_eq!(maintenance::saved_cluster_id(&run_dir), None);
     let cluster = etcd.raw().cluster(Instant::now() + TIMEOUT).await.expect("an id");
