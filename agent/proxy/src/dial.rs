@@ -73,7 +73,7 @@ pub async fn establish(
             Choice::Hold => false,
             Choice::RetryLater => true,
             Choice::Server(assignment) => {
-                let server = &assignment.0;
+                let server = &assignment.server;
                 match attempt(port, server, client, limits).await {
                     Ok(None) => return Ok(None),
                     Ok(Some((stream, answer))) => {

@@ -138,12 +138,21 @@ impl Port {
         }
         let interval = if all_failing { RETRY_INTERVAL } else { RECHECK_INTERVAL };
         let chosen = targets.into_iter().find(|server| server.claim_attempt(interval));
-        chosen.map_or(Choice::RetryLater, |server| Choice::Server(Assignment::new(server, sticky)))
+        chosen.map_or(Choice::RetryLater, |server| {
+            Choice::Server(Assignment::new(server, client, sticky.is_some()))
+        })
     }
 
     /// Returns whether `server` may receive new connections now.
     pub fn is_target(&self, server: &Arc<Server>) -> bool {
         lock(&self.table).targets().iter().any(|target| Arc::ptr_eq(target, server))
+    }
+
+    /// Returns whether `server` may receive cancel requests now.
+    pub fn may_cancel(&self, server: &Server) -> bool {
+        let table = lock(&self.table);
+        let primary = table.route.primary.as_ref().filter(|(backend, _)| *backend == server.backend);
+        !server.is_cut() && primary.is_none_or(|(_, until)| boottime() < *until)
     }
 
     /// Returns whether a target other than `server` works, as far as is known.

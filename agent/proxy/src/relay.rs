@@ -3,7 +3,7 @@
 //! Data passes through one buffer per thread. A session allocates memory only for bytes that the receiver's socket
 //! did not take, and reads no more from the sender until they are written.
 
-use crate::server::Assignment;
+use crate::server::Session;
 use crate::socket;
 use std::cell::RefCell;
 use std::future::poll_fn;
@@ -127,16 +127,13 @@ impl Relay {
     }
 
     /// Runs the session to its end, and returns whether it was cut.
-    pub async fn run(&mut self, assignment: &Assignment) -> bool {
-        let server = &assignment.0;
+    pub async fn run(&mut self, session: &Session) -> bool {
         // A task's waker never changes, so one registration is enough, and each poll only reads a flag.
-        let mut on_cut = pin!(server.on_cut.notified());
+        let mut on_cut = pin!(session.on_cut.notified());
         let _ = poll_fn(|cx| Poll::Ready(on_cut.as_mut().poll(cx))).await;
         loop {
-            match poll_fn(
-                |cx| if server.is_cut() { Poll::Ready(Step::Cut) } else { self.poll(cx, assignment) },
-            )
-            .await
+            match poll_fn(|cx| if session.is_cut() { Poll::Ready(Step::Cut) } else { self.poll(cx, session) })
+                .await
             {
                 Step::Yield => tokio::task::yield_now().await,
                 Step::Closed => return false,
@@ -149,14 +146,14 @@ impl Relay {
         }
     }
 
-    fn poll(&mut self, cx: &mut Context, assignment: &Assignment) -> Poll<Step> {
+    fn poll(&mut self, cx: &mut Context, session: &Session) -> Poll<Step> {
         let Self { client, server, upstream, downstream, .. } = self;
         let server_had_ended = downstream.ended;
         let busy = BUFFER.with_borrow_mut(|buffer| {
             let up = !upstream.ended
-                && upstream.poll(cx, client, server, buffer, || assignment.note_traffic(true)).is_ready();
+                && upstream.poll(cx, client, server, buffer, || session.note_traffic(true)).is_ready();
             let down = !downstream.ended
-                && downstream.poll(cx, server, client, buffer, || assignment.note_traffic(false)).is_ready();
+                && downstream.poll(cx, server, client, buffer, || session.note_traffic(false)).is_ready();
             up && !upstream.ended || down && !downstream.ended
         });
         if upstream.reset || downstream.discarding || upstream.ended && downstream.ended {

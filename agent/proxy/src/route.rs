@@ -26,7 +26,8 @@ impl Backend {
 
 /// Where the connections of one port go.
 ///
-/// Sessions on a server that is in neither `backends` nor `keep` are cut. Cancel requests go to both lists.
+/// Sessions on a server that is in neither `backends` nor `keep` are cut. Cancel requests go to both lists, subject to
+/// `primary`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Route {
@@ -36,6 +37,9 @@ pub struct Route {
     pub keep: Vec<Backend>,
     /// The [`boottime`] from which new connections are held. Established sessions continue.
     pub valid_until: Option<Duration>,
+    /// The server that may be writable, and the [`boottime`] until which it is confirmed. From then on it gets no cancel
+    /// request, and the sessions that a request may be meant for are cut instead.
+    pub primary: Option<(Backend, Duration)>,
     /// Whether a connection that finds no server is refused at once instead of held.
     pub refuse: bool,
     /// Why `backends` is empty or has expired. Refused clients see this text, before authentication.

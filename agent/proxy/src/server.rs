@@ -22,20 +22,44 @@ const CONCURRENT_CANCELS: usize = 8;
 /// A server's failures are logged at most this often, because a client's packet can cause them.
 const WARNING_INTERVAL: Duration = Duration::from_secs(10);
 
-/// The [`boottime`], in microseconds, at which a session sent bytes that the server has not answered; [`NO_REQUEST`] otherwise.
-type Request = AtomicU64;
 const NO_REQUEST: u64 = u64::MAX;
+
+/// The part of a session that other connections can see.
+pub struct Session {
+    /// The [`boottime`], in microseconds, at which the client sent bytes that the server has not answered; [`NO_REQUEST`] otherwise.
+    request: AtomicU64,
+    /// Whether further encrypted connections of its client should go to the same server.
+    is_sticky: bool,
+    cut: AtomicBool,
+    /// Wakes the session when it is cut.
+    pub on_cut: Notify,
+}
+
+impl Session {
+    fn cut(&self) {
+        self.cut.store(true, Ordering::SeqCst);
+        self.on_cut.notify_waiters();
+    }
+
+    pub fn is_cut(&self) -> bool {
+        self.cut.load(Ordering::SeqCst)
+    }
+
+    /// Records that the client has sent bytes, or that the server has.
+    pub fn note_traffic(&self, is_request: bool) {
+        let request = if is_request { boottime().as_micros() as u64 } else { NO_REQUEST };
+        self.request.store(request, Ordering::Relaxed);
+    }
+}
 
 /// A backend, from the first route that names it until the first route that does not.
 pub struct Server {
     pub backend: Backend,
     pub cancel_permits: Semaphore,
-    /// Wakes the sessions when they are cut.
-    pub on_cut: Notify,
     cut: AtomicBool,
     sessions: AtomicUsize,
-    /// The encrypted sessions of each client address that has any.
-    encrypted: Mutex<BTreeMap<IpAddr, Vec<Arc<Request>>>>,
+    /// The sessions of each client address that has any.
+    clients: Mutex<BTreeMap<IpAddr, Vec<Arc<Session>>>>,
     /// The time of the last attempt, if the server has not answered since it last failed.
     failing: Mutex<Option<Instant>>,
     /// When a failure was last logged, and whether its end has yet to be.
@@ -49,10 +73,9 @@ impl Server {
         Arc::new(Self {
             backend,
             cancel_permits: Semaphore::new(CONCURRENT_CANCELS),
-            on_cut: Notify::new(),
             cut: AtomicBool::new(false),
             sessions: AtomicUsize::new(0),
-            encrypted: Mutex::default(),
+            clients: Mutex::default(),
             failing: Mutex::new(None),
             warned: Mutex::default(),
             addresses: Mutex::new((Vec::new(), Instant::now())),
@@ -62,7 +85,19 @@ impl Server {
     /// Ends all sessions on this server.
     pub fn cut(&self) {
         self.cut.store(true, Ordering::SeqCst);
-        self.on_cut.notify_waiters();
+        lock(&self.clients).values().flatten().for_each(|session| session.cut());
+    }
+
+    /// Ends the sessions of `client` that have been waiting for an answer since the [`boottime`] `since`. Returns their number.
+    pub fn cut_waiting(&self, client: IpAddr, since: Duration) -> usize {
+        let mut count = 0;
+        for session in lock(&self.clients).get(&client).into_iter().flatten() {
+            if session.request.load(Ordering::Relaxed) <= since.as_micros() as u64 && !session.is_cut() {
+                session.cut();
+                count += 1;
+            }
+        }
+        count
     }
 
     pub fn is_cut(&self) -> bool {
@@ -76,10 +111,10 @@ impl Server {
     /// Orders the servers for an encrypted connection of `client`, which may be a cancel request. First is the one with its
     /// oldest unanswered request, whose timeout expires first, and then the one with most of its encrypted sessions.
     pub fn affinity(&self, client: IpAddr) -> (u64, Reverse<usize>) {
-        let clients = lock(&self.encrypted);
-        let sessions = clients.get(&client).map_or(&[][..], Vec::as_slice);
-        let oldest = sessions.iter().map(|request| request.load(Ordering::Relaxed)).min();
-        (oldest.unwrap_or(NO_REQUEST), Reverse(sessions.len()))
+        let clients = lock(&self.clients);
+        let sessions = clients.get(&client).into_iter().flatten().filter(|session| session.is_sticky);
+        let oldest = sessions.clone().map(|session| session.request.load(Ordering::Relaxed)).min();
+        (oldest.unwrap_or(NO_REQUEST), Reverse(sessions.count()))
     }
 
     /// Returns whether to log the outcome of an attempt.
@@ -176,41 +211,32 @@ async fn connect(address: SocketAddr, limits: &Limits) -> io::Result<TcpStream> 
 }
 
 /// Counts one session on a server until it is dropped.
-pub struct Assignment(pub Arc<Server>, Option<(IpAddr, Arc<Request>)>);
+pub struct Assignment {
+    pub server: Arc<Server>,
+    pub session: Arc<Session>,
+    client: IpAddr,
+}
 
 impl Assignment {
-    /// `encrypted` is the client's address if the session is expected to be encrypted.
-    pub fn new(server: &Arc<Server>, encrypted: Option<IpAddr>) -> Self {
+    /// The caller must hold the port's route, so that the server is not cut meanwhile.
+    pub fn new(server: &Arc<Server>, client: IpAddr, is_sticky: bool) -> Self {
         server.sessions.fetch_add(1, Ordering::Relaxed);
-        let encrypted = encrypted.map(|client| (client, Arc::new(Request::new(NO_REQUEST))));
-        if let Some((client, request)) = &encrypted {
-            lock(&server.encrypted).entry(*client).or_default().push(request.clone());
-        }
-        Self(server.clone(), encrypted)
-    }
-
-    /// Records that the client has sent bytes, or that the server has.
-    pub fn note_traffic(&self, is_request: bool) {
-        if let Some((_, request)) = &self.1 {
-            request.store(
-                if is_request { boottime().as_micros() as u64 } else { NO_REQUEST },
-                Ordering::Relaxed,
-            );
-        }
+        let (cut, on_cut) = Default::default();
+        let session = Arc::new(Session { request: NO_REQUEST.into(), is_sticky, cut, on_cut });
+        lock(&server.clients).entry(client).or_default().push(session.clone());
+        Self { server: server.clone(), session, client }
     }
 }
 
 impl Drop for Assignment {
     fn drop(&mut self) {
-        if let Some((client, request)) = &self.1
-            && let Entry::Occupied(mut sessions) = lock(&self.0.encrypted).entry(*client)
-        {
-            sessions.get_mut().retain(|other| !Arc::ptr_eq(other, request));
+        if let Entry::Occupied(mut sessions) = lock(&self.server.clients).entry(self.client) {
+            sessions.get_mut().retain(|other| !Arc::ptr_eq(other, &self.session));
             if sessions.get().is_empty() {
                 sessions.remove();
             }
         }
-        self.0.sessions.fetch_sub(1, Ordering::Relaxed);
+        self.server.sessions.fetch_sub(1, Ordering::Relaxed);
     }
 }
 

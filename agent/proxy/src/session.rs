@@ -32,13 +32,13 @@ pub async fn serve(
     let Some((mut relay, assignment, _slot)) = Box::pin(start(&port, stream, address, arrival)).await else {
         return;
     };
-    if relay.run(&assignment).await {
+    if relay.run(&assignment.session).await {
         port.count(|stats| stats.cut_total += 1);
     }
 }
 
 async fn start(
-    port: &Port,
+    port: &Arc<Port>,
     stream: TcpStream,
     address: SocketAddr,
     (newcomer, evicted): (Newcomer, oneshot::Receiver<()>),
@@ -58,16 +58,16 @@ async fn start(
         Ok(Some(Established { assignment, stream, answer })) => {
             return Some((Relay::new(client.into_parts(), (stream, answer)), assignment, slot));
         }
-        Ok(None) => cancel::forward(port, client.packet()).await,
+        Ok(None) => cancel::forward(port, &client).await,
         Err(stop) => turn_away(port, &mut client, &limits, stop).await,
     }
     None
 }
 
 /// Reads the first packet and takes a session slot. Returns `None` if the connection has been dealt with.
-async fn admit(port: &Port, client: &mut Client, limits: &Limits) -> Option<Slot> {
+async fn admit(port: &Arc<Port>, client: &mut Client, limits: &Limits) -> Option<Slot> {
     match client.read_packet(limits.startup_timeout).await {
-        Ok(Kind::Cancel) => cancel::forward(port, client.packet()).await,
+        Ok(Kind::Cancel) => cancel::forward(port, client).await,
         Ok(_) => match timeout(SLOT_WAIT, port.admission.session()).await {
             Ok(slot) => return Some(slot),
             Err(_) => turn_away(port, client, limits, Stop::Full).await,
@@ -78,13 +78,13 @@ async fn admit(port: &Port, client: &mut Client, limits: &Limits) -> Option<Slot
 }
 
 /// Refuses a client, unless declining encryption reveals that it only wants to cancel a query.
-async fn turn_away(port: &Port, client: &mut Client, limits: &Limits, stop: Stop) {
+async fn turn_away(port: &Arc<Port>, client: &mut Client, limits: &Limits, stop: Stop) {
     if !matches!(stop, Stop::Closed) {
         // A client that requires encryption leaves here, and is counted as refused all the same.
         let _ = client.decline_encryption(limits.startup_timeout).await;
     }
     if client.kind == Some(Kind::Cancel) {
-        cancel::forward(port, client.packet()).await;
+        cancel::forward(port, client).await;
     } else {
         client.refuse(port, stop).await;
     }

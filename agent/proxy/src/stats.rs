@@ -25,10 +25,10 @@ pub struct Stats {
     pub refused_unavailable_total: u64,
     /// Connections closed because their startup packet was invalid or late.
     pub invalid_total: u64,
-    /// Sessions cut by a route change or at the end of a drain.
+    /// Sessions cut by a route change, in place of a cancel request, or at the end of a drain.
     pub cut_total: u64,
     /// Failed attempts to connect to a server.
     pub connect_failures_total: u64,
-    /// Cancel requests forwarded, not counting encrypted ones.
+    /// Cancel requests received, not counting encrypted ones.
     pub cancel_requests_total: u64,
 }

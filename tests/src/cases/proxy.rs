@@ -12,6 +12,7 @@ pub const CASES: &[Case] = &[
     Case::full("proxy-role-changes", role_changes_refuse_no_connection),
     Case::full("proxy-steady", heartbeats_renew_the_route),
     Case::full("proxy-deposed", sessions_on_a_deposed_primary_are_cut),
+    Case::full("proxy-cancelled-commit", cancelled_commit_does_not_succeed),
     Case::full("proxy-outages", outages_of_etcd_and_agent_cut_nothing),
     Case::full("proxy-read-only", read_only_port),
     Case::full("proxy-embedded", embedded),
@@ -140,6 +141,38 @@ fn drop_between(one: Host, other: Host, ports: &[u16]) -> [Rule; 2] {
 fn wait_successor(old: &Node, nodes: &[Node]) -> Result<Node> {
     let find = || Ok(nodes.iter().find(|node| *node != old && node.is_ok("/primary")).cloned());
     wait_for("another primary", TIMEOUT, find)
+}
+
+/// The proxy is cut off together with the primary, which runs for most of the long `ttl` after it has been replaced.
+fn cancelled_commit_does_not_succeed(cluster: &Cluster) -> Result<()> {
+    cluster.mode("quorum");
+    cluster.dcs(json!({ "ttl": 60 }));
+    let [old, standby] = cluster.start()?;
+    cluster.wait_electable(&[&standby])?;
+    old.sql("CREATE TABLE orders (id int)")?;
+    let file = json!({ "scope": "lab", "proxy": section() });
+    std::fs::write(old.home().join("proxy.yml"), file.to_string())?;
+    let member = format!("{}:8008", old.host.address());
+    let job = old.spawn(&[&old.program(), "proxy", "proxy.yml", "--member", &member])?;
+    let proxy = ProxyHost { shell: Shell::new(&cluster.lab().name, old.host), job: Some(job) };
+    proxy.wait_targets(READ_WRITE, &[&old])?;
+    let script = r#"echo $$ > psql.pid; exec psql -Xw -d "$0" -c '\! touch connected; until test -e cut; do sleep 0.1; done' -c "$1""#;
+    let client = old.spawn(&["sh", "-c", script, &conninfo(READ_WRITE), "INSERT INTO orders VALUES (1)"])?;
+    wait_until("the client has connected", TIMEOUT, || Ok(old.home().join("connected").exists()))?;
+
+    cluster.lab().set_rules(Rule::isolate(old.host))?;
+    old.sh("touch cut")?;
+    old.wait_sql(
+        "SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'SyncRep' AND query ~ 'orders'",
+        "1",
+    )?;
+    wait_until("the confirmation ends", TIMEOUT, || {
+        Ok(proxy.metric("route_available", "read_write")? == 0.0)
+    })?;
+    old.sh("kill -INT $(cat psql.pid)")?;
+    let output = client.wait(TIMEOUT)?;
+    ensure!(!output.success && !output.text.contains("INSERT 0 1"), "{}", output.text);
+    proxy.wait_log("instead of forwarding its cancel request")
 }
 
 /// The route to an idle primary never lapses. With this `ttl`, a proxy that misses heartbeats loses it every 6 s.

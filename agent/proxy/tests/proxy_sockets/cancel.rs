@@ -64,3 +64,46 @@ fn sessions_and_requests_come_from_the_source_address() {
     let _client = rig.client(&cancel_request(4));
     assert_eq!(server.accept(&cancel_request(4)).0.peer_addr().unwrap().ip(), source);
 }
+
+/// Keeps the sessions on `primary`, whose confirmation lasts for `time`, and on `others`.
+fn confirm(rig: &Rig, primary: &Fake, time: Duration, others: &[&Fake]) {
+    let mut route = route(&[], &[&[primary], others].concat());
+    route.primary = Some((primary.backend.clone(), primacy_proxy::boottime() + time));
+    rig.proxy.publish(0, route);
+}
+
+#[test]
+fn an_unconfirmed_primary_loses_the_waiting_session_instead() {
+    let rig = Rig::with(|limits| limits.connect_timeout = Duration::from_secs(2));
+    let (primary, standby, request) = (Fake::new("a"), Fake::new("b"), cancel_request(4));
+    rig.route(&[&primary]);
+    let (mut idle, (mut client, mut backend)) = (rig.session(&primary), rig.session(&primary));
+    round_trip(&mut idle);
+    client.tell(&mut backend, b"commit");
+    confirm(&rig, &primary, Duration::ZERO, &[&standby]);
+    let mut canceller = rig.client(&request);
+    standby.accept(&request);
+    assert_eq!(canceller.rest(), b"");
+    assert!(primary.try_accept().is_none());
+    assert_eq!(client.rest(), b"");
+    round_trip(&mut idle);
+}
+
+#[test]
+fn a_request_waits_for_a_late_confirmation_or_a_failover() {
+    let (rig, primary, request) = (Rig::new(), Fake::new("a"), cancel_request(4));
+    for is_confirmed in [true, false] {
+        confirm(&rig, &primary, Duration::ZERO, &[]);
+        let mut canceller = rig.client(&request);
+        canceller.expect_silence();
+        assert!(primary.try_accept().is_none());
+        if is_confirmed {
+            confirm(&rig, &primary, NEVER, &[]);
+            primary.accept(&request);
+        } else {
+            rig.route(&[]);
+        }
+        assert_eq!(canceller.rest(), b"");
+        assert!(primary.try_accept().is_none());
+    }
+}

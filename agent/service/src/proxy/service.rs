@@ -159,6 +159,9 @@ fn route(port: Port, destinations: &Destinations) -> Route {
     let mut route = Route::to(servers.open.iter().map(Server::backend).collect());
     route.keep = servers.keep.iter().filter(|it| !servers.open.contains(it)).map(Server::backend).collect();
     route.valid_until = Some(Duration::from_micros(servers.until.0));
+    // The read-only port can have sessions on the primary too.
+    let Servers { keep, until, .. } = &destinations.read_write;
+    route.primary = keep.first().map(|primary| (primary.backend(), Duration::from_micros(until.0)));
     route.reason = match port {
         _ if !destinations.agents_reachable.values().any(|reachable| *reachable) => {
             "no agent is reachable; see the proxy's log"
