@@ -55,6 +55,11 @@ pub enum Command {
     },
     /// Route clients to the primary and the standbys, and hold new connections during a failover
     Proxy(super::proxy::ProxyArgs),
+    /// Configure and start the proxy on an application's host, and print its connection strings
+    ///
+    /// `primacy init`, `primacy join` and `primacy dsn --for proxy` print the complete command. This host receives nothing
+    /// secret, and needs neither PostgreSQL nor etcd.
+    SetupProxy(super::setup_proxy::SetupProxyArgs),
     /// Check a configuration and its requirements on this host, without changing anything
     Validate {
         /// Configuration file or directory [default: PRIMACY_* and PATRONI_* environment variables, then
@@ -75,8 +80,14 @@ pub enum Command {
     Topology(ListArgs),
     /// Check the hosts, the cluster and the store, and give a remedy for each finding
     Doctor(DoctorArgs),
-    /// Print the connection string of the primary or of another member
-    Dsn(DsnArgs),
+    /// Print the connection string of one member, or with --for the one that applications should use
+    Dsn {
+        #[command(flatten)]
+        to: DsnArgs,
+        /// Name all members, with the options that find the primary and notice a lost host
+        #[arg(long = "for", conflicts_with_all = ["role", "member"])]
+        client: Option<Client>,
+    },
     /// Run SQL with psql on the primary or on another member
     Query(QueryArgs),
     /// Show past failovers and switchovers, and any transactions that they discarded
@@ -357,6 +368,19 @@ pub struct DsnArgs {
     pub member: Option<String>,
     #[command(flatten)]
     pub fallback: Fallback,
+}
+
+/// The program for which `dsn` describes the cluster.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
+pub enum Client {
+    /// Keywords and values for libpq, as in psql and psycopg
+    Libpq,
+    /// A URI for libpq
+    Uri,
+    /// A URL for pgJDBC
+    Jdbc,
+    /// The command that sets up the proxy on an application's host
+    Proxy,
 }
 
 /// The arguments of `query`.

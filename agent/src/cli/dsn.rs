@@ -1,15 +1,31 @@
-//! `primacy dsn`: prints a member's connection string.
+//! `primacy dsn`: prints the connection string of a member or of the whole cluster.
 
-use super::args::{DsnArgs, Role};
+use super::args::{Client, DsnArgs, Role};
 use super::cluster::{has_role, no_matching_member, settings};
+use super::connecting::Routes;
 use super::failure::Failure;
 use super::survey;
-use super::terminal::print_line;
+use super::terminal::{notify, print_line};
 use crate::config::{STORE, Settings};
 use crate::store::snapshot::Snapshot;
+use std::io::IsTerminal as _;
 
-pub async fn run(args: &DsnArgs) -> Result<(), Failure> {
-    print_line(&find(&settings(&args.cluster)?, args).await?)
+pub async fn run(args: &DsnArgs, client: Option<Client>) -> Result<(), Failure> {
+    let settings = settings(&args.cluster)?;
+    let Some(client) = client else { return print_line(&find(&settings, args).await?) };
+    let routes = Routes::new(&settings, &survey::read(&settings, &args.fallback.agents).await?.snapshot);
+    print_line(&match client {
+        Client::Libpq => routes.direct()?.libpq(),
+        Client::Uri => routes.direct()?.uri(),
+        Client::Jdbc => routes.direct()?.jdbc(),
+        Client::Proxy => routes.proxy_command()?,
+    })?;
+    if client == Client::Jdbc && std::io::stdout().is_terminal() {
+        notify(
+            "pgJDBC needs the proxy or further settings to notice a lost host quickly; see docs/operations/connecting.md",
+        );
+    }
+    Ok(())
 }
 
 /// The connection string of the member that `args` select.

@@ -1,5 +1,6 @@
 //! `primacy init`: creates a cluster with this host as its first member.
 
+use super::connecting::Routes;
 use super::failure::Failure;
 use super::provision::{Format, Invitation, Provisioned, StartArgs, duration, read_secret};
 use super::terminal::print;
@@ -8,6 +9,7 @@ use crate::host::account::Account;
 use crate::pki::Token;
 use crate::setup::Options;
 use crate::setup::init::{self, NewCluster};
+use crate::store::snapshot::Snapshot;
 use jiff::Timestamp;
 use serde_json::json;
 use std::path::PathBuf;
@@ -57,7 +59,8 @@ pub async fn run(args: &InitArgs) -> Result<(), Failure> {
     let invitation = Invitation { token, members: vec![installed.settings.rest.connect.clone()] };
     print(&match args.start.output {
         Format::Pretty => {
-            [provisioned.summary(), provisioned.connection_help(), invitation.text()].join("\n\n")
+            let routes = Routes::new(&installed.settings, &Snapshot::default()).help().unwrap_or_default();
+            [provisioned.summary(), provisioned.connection_help(), routes, invitation.text()].join("\n\n")
         }
         Format::Json => {
             let objects = [provisioned.json(), invitation.json()].map(|value| value.as_object().cloned());

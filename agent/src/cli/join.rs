@@ -1,14 +1,14 @@
 //! `primacy join`: adds this host to a cluster that `primacy init` has created.
 
+use super::connecting::Routes;
 use super::failure::Failure;
-use super::provision::{Format, Provisioned, StartArgs, ask_token, read_secret};
+use super::provision::{Format, Provisioned, StartArgs, ask_token, endpoint, read_secret};
 use super::terminal::print;
 use crate::config::{Endpoint, Settings};
 use crate::host::account::Account;
 use crate::pki::Token;
 use crate::setup::Options;
 use crate::setup::join::{self, Application};
-use crate::setup::protocol::Ports;
 use crate::store::etcd::etcd_health;
 use std::path::PathBuf;
 
@@ -37,17 +37,6 @@ pub struct JoinArgs {
     start: StartArgs,
 }
 
-fn endpoint(text: &str) -> Result<Endpoint, &'static str> {
-    let host = text.trim().trim_start_matches("https://").trim_end_matches('/');
-    let has_port = host.rsplit_once(':').is_some_and(|(_, port)| !port.ends_with(']'));
-    let url = if has_port {
-        format!("https://{host}")
-    } else {
-        format!("https://{host}:{}", Ports::default().rest)
-    };
-    url.parse().map_err(|_| "expected HOST or HOST:PORT, with brackets around an IPv6 address")
-}
-
 pub async fn run(args: &JoinArgs) -> Result<(), Failure> {
     let text = args.token_file.as_deref().map(read_secret).transpose()?.or_else(|| args.token.clone());
     let token = Token::parse(&text.map_or_else(ask_token, Ok)?)?;
@@ -64,6 +53,14 @@ pub async fn run(args: &JoinArgs) -> Result<(), Failure> {
         print(
             "Automatic failover needs a third host. Join another one; with --witness, it stores no database.",
         )?;
+    }
+    if !provisioned.is_started() {
+        return print(
+            "\nAfterwards, `primacy dsn --for libpq` prints the connection string with all members.",
+        );
+    }
+    if let Some(help) = Routes::read(&installed.settings).await.help() {
+        print(&format!("\n{help}"))?;
     }
     Ok(())
 }

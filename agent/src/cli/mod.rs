@@ -6,6 +6,7 @@ mod adopt_args;
 mod args;
 pub mod arguments;
 mod cluster;
+mod connecting;
 mod doctor;
 mod dsn;
 mod dynamic;
@@ -34,6 +35,7 @@ mod reload;
 mod remove;
 mod restart;
 mod rotate;
+mod setup_proxy;
 mod standby_cluster;
 mod stolon;
 mod survey;
@@ -66,6 +68,7 @@ pub async fn run(command: Command) -> Code {
             validate::run(config.as_deref(), ignore_listen_port, strict).await
         }
         Command::Proxy(args) => proxy::run(&args).await,
+        Command::SetupProxy(args) => setup_proxy::run(&args).await,
         Command::Init(args) => init::run(&args).await,
         Command::Join(args) => join::run(&args).await,
         Command::Token(args) => token::run(&args).await,
@@ -78,7 +81,7 @@ pub async fn run(command: Command) -> Code {
         Command::List(args) => list::list(&args, list::Order::ByName).await,
         Command::Topology(args) => list::list(&args, list::Order::LeaderFirst).await,
         Command::Doctor(args) => return doctor::run(&args).await,
-        Command::Dsn(args) => dsn::run(&args).await,
+        Command::Dsn { to, client } => dsn::run(&to, client).await,
         Command::Query(args) => query::run(&args).await,
         Command::History(args) => history::history(&args).await,
         Command::Events(args) => events::events(&args).await,

@@ -1,9 +1,10 @@
-//! The parts that `init`, `join` and `token` share: starting the service, and the output.
+//! The parts that `init`, `join`, `setup-proxy` and `token` share: starting the service, and the output.
 
 use super::failure::Failure;
 use super::terminal::prompt;
-use crate::config::{Address, DEFAULT_PATH, parse_duration};
-use crate::pki::{CA_CERTIFICATE, Token};
+use crate::config::{Address, DEFAULT_PATH, Endpoint, parse_duration};
+use crate::pki::Token;
+use crate::setup::protocol::Ports;
 use crate::setup::{Installed, service};
 use serde_json::{Value, json};
 use std::path::Path;
@@ -30,6 +31,18 @@ pub struct StartArgs {
     /// Output format
     #[arg(short = 'o', long = "format", default_value = "pretty")]
     pub output: Format,
+}
+
+/// Parses a member's REST address. The port is optional.
+pub fn endpoint(text: &str) -> Result<Endpoint, &'static str> {
+    let host = text.trim().trim_start_matches("https://").trim_end_matches('/');
+    let has_port = host.rsplit_once(':').is_some_and(|(_, port)| !port.ends_with(']'));
+    let url = if has_port {
+        format!("https://{host}")
+    } else {
+        format!("https://{host}:{}", Ports::default().rest)
+    };
+    url.parse().map_err(|_| "expected HOST or HOST:PORT, with brackets around an IPv6 address")
 }
 
 pub fn duration(text: &str) -> Result<Duration, String> {
@@ -88,10 +101,10 @@ impl Provisioned<'_> {
         format!("{name} is configured as a member of cluster {scope}. {start}:\n\n  {command}")
     }
 
-    /// How to connect to the first member.
+    /// How the operator connects to the first member.
     pub fn connection_help(&self) -> String {
         let Installed { settings, config, account, .. } = self.installed;
-        let Address { host, port } = &settings.postgres.connect;
+        let port = settings.postgres.connect.port;
         let path = quoted(&config.to_string_lossy());
         let option = if config == Path::new(DEFAULT_PATH) { String::new() } else { format!(" -c {path}") };
         let (sudo, psql) = match (account.is_other(), port) {
@@ -99,12 +112,8 @@ impl Provisioned<'_> {
             (true, _) => ("sudo ", format!("sudo -u postgres psql -p {port}")),
             (false, _) => ("", format!("primacy query{option}")),
         };
-        let ca = settings.pki.as_ref().map(|pki| pki.dir.join(CA_CERTIFICATE)).unwrap_or_default();
         format!(
-            "To see the members, and to connect as the superuser:\n\n  {sudo}primacy list{option}\n  {psql}\n\n\
-             Applications need a role with a password, a copy of {}, and all members in `host`:\n\n  \
-             host={host} port={port} target_session_attrs=read-write connect_timeout=3 sslmode=verify-full sslrootcert={CA_CERTIFICATE}",
-            ca.display()
+            "To see the members, and to connect as the superuser:\n\n  {sudo}primacy list{option}\n  {psql}"
         )
     }
 }

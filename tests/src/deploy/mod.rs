@@ -55,6 +55,7 @@ const GROUPS: &[(&str, &[Check])] = &[
         "quick-start",
         &[
             ("the quick start gives a streaming cluster", quick_start::run),
+            ("the printed command starts a proxy", quick_start::proxy),
             ("each guard has its cgroup", units::guard_has_cgroup),
             ("doctor finds nothing critical", units::doctor),
             ("etcd outlives the agent", units::etcd_outlives_agent),

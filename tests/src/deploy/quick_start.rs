@@ -5,7 +5,9 @@ use std::time::Instant;
 use anyhow::{Context, Result, ensure};
 
 use super::cluster::MAIN;
-use super::hosts::{Hosts, in_parallel};
+use super::hosts::{Hosts, TIMEOUT, in_parallel};
+use super::workload::{self, PASSWORD};
+use crate::lab::shell::wait_until;
 use crate::system::paths;
 
 const PAGE: &str = "docs/getting-started/quick-start.md";
@@ -60,6 +62,28 @@ pub(super) fn run(hosts: &Hosts) -> Result<String> {
     let list = first.sh_as_user(commands.list)?;
     ensure!(hosts.all.iter().all(|host| list.contains(&host.name)), "a member is missing:\n{list}");
     Ok(format!("{seconds:.1} s after the installation"))
+}
+
+/// Sets up the proxy through both of its units, and connects with the printed strings.
+pub(super) fn proxy(hosts: &Hosts) -> Result<String> {
+    workload::prepare(hosts)?;
+    let [first, _, host] = &hosts.all;
+    let command = first.sh_as_user("sudo primacy dsn --for proxy")?;
+    for (unit, options) in
+        [("primacy-proxy", ""), ("primacy-proxy@b", "-c /etc/primacy/proxy-b.yml --port 6000")]
+    {
+        let output = host.sh_as_user(&format!("umask 077; {command} {options}"))?;
+        let string = output.lines().find(|line| line.contains("host=")).with_context(|| output.clone())?;
+        let psql =
+            format!("psql -XAtw '{string} user=app password={PASSWORD}' -c 'SELECT pg_is_in_recovery()'");
+        ensure!(host.sh_as_user(&psql)? == "f", "{unit} leads to a standby");
+        let state = format!("/var/lib/{}/agents.json", unit.replace('@', "-"));
+        wait_until("the proxy saves the members", TIMEOUT, || {
+            Ok(host.sh(&format!("cat {state}"))?.contains(&first.address))
+        })?;
+        host.sh(&format!("systemctl is-enabled {unit}; systemctl disable --now {unit}"))?;
+    }
+    Ok("with verify-full, also through the template unit".to_owned())
 }
 
 #[cfg(test)]

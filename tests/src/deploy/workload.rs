@@ -14,7 +14,7 @@ use crate::lab::shell::wait_until;
 use crate::system::command::capture;
 use crate::system::postgres;
 
-const PASSWORD: &str = "lab-application";
+pub(super) const PASSWORD: &str = "lab-application";
 
 /// Creates the application's role and database, unless they exist.
 pub(super) fn prepare(hosts: &Hosts) -> Result<()> {

@@ -6,7 +6,9 @@ use base64::prelude::BASE64_STANDARD;
 use jiff::Timestamp;
 use ring::digest::{SHA256, digest};
 use std::collections::BTreeSet;
+use std::fmt;
 use std::net::IpAddr;
+use std::str::FromStr;
 use x509_parser::extensions::GeneralName;
 use x509_parser::pem::parse_x509_pem;
 
@@ -18,6 +20,27 @@ impl Pin {
     /// The pin of a DER-encoded `SubjectPublicKeyInfo`.
     pub(super) fn of(public_key: &[u8]) -> Pin {
         Pin(digest(&SHA256, public_key).as_ref().try_into().expect("SHA-256 has 32 bytes"))
+    }
+}
+
+impl fmt::Display for Pin {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str("sha256:")?;
+        self.0.iter().try_for_each(|byte| write!(f, "{byte:02x}"))
+    }
+}
+
+impl FromStr for Pin {
+    type Err = &'static str;
+
+    fn from_str(text: &str) -> Result<Pin, Self::Err> {
+        let text = text.trim().to_ascii_lowercase();
+        let digits: Option<Vec<_>> =
+            text.trim_start_matches("sha256:").chars().map(|c| c.to_digit(16)).collect();
+        let digits = digits.filter(|digits| digits.len() == 64).ok_or(
+            "expected sha256: and 64 hexadecimal digits; `primacy dsn --for proxy` on a member prints the whole command",
+        )?;
+        Ok(Pin(std::array::from_fn(|at| (digits[2 * at] << 4 | digits[2 * at + 1]) as u8)))
     }
 }
 

@@ -1,5 +1,6 @@
 //! Runs the core's router on the answers of the store and the agents, and translates its decisions into addresses.
 
+use super::saved_agents::SavedAgents;
 use super::sources::{Observation, follow_agent, follow_store};
 use crate::config::live::LiveSettings;
 use crate::config::{Address, Endpoint, STORE};
@@ -10,7 +11,7 @@ use crate::store::Sighting;
 use primacy_core::policy::routing::{Route, Router};
 use primacy_core::{Epoch, Name, Span, Time};
 use primacy_proxy::Backend;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use tokio::sync::{mpsc, watch};
 use tokio::task::{AbortHandle, JoinSet};
 use tokio::time::sleep_until;
@@ -71,10 +72,26 @@ pub fn start(
     if use_store {
         tasks.spawn(follow_store(settings.clone(), sender.clone()));
     }
-    let (agents, addresses) = Default::default();
+    let saved = SavedAgents::locate(&settings.get()).filter(|_| !use_store);
+    let (agents, addresses, endpoints) = Default::default();
     let router = Router::default();
-    let discovery =
-        Discovery { settings, own, router, agents, addresses, store_reachable: None, tasks, sender };
+    let mut discovery = Discovery {
+        settings,
+        own,
+        router,
+        agents,
+        endpoints,
+        addresses,
+        store_reachable: None,
+        tasks,
+        sender,
+    };
+    if let Some(saved) = saved {
+        for endpoint in saved.load() {
+            discovery.agent(endpoint);
+        }
+        discovery.tasks.spawn(saved.keep_current(discovery.endpoints.subscribe()));
+    }
     tokio::spawn(discovery.run(observations, destinations));
     receiver
 }
@@ -85,6 +102,8 @@ struct Discovery {
     own: watch::Receiver<ProxyReport>,
     router: Router,
     agents: BTreeMap<Endpoint, Agent>,
+    /// The keys of `agents` after the last answer.
+    endpoints: watch::Sender<BTreeSet<Endpoint>>,
     /// The address of each member's PostgreSQL, and whether the member itself has reported it.
     addresses: BTreeMap<Name, (Address, bool)>,
     store_reachable: Option<bool>,
@@ -190,6 +209,9 @@ impl Discovery {
             }
             is_needed
         });
+        if !self.agents.keys().eq(self.endpoints.borrow().iter()) {
+            self.endpoints.send_replace(self.agents.keys().cloned().collect());
+        }
     }
 
     /// Notes a member that the store or an agent lists.

@@ -8,10 +8,12 @@
 //! | `self_check` | the condition that the proxy reports to the agents |
 //! | `monitoring` | metrics and health checks |
 //! | `discovery` | runs the router; `sources` supplies its inputs from the store and the agents |
+//! | `saved_agents` | keeps the discovered agents for the next start |
 
 mod discovery;
 mod embedded;
 mod monitoring;
+mod saved_agents;
 mod self_check;
 mod service;
 mod sources;

@@ -1,4 +1,4 @@
-//! The joining host's requests. The token is sent only to a server that has a certificate of the pinned CA.
+//! The requests of a new member or proxy. It trusts only a server that has a certificate of the pinned CA.
 
 use super::protocol::{Hello, Offer, PATH, Request};
 use crate::config::Endpoint;
@@ -8,6 +8,7 @@ use anyhow::{Context as _, anyhow, bail, ensure};
 use hyper::Method;
 use jiff::{SignedDuration, Timestamp};
 use primacy_tls::{Client, Files, ServerVerification};
+use serde::de::DeserializeOwned;
 use std::io::Write as _;
 use std::net::IpAddr;
 use std::time::Duration;
@@ -15,7 +16,7 @@ use tempfile::NamedTempFile;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 
-const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The member waits for unreachable etcd members before it answers.
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(45);
@@ -44,20 +45,23 @@ pub(super) enum Refusal {
 }
 
 impl Session {
-    /// Fetches the CA's certificate without trusting the server, and compares it with `pin`.
+    /// Fetches the CA's certificate without trusting the server, and compares it with a token's `pin`.
     pub async fn open(endpoint: &Endpoint, pin: Pin) -> anyhow::Result<Session> {
+        let mismatch = "its CA is not the one in the token, so the token was not sent; check the address, and that the token \
+                        is from this cluster";
+        Session::open_pinned(endpoint, pin, mismatch).await
+    }
+
+    /// Like [`Session::open`], with the error message for another CA.
+    pub async fn open_pinned(endpoint: &Endpoint, pin: Pin, mismatch: &str) -> anyhow::Result<Session> {
         let unverified = Client::new(Files::default(), ServerVerification::Nothing, "http/1.1")?;
-        let (local_ip, code, body) = exchange(&unverified, endpoint, Method::GET, "").await?;
+        let (local_ip, code, body) = exchange(&unverified, endpoint, Method::GET, PATH, "").await?;
         let hello = serde_json::from_str::<Hello>(&body).ok().filter(|_| code == 200);
         let hello = hello.with_context(|| {
             format!("this is not a database member of a cluster that `primacy init` has created (HTTP status {code})")
         })?;
         let ca = Certificate::parse(&hello.ca)?;
-        ensure!(
-            ca.pin == pin,
-            "its CA is not the one in the token, so the token was not sent; check the address, and that the token is from \
-             this cluster"
-        );
+        ensure!(ca.pin == pin, "{mismatch}");
         check_clock(Timestamp::now(), hello.time)?;
         let mut file = NamedTempFile::new().context("could not create a temporary file")?;
         // Only the certificate that has been compared: the text could contain a second one.
@@ -68,9 +72,19 @@ impl Session {
         Ok(Session { endpoint: endpoint.clone(), local_ip, rest_port: hello.rest_port, tls, _ca: file })
     }
 
+    /// Reads a JSON document from the verified member.
+    pub async fn get<T: DeserializeOwned>(&self, path: &str) -> anyhow::Result<T> {
+        let (_, code, body) = exchange(&self.tls, &self.endpoint, Method::GET, path, "").await?;
+        serde_json::from_str(&body)
+            .with_context(|| format!("invalid response to GET {path} (HTTP status {code})"))
+    }
+
     pub async fn request(&self, request: &Request) -> Result<Offer, Refusal> {
         let body = serde_json::to_string(request).expect("a request is JSON");
-        match exchange(&self.tls, &self.endpoint, Method::POST, &body).await.map_err(Refusal::Unavailable)? {
+        match exchange(&self.tls, &self.endpoint, Method::POST, PATH, &body)
+            .await
+            .map_err(Refusal::Unavailable)?
+        {
             // The parser's message could quote a secret.
             (_, 200, body) => serde_json::from_str(&body).map_err(|_| {
                 Refusal::Unavailable(anyhow!("its response is unreadable; install the same Primacy release"))
@@ -85,6 +99,7 @@ async fn exchange(
     tls: &Client,
     to: &Endpoint,
     method: Method,
+    path: &str,
     body: &str,
 ) -> anyhow::Result<(IpAddr, u16, String)> {
     let stream = timeout(CONNECT_TIMEOUT, TcpStream::connect(to.address.to_string())).await;
@@ -95,9 +110,9 @@ async fn exchange(
     let response = async {
         let connection = Connection::over(Some(tls), to, stream).await.context("the TLS handshake failed")?;
         // With TLS 1.3, a server refuses a client without a certificate only after the handshake.
-        connection.fetch(method, PATH, None, body).await.context(
-            "it closed the connection. If it has `restapi.verify_client: required`, set that to `optional` there until this \
-             host has joined, because a new host has no certificate",
+        connection.fetch(method, path, None, body).await.context(
+            "it closed the connection. If it has `restapi.verify_client: required`, set that to `optional` there, because \
+             this host has no certificate. A new member needs that only until it has joined",
         )
     };
     let Ok(response) = timeout(RESPONSE_TIMEOUT, response).await else {

@@ -1,4 +1,5 @@
-//! Creates the files of a new member for `primacy init`, `primacy join` and `primacy playground`.
+//! Creates the files of a new member for `primacy init`, `primacy join` and `primacy playground`, and those of a proxy
+//! for `primacy setup-proxy`.
 //!
 //! Every check comes before the first write, and the configuration file is written last. A command that is interrupted
 //! earlier has started nothing and begins again; one that is interrupted later only has to start the agent.
@@ -13,6 +14,7 @@ macro_rules! note {
 mod address;
 pub mod admission;
 mod client;
+pub mod connection_string;
 mod document;
 pub mod init;
 mod install;
@@ -22,6 +24,7 @@ pub mod playground;
 mod ports;
 mod programs;
 pub mod protocol;
+pub mod proxy;
 mod render;
 pub mod service;
 

@@ -34,12 +34,17 @@ pub(super) async fn check(member: &Member, ip: IpAddr) -> anyhow::Result<()> {
     while wanted.iter().any(|(port, _)| failure(*port).is_some()) && Instant::now() < deadline {
         tokio::time::sleep(Duration::from_millis(200)).await;
     }
-    crate::config::refuse(wanted.iter().filter_map(|(port, option)| {
-        Some(match failure(*port)? {
-            error if error.kind() == ErrorKind::AddrInUse => in_use(*port, option, holder(*port).as_ref()),
-            error => format!("could not listen on port {port}: {error}; choose another port with {option}"),
-        })
-    }))
+    crate::config::refuse(
+        wanted.iter().filter_map(|(port, option)| Some(explain(*port, option, &failure(*port)?))),
+    )
+}
+
+/// Describes the failure to listen on `port`, which the command's `option` selects.
+pub(super) fn explain(port: u16, option: &str, error: &std::io::Error) -> String {
+    match error.kind() {
+        ErrorKind::AddrInUse => in_use(port, option, holder(port).as_ref()),
+        _ => format!("could not listen on port {port}: {error}; choose another port with {option}"),
+    }
 }
 
 /// A process that listens on a port.

@@ -27,12 +27,17 @@ const COMMENTS: &[(&str, &str)] = &[
     ("primacy.etcd", "The agent runs an etcd member on this host."),
     ("primacy.tls", "The agent renews this member's certificate with the cluster CA in this directory."),
     ("primacy.tls.names", "Add the other names under which clients connect, such as a load balancer's."),
+    ("proxy.members", "The proxy discovers further members."),
     ("bootstrap", "Used only to create the cluster. Afterwards, change `dcs` with `primacy edit-config`."),
     ("bootstrap.dcs.synchronous_mode", "A commit waits for one standby, while there is one."),
 ];
 
 pub(super) fn yaml(document: &Section) -> String {
-    let mut text = HEADER.to_owned();
+    with_header(HEADER, document)
+}
+
+pub(super) fn with_header(header: &str, document: &Section) -> String {
+    let mut text = header.to_owned();
     write(&mut text, document, "", "");
     text
 }

@@ -1,4 +1,4 @@
-//! Starts a new member's systemd service, and waits until the member does its work.
+//! Starts the systemd service of a new member or proxy, and waits until it does its work.
 
 use super::install::Installed;
 use super::member::is_plain;
@@ -6,7 +6,7 @@ use super::protocol::EtcdPeer;
 use crate::config::{DEFAULT_PATH, Settings};
 use crate::http;
 use crate::store::etcd::etcd_health;
-use anyhow::{Context as _, bail, ensure};
+use anyhow::{Context as _, anyhow, bail, ensure};
 use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
@@ -28,9 +28,43 @@ pub fn unit(installed: &Installed) -> Option<String> {
     let instance = config.file_name()?.to_str()?.strip_suffix(".yml").filter(|name| is_plain(name))?;
     let unit =
         if config == default { "primacy.service".to_owned() } else { format!("primacy@{instance}.service") };
-    let has_systemd = installed.account.is_other() && Path::new("/run/systemd/system").is_dir();
-    let is_loaded = || property(&unit, "LoadState") != "not-found";
-    (has_systemd && config.parent() == default.parent() && is_loaded()).then_some(unit)
+    (installed.account.is_other() && can_run(&unit, config)).then_some(unit)
+}
+
+/// The service that runs the proxy with the file `config`, if this process can control it.
+pub fn proxy_unit(config: &Path) -> Option<String> {
+    let unit = match config.file_name()?.to_str()?.strip_suffix(".yml")? {
+        "proxy" => "primacy-proxy.service".to_owned(),
+        name => format!("primacy-proxy@{}.service", name.strip_prefix("proxy-").filter(|it| is_plain(it))?),
+    };
+    (rustix::process::geteuid().is_root() && can_run(&unit, config)).then_some(unit)
+}
+
+fn can_run(unit: &str, config: &Path) -> bool {
+    Path::new("/run/systemd/system").is_dir()
+        && config.parent() == Path::new(DEFAULT_PATH).parent()
+        && property(unit, "LoadState") != "not-found"
+}
+
+/// Enables and starts a proxy's `unit`, which is ready when its ports are open.
+///
+/// # Errors
+/// If the proxy does not start. The message ends with its log.
+pub fn start_proxy(unit: &str) -> anyhow::Result<()> {
+    note!("enabling and starting {unit}");
+    // The unit may still run with a file that has been deleted.
+    let started = ["enable", "restart"].iter().try_for_each(|verb| run("systemctl", &[verb, unit]).map(drop));
+    started.map_err(|error| {
+        anyhow!(
+            "{error:#}\nThe files stay; correct the cause, and run `sudo systemctl enable --now {unit}`. {}",
+            log_end(unit)
+        )
+    })
+}
+
+fn log_end(unit: &str) -> String {
+    let log = run("journalctl", &["--unit", unit, "--lines", "15", "--no-pager", "--output", "cat"]);
+    format!("The end of `journalctl -u {unit}`:\n{}", log.unwrap_or_default())
 }
 
 /// Enables and starts `unit`, and waits until the member is ready. Returns its state.
@@ -47,11 +81,9 @@ pub async fn start(unit: &str, settings: &Settings, limit: Duration) -> anyhow::
         Ok(())
     };
     wait_until_ready(settings, limit, is_running).await.map_err(|error| {
-        let log = run("journalctl", &["--unit", unit, "--lines", "15", "--no-pager", "--output", "cat"]);
-        anyhow::anyhow!(
-            "{error:#}. The service stays enabled; correct the cause, and repeat this command. The end of `journalctl -u \
-             {unit}`:\n{}",
-            log.unwrap_or_default()
+        anyhow!(
+            "{error:#}. The service stays enabled; correct the cause, and repeat this command. {}",
+            log_end(unit)
         )
     })
 }

@@ -4,6 +4,7 @@ mod hosts;
 
 use super::args::{Credential, RotateArgs};
 use super::cluster::{settings, source};
+use super::connecting::Routes;
 use super::failure::Failure;
 use super::terminal::{confirm, confirmed, notify, print_line};
 use crate::config::{Passwords, Settings};
@@ -50,6 +51,7 @@ pub async fn run(args: &RotateArgs) -> Result<(), Failure> {
             "replaced the CA and all keys; copy {} to the clients again, so that they stop trusting the old CA",
             path.display()
         ))?;
+        rotation.print_proxy_command().await;
     }
     if args.credential != Credential::Ca {
         print_line(&format!(
@@ -139,7 +141,7 @@ impl Rotation<'_> {
         while let Some((stage, mut due)) = plan::next(&survey.progress, id) {
             let enter = |at| self.enter(&survey, at, Progress { id, stage }, secrets);
             match stage {
-                Stage::Switched if std::mem::take(&mut awaits_clients) => self.await_clients()?,
+                Stage::Switched if std::mem::take(&mut awaits_clients) => self.await_clients().await?,
                 // A role has one password at a time, so all hosts change together.
                 Stage::Switched => {
                     join_all(due.into_iter().map(enter)).await.into_iter().collect::<Result<(), _>>()?
@@ -166,12 +168,21 @@ impl Rotation<'_> {
         Ok(())
     }
 
-    fn await_clients(&self) -> Result<(), Failure> {
+    async fn print_proxy_command(&self) {
+        if let Ok(command) = Routes::read(self.settings).await.proxy_command() {
+            notify(&format!(
+                "On each host that `setup-proxy` has configured, this command does that:\n\n  {command} --update-ca\n"
+            ));
+        }
+    }
+
+    async fn await_clients(&self) -> Result<(), Failure> {
         notify(&format!(
             "{} now has the old and the new CA. Copy it to every client that verifies the servers, including proxies and \
              PgBouncer, and reload them.",
             self.dir.join(CA_CERTIFICATE).display()
         ));
+        self.print_proxy_command().await;
         let is_ready = confirmed("Do all such clients use the new file?");
         is_ready.then_some(()).ok_or_else(|| {
             Failure::not_done("waiting for the clients; pass --clients-ready when they have the file")

@@ -1,9 +1,10 @@
-//! Cases for `primacy init`, `join`, `token` and `playground`, and for certificate renewal.
+//! Cases for `primacy init`, `join`, `token`, `setup-proxy` and `playground`, and for certificate renewal.
 
 mod bad_input;
 mod lifecycle;
 mod member;
 mod playground;
+mod proxy;
 
 use super::harness::Case;
 
@@ -17,6 +18,8 @@ pub const CASES: &[Case] = &[
     Case::full("join-refusals", bad_input::join_refusals),
     Case::full("init-join-interrupted", bad_input::interrupted),
     Case::full("init-as-root", bad_input::as_root),
+    Case::quick("setup-proxy", proxy::strings_and_refusals),
+    Case::full("setup-proxy-follows", proxy::follows_members_and_ca),
     Case::full("playground", playground::failover_and_cleanup),
     Case::full("playground-aborted", playground::aborted),
 ];

@@ -1,0 +1,194 @@
+//! Creates the files of a proxy on an application's host. They contain nothing secret.
+
+use super::client::{CONNECT_TIMEOUT, Session};
+use super::connection_string::Target;
+use super::protocol::{Hello, PATH};
+use super::{document, ports, render};
+use crate::config::{self, Address, Endpoint, ProxySettings};
+use crate::host::account::create_all;
+use crate::host::files::{self, PUBLIC};
+use crate::pki::{Certificate, Pin};
+use crate::status::routing::{MemberUrls, RoutingReport};
+use anyhow::{Context as _, anyhow, bail, ensure};
+use futures_util::future::join_all;
+use serde_json::json;
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::ErrorKind;
+use std::net::TcpListener;
+use std::path::{Path, PathBuf};
+use tokio::net::TcpStream;
+use tokio::time::timeout;
+
+/// Every member's certificate includes this address.
+const HOST: &str = "127.0.0.1";
+
+const HEADER: &str = "\
+# The configuration of `primacy proxy`.
+# Check a change with `primacy validate --ignore-listen-port FILE`.
+";
+
+/// The paths of a proxy's files.
+pub struct ProxyFiles {
+    /// The configuration.
+    pub config: PathBuf,
+    /// The trusted certificates, which applications read too.
+    pub ca: PathBuf,
+}
+
+impl ProxyFiles {
+    /// The files that belong to the configuration file `config`.
+    ///
+    /// # Errors
+    /// If the path names no file.
+    pub fn at(config: &Path) -> anyhow::Result<ProxyFiles> {
+        let config = std::path::absolute(config).context("--config")?;
+        let stem = config.to_str().and(config.file_stem()).filter(|_| !config.is_dir());
+        let stem =
+            stem.with_context(|| format!("--config: expected the name of a file, found {config:?}"))?;
+        Ok(ProxyFiles { ca: config.with_file_name(format!("{}-ca.crt", stem.display())), config })
+    }
+
+    /// Writes the files of a proxy that listens on `port` and the next one. Returns the cluster's name and how to connect.
+    ///
+    /// # Errors
+    /// If the configuration exists, a port is in use, or no member is reachable and has the pinned CA. No file is written then.
+    pub async fn create(
+        &self,
+        members: &[Endpoint],
+        pin: Pin,
+        port: u16,
+    ) -> anyhow::Result<(String, Target)> {
+        ensure!(
+            self.config.symlink_metadata().is_err(),
+            "{} exists, and was not changed. After a CA rotation, add --update-ca. For a second cluster, pass --config \
+             /etc/primacy/proxy-NAME.yml and another --port. To begin again, stop the proxy and delete the file",
+            self.config.display()
+        );
+        let [read_write, read_only] = [port, port + 1].map(|port| Address { host: HOST.to_owned(), port });
+        config::refuse([read_write.port, read_only.port].into_iter().filter_map(|port| {
+            Some(ports::explain(port, "--port", &TcpListener::bind((HOST, port)).err()?))
+        }))?;
+        let cluster = Cluster::find(members, pin).await?;
+        cluster.check_reachable().await?;
+        // A member that is down is known only from the command line.
+        let members: BTreeSet<_> =
+            cluster.agents().chain(cluster.silent.clone()).map(|it| it.to_string()).collect();
+        let document = document::section(json!({
+            "scope": cluster.scope,
+            "ctl": {"cacert": self.ca},
+            "proxy": {"members": members, "read_write": read_write.to_string(), "read_only": read_only.to_string()},
+        }));
+        write(&self.ca, &cluster.ca)?;
+        write(&self.config, &render::with_header(HEADER, &document))?;
+        note!("wrote {} and {}", self.config.display(), self.ca.display());
+        Ok((cluster.scope, Target::proxy(read_write, &self.ca.to_string_lossy())))
+    }
+
+    /// Replaces the trusted certificates with those that the cluster trusts now. The proxy reads them for each connection.
+    ///
+    /// # Errors
+    /// If the files are not those of a proxy for this cluster, or no member is reachable and has the pinned CA.
+    pub async fn update_ca(&self, members: &[Endpoint], pin: Pin) -> anyhow::Result<()> {
+        let path = self.config.display();
+        let text = files::read(&self.config)
+            .context("--update-ca needs the file of a proxy; name it with --config")?;
+        let document = config::document(&text).map_err(|error| anyhow!("{path}: {error}"))?;
+        ensure!(
+            document["ctl"]["cacert"] == json!(self.ca),
+            "{path}: ctl.cacert is not {}, which this command maintains; copy a member's ca.crt to your own file",
+            self.ca.display()
+        );
+        let cluster = Cluster::find(members, pin).await?;
+        // Many clusters have the default name, so that alone does not identify one.
+        let configured = ProxySettings::read(&document["proxy"]).members;
+        let trusted = Certificate::parse_all(&files::read(&self.ca).unwrap_or_default());
+        let is_known =
+            trusted.iter().any(|ca| ca.pin == pin) || cluster.agents().any(|it| configured.contains(&it));
+        ensure!(
+            is_known && document["scope"] == cluster.scope,
+            "{path} belongs to another cluster; name the right file with --config, or correct its scope and proxy.members"
+        );
+        write(&self.ca, &cluster.ca)
+    }
+}
+
+/// The service and the applications run as other users, so all can read the file.
+fn write(path: &Path, text: &str) -> anyhow::Result<()> {
+    let write = || {
+        if let Some(dir) = path.parent() {
+            create_all(dir, 0o755).with_context(|| format!("could not create {}", dir.display()))?;
+        }
+        files::replace(path, text, PUBLIC)
+    };
+    write().map_err(|error| {
+        anyhow!("{error:#}; run this command with sudo, or choose another file with --config")
+    })
+}
+
+/// A verified member's description of its cluster.
+struct Cluster {
+    scope: String,
+    /// The trusted certificates. There are two during a rotation.
+    ca: String,
+    members: BTreeMap<String, MemberUrls>,
+    /// The given endpoints that accepted no connection.
+    silent: Vec<Endpoint>,
+}
+
+impl Cluster {
+    async fn find(members: &[Endpoint], pin: Pin) -> anyhow::Result<Cluster> {
+        let (mut found, mut silent, mut errors) = (None, Vec::new(), Vec::new());
+        for (member, result) in
+            members.iter().zip(join_all(members.iter().map(|it| Cluster::ask(it, pin))).await)
+        {
+            match result {
+                Ok(cluster) => found = found.or(Some(cluster)),
+                Err(error) => {
+                    silent.extend(error.is::<std::io::Error>().then(|| member.clone()));
+                    errors.push(format!("{}: {error:#}", member.address));
+                }
+            }
+        }
+        let Some(cluster) = found else { bail!("{}\nNothing was changed.", errors.join("\n")) };
+        errors.iter().for_each(|error| note!("warning: {error}"));
+        Ok(Cluster { silent, ..cluster })
+    }
+
+    async fn ask(member: &Endpoint, pin: Pin) -> anyhow::Result<Cluster> {
+        let mismatch = "its CA does not have this fingerprint; check the address, and copy the command from `primacy dsn --for \
+                        proxy` on a member again";
+        let session = Session::open_pinned(member, pin, mismatch).await?;
+        // The pin covers one certificate, so the whole list must come from a verified server.
+        let Hello { ca, .. } = session.get(PATH).await?;
+        let RoutingReport { scope, members, .. } = session.get("/routing").await?;
+        ensure!(
+            !members.is_empty(),
+            "its agent knows no member yet; try again when `primacy list` shows one"
+        );
+        Ok(Cluster { scope, ca, members, silent: Vec::new() })
+    }
+
+    fn agents(&self) -> impl Iterator<Item = Endpoint> {
+        self.members.values().filter_map(|urls| Endpoint::from_url(&urls.api_url))
+    }
+
+    /// Tries the addresses that the proxy will use. A firewall before a standby would otherwise show only in a failover.
+    async fn check_reachable(&self) -> anyhow::Result<()> {
+        let check = async |(name, urls): (&String, &MemberUrls)| {
+            for (service, url) in [("REST API", &urls.api_url), ("PostgreSQL", &urls.conn_url)] {
+                let address = Endpoint::from_url(url)?.address;
+                let connected = timeout(CONNECT_TIMEOUT, TcpStream::connect(address.to_string())).await;
+                if let Err(error) = connected.unwrap_or_else(|_| Err(ErrorKind::TimedOut.into())) {
+                    return Some(format!(
+                        "could not connect to {name}'s {service} at {address}: {error}; check the firewall, and that it is running"
+                    ));
+                }
+            }
+            None
+        };
+        let errors: Vec<_> = join_all(self.members.iter().map(check)).await.into_iter().flatten().collect();
+        ensure!(errors.len() < self.members.len(), "{}\nNothing was changed.", errors.join("\n"));
+        errors.iter().for_each(|error| note!("warning: {error}"));
+        Ok(())
+    }
+}

@@ -1,0 +1,75 @@
+//! Tells the operator how applications reach the cluster.
+
+use super::failure::Failure;
+use super::provision::quoted;
+use crate::config::{Address, Endpoint, Settings};
+use crate::pki::{Authority, CA_CERTIFICATE};
+use crate::setup::connection_string::Target;
+use crate::status::routing::MemberUrls;
+use crate::store::snapshot::Snapshot;
+use crate::store::{StoreClient, addresses};
+
+/// The addresses of all known database members, including those that are down.
+pub struct Routes<'a> {
+    settings: &'a Settings,
+    members: Vec<MemberUrls>,
+}
+
+impl<'a> Routes<'a> {
+    pub fn new(settings: &'a Settings, snapshot: &Snapshot) -> Routes<'a> {
+        let mut known = addresses::known(settings, &snapshot.contents, &snapshot.view);
+        known.extend(snapshot.contents.members.iter().map(|(name, it)| (name.clone(), Some(it.urls()))));
+        Routes { settings, members: known.into_values().flatten().collect() }
+    }
+
+    /// Reads the members from the store, or else from this host's files.
+    pub async fn read(settings: &'a Settings) -> Routes<'a> {
+        let snapshot = async { Snapshot::read(&StoreClient::for_command(settings).ok()?).await.ok() };
+        Routes::new(settings, &snapshot.await.unwrap_or_default())
+    }
+
+    fn addresses(&self, url: fn(&MemberUrls) -> &str) -> Result<Vec<Address>, Failure> {
+        let all: Vec<_> =
+            self.members.iter().filter_map(|it| Some(Endpoint::from_url(url(it))?.address)).collect();
+        if all.is_empty() {
+            return Err(Failure::not_done(format!(
+                "cluster {} has no member; start an agent first",
+                self.settings.scope
+            )));
+        }
+        Ok(all)
+    }
+
+    /// The target of a connection without the proxy.
+    pub fn direct(&self) -> Result<Target, Failure> {
+        Ok(Target::members(
+            self.addresses(|it| &it.conn_url)?,
+            self.settings.pki.as_ref().map(|_| CA_CERTIFICATE),
+        ))
+    }
+
+    /// The command that sets up the proxy on an application's host.
+    pub fn proxy_command(&self) -> Result<String, Failure> {
+        let pki = self.settings.pki.as_ref().ok_or_else(|| {
+            Failure::not_done(
+                "this configuration has no cluster CA (primacy.tls). Run the command on a member of a cluster that `primacy init` \
+                 has created, or write the proxy's file as in docs/operations/proxy.md",
+            )
+        })?;
+        let agents: Vec<_> = self.addresses(|it| &it.api_url)?.iter().map(ToString::to_string).collect();
+        let pin = Authority::load(&pki.dir)?.pin();
+        Ok(format!("sudo primacy setup-proxy {} --fingerprint {pin}", quoted(&agents.join(","))))
+    }
+
+    /// Both routes, for the output of `init` and `join`.
+    pub fn help(&self) -> Option<String> {
+        Some(format!(
+            "Applications need a role with a password. To connect through the proxy, run this on each of their hosts:\n\n  {}\n\n\
+             Without the proxy, they need a copy of {}, and all members in `host`;\n\
+             `primacy dsn --for libpq` prints the current string:\n\n  {}",
+            self.proxy_command().ok()?,
+            self.settings.pki.as_ref()?.dir.join(CA_CERTIFICATE).display(),
+            self.direct().ok()?.libpq()
+        ))
+    }
+}
