@@ -155,6 +155,8 @@ impl Member {
             .args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer])
             .args(["--initial-cluster", &all.collect::<Vec<_>>().join(",")])
             .args(["--heartbeat-interval", "50", "--election-timeout", "500"])
+            // On a busy disk, a flush can outlast that timeout. No test simulates a power failure.
+            .arg("--unsafe-no-fsync")
             .args(&security.arguments)
             .arg("--data-dir")
             .arg(directory.join(index.to_string()))
