@@ -20,7 +20,7 @@ const PORT: u16 = 5000;
 
 /// The settings in `net.ipv4` that the manual gives for pgJDBC, which cannot set them for its own sockets.
 const JDBC_SYSCTLS: [(&str, u32); 4] =
-    [("tcp_retries2", 4), ("tcp_keepalive_time", 2), ("tcp_keepalive_intvl", 1), ("tcp_keepalive_probes", 3)];
+    [("tcp_retries2", 3), ("tcp_keepalive_time", 1), ("tcp_keepalive_intvl", 1), ("tcp_keepalive_probes", 2)];
 
 /// Connection strings without user and database. Dropping the route stops its proxy.
 #[derive(Debug, Deserialize)]

@@ -5,8 +5,8 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
 /// With these options libpq finds the primary, and notices a lost host both while it sends and while it waits for a result.
 /// The server's kernel answers keepalives, so they do not limit the duration of a query.
-const LIBPQ_DIRECT: &str = "target_session_attrs=read-write connect_timeout=2 tcp_user_timeout=5000 keepalives_idle=2 \
-                            keepalives_interval=1 keepalives_count=3";
+const LIBPQ_DIRECT: &str = "target_session_attrs=read-write connect_timeout=2 tcp_user_timeout=3000 keepalives_idle=1 \
+                            keepalives_interval=1 keepalives_count=2";
 
 /// pgJDBC takes the timing of keepalives and retransmissions from the kernel's settings.
 const JDBC_DIRECT: &str = "targetServerType=primary connectTimeout=2 tcpKeepAlive=true";
