@@ -35,7 +35,7 @@ async fn deliver_or_cut(port: Arc<Port>, server: Arc<Server>, client: IpAddr, pa
     let delivery = timeout(limits.connect_timeout, deliver(&port, &server, &packet, &limits)).await;
     if !matches!(delivery, Ok(Ok(()))) && !port.may_cancel(&server) {
         let (member, sessions) = (&server.backend.name, server.cut_waiting(client, received));
-        if sessions > 0 {
+        if sessions > 0 || port.admission.may_warn() {
             tracing::warn!(
                 port = %port.name, %member, %client, sessions,
                 "the proxy cut the client's waiting sessions instead of forwarding its cancel request, because no agent confirms the primary"

@@ -61,12 +61,12 @@ impl<'a> Routes<'a> {
         Ok(format!("sudo primacy setup-proxy {} --fingerprint {pin}", quoted(&agents.join(","))))
     }
 
-    /// Both routes, for the output of `init` and `join`.
-    pub fn help(&self) -> Option<String> {
+    /// Both routes, for the output of `init` and `join`. `dsn` is the command that prints the direct string.
+    pub fn help(&self, dsn: &str) -> Option<String> {
         Some(format!(
             "Applications need a role with a password. To connect through the proxy, run this on each of their hosts:\n\n  {}\n\n\
              Without the proxy, they need a copy of {}, and all members in `host`;\n\
-             `primacy dsn --for libpq` prints the current string:\n\n  {}",
+             `{dsn}` prints the current string:\n\n  {}",
             self.proxy_command().ok()?,
             self.settings.pki.as_ref()?.dir.join(CA_CERTIFICATE).display(),
             self.direct().ok()?.libpq()

@@ -59,7 +59,9 @@ pub async fn run(args: &InitArgs) -> Result<(), Failure> {
     let invitation = Invitation { token, members: vec![installed.settings.rest.connect.clone()] };
     print(&match args.start.output {
         Format::Pretty => {
-            let routes = Routes::new(&installed.settings, &Snapshot::default()).help().unwrap_or_default();
+            let dsn = provisioned.command("dsn --for libpq");
+            let routes =
+                Routes::new(&installed.settings, &Snapshot::default()).help(&dsn).unwrap_or_default();
             [provisioned.summary(), provisioned.connection_help(), routes, invitation.text()].join("\n\n")
         }
         Format::Json => {

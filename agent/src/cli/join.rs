@@ -54,12 +54,11 @@ pub async fn run(args: &JoinArgs) -> Result<(), Failure> {
             "Automatic failover needs a third host. Join another one; with --witness, it stores no database.",
         )?;
     }
+    let dsn = provisioned.command("dsn --for libpq");
     if !provisioned.is_started() {
-        return print(
-            "\nAfterwards, `primacy dsn --for libpq` prints the connection string with all members.",
-        );
+        return print(&format!("\nAfterwards, `{dsn}` prints the connection string with all members."));
     }
-    if let Some(help) = Routes::read(&installed.settings).await.help() {
+    if let Some(help) = Routes::read(&installed.settings).await.help(&dsn) {
         print(&format!("\n{help}"))?;
     }
     Ok(())

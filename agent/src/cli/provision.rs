@@ -101,19 +101,24 @@ impl Provisioned<'_> {
         format!("{name} is configured as a member of cluster {scope}. {start}:\n\n  {command}")
     }
 
-    /// How the operator connects to the first member.
-    pub fn connection_help(&self) -> String {
-        let Installed { settings, config, account, .. } = self.installed;
-        let port = settings.postgres.connect.port;
+    /// The command line that runs `primacy WORDS` for this member.
+    pub fn command(&self, words: &str) -> String {
+        let Installed { config, account, .. } = self.installed;
         let path = quoted(&config.to_string_lossy());
         let option = if config == Path::new(DEFAULT_PATH) { String::new() } else { format!(" -c {path}") };
-        let (sudo, psql) = match (account.is_other(), port) {
-            (true, 5432) => ("sudo ", "sudo -u postgres psql".to_owned()),
-            (true, _) => ("sudo ", format!("sudo -u postgres psql -p {port}")),
-            (false, _) => ("", format!("primacy query{option}")),
+        format!("{}primacy {words}{option}", if account.is_other() { "sudo " } else { "" })
+    }
+
+    /// How the operator connects to the first member.
+    pub fn connection_help(&self) -> String {
+        let psql = match (self.installed.account.is_other(), self.installed.settings.postgres.connect.port) {
+            (true, 5432) => "sudo -u postgres psql".to_owned(),
+            (true, port) => format!("sudo -u postgres psql -p {port}"),
+            (false, _) => self.command("query"),
         };
         format!(
-            "To see the members, and to connect as the superuser:\n\n  {sudo}primacy list{option}\n  {psql}"
+            "To see the members, and to connect as the superuser:\n\n  {}\n  {psql}",
+            self.command("list")
         )
     }
 }

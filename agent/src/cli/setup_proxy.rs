@@ -56,7 +56,11 @@ pub async fn run(args: &SetupProxyArgs) -> Result<(), Failure> {
             format!("configured. Start it:\n\n  sudo systemctl enable --now {unit}")
         }
         Some(unit) => service::start_proxy(unit).map(|()| "running.".to_owned())?,
-        None => format!("configured. Start it:\n\n  primacy proxy {}", quoted(&config.to_string_lossy())),
+        None => format!(
+            "configured. A service needs root, systemd, and the file /etc/primacy/proxy.yml or proxy-NAME.yml. \
+             Start this proxy yourself:\n\n  primacy proxy {}",
+            quoted(&config.to_string_lossy())
+        ),
     };
     let (libpq, uri, jdbc) = (target.libpq(), target.uri(), target.jdbc());
     print(&match args.output {

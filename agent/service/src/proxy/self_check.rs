@@ -5,7 +5,7 @@ use crate::status::proxies::{Condition, ProxyReport};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::watch;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -15,6 +15,9 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(10);
 /// Keeps the condition in `report` current. Never ends.
 pub(super) async fn run(monitor: Arc<Monitor>, report: watch::Sender<ProxyReport>) {
     let (proxy, mut reached) = (&monitor.proxy, None);
+    // A proxy that has just started lacks a route only because the agents have yet to answer.
+    let mut destinations = monitor.destinations.clone();
+    drop(timeout(CHECK_INTERVAL, destinations.wait_for(|it| !it.read_write.open.is_empty())).await);
     loop {
         let routes = monitor.destinations.borrow().clone();
         // A proxy that starts during a failover learns from a standby how to answer an SSLRequest.

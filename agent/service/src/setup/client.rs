@@ -108,7 +108,9 @@ async fn exchange(
         .context("could not connect; check the address, the firewall, and that its agent is running")?;
     let local_ip = stream.local_addr()?.ip().to_canonical();
     let response = async {
-        let connection = Connection::over(Some(tls), to, stream).await.context("the TLS handshake failed")?;
+        let connection = Connection::over(Some(tls), to, stream)
+            .await
+            .context("the TLS handshake failed; check that this is a member's REST port, by default 8008")?;
         // With TLS 1.3, a server refuses a client without a certificate only after the handshake.
         connection.fetch(method, path, None, body).await.context(
             "it closed the connection. If it has `restapi.verify_client: required`, set that to `optional` there, because \

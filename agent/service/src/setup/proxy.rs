@@ -4,7 +4,7 @@ use super::client::{CONNECT_TIMEOUT, Session};
 use super::connection_string::Target;
 use super::protocol::{Hello, PATH};
 use super::{document, ports, render};
-use crate::config::{self, Address, Endpoint, ProxySettings};
+use crate::config::{self, Address, Endpoint, ProxySettings, Source};
 use crate::host::account::create_all;
 use crate::host::files::{self, PUBLIC};
 use crate::pki::{Certificate, Pin};
@@ -25,6 +25,7 @@ const HOST: &str = "127.0.0.1";
 const HEADER: &str = "\
 # The configuration of `primacy proxy`.
 # Check a change with `primacy validate --ignore-listen-port FILE`.
+# Connection strings for the generated settings:
 ";
 
 /// The paths of a proxy's files.
@@ -42,7 +43,11 @@ impl ProxyFiles {
     /// If the path names no file.
     pub fn at(config: &Path) -> anyhow::Result<ProxyFiles> {
         let config = std::path::absolute(config).context("--config")?;
-        let stem = config.to_str().and(config.file_stem()).filter(|_| !config.is_dir());
+        let stem = config
+            .to_str()
+            .filter(|text| !text.contains(char::is_control))
+            .and(config.file_stem())
+            .filter(|_| !config.is_dir());
         let stem =
             stem.with_context(|| format!("--config: expected the name of a file, found {config:?}"))?;
         Ok(ProxyFiles { ca: config.with_file_name(format!("{}-ca.crt", stem.display())), config })
@@ -68,6 +73,7 @@ impl ProxyFiles {
         config::refuse([read_write.port, read_only.port].into_iter().filter_map(|port| {
             Some(ports::explain(port, "--port", &TcpListener::bind((HOST, port)).err()?))
         }))?;
+        self.check_other_proxies([read_write.port, read_only.port])?;
         let cluster = Cluster::find(members, pin).await?;
         cluster.check_reachable().await?;
         // A member that is down is known only from the command line.
@@ -78,10 +84,28 @@ impl ProxyFiles {
             "ctl": {"cacert": self.ca},
             "proxy": {"members": members, "read_write": read_write.to_string(), "read_only": read_only.to_string()},
         }));
+        let target = Target::proxy(read_write, &self.ca.to_string_lossy());
+        let header = format!("{HEADER}#   {}\n#   {}\n#   {}\n", target.libpq(), target.uri(), target.jdbc());
         write(&self.ca, &cluster.ca)?;
-        write(&self.config, &render::with_header(HEADER, &document))?;
+        write(&self.config, &render::with_header(&header, &document))?;
         note!("wrote {} and {}", self.config.display(), self.ca.display());
-        Ok((cluster.scope, Target::proxy(read_write, &self.ca.to_string_lossy())))
+        Ok((cluster.scope, target))
+    }
+
+    /// The applications of a stopped proxy would otherwise reach this one, and so another cluster.
+    fn check_other_proxies(&self, ports: [u16; 2]) -> anyhow::Result<()> {
+        let others = self.config.parent().and_then(|dir| files::list(dir).ok()).unwrap_or_default();
+        for path in others.iter().filter(|path| config::is_yaml(path)) {
+            let document = Source::of(Some(path)).document().unwrap_or_default();
+            for (key, Address { port, .. }) in ProxySettings::read(&document["proxy"]).ports.addresses() {
+                ensure!(
+                    !ports.contains(port),
+                    "port {port} is proxy.{key} in {}; choose another with --port",
+                    path.display()
+                );
+            }
+        }
+        Ok(())
     }
 
     /// Replaces the trusted certificates with those that the cluster trusts now. The proxy reads them for each connection.
@@ -180,7 +204,8 @@ impl Cluster {
                 let connected = timeout(CONNECT_TIMEOUT, TcpStream::connect(address.to_string())).await;
                 if let Err(error) = connected.unwrap_or_else(|_| Err(ErrorKind::TimedOut.into())) {
                     return Some(format!(
-                        "could not connect to {name}'s {service} at {address}: {error}; check the firewall, and that it is running"
+                        "could not connect to {name}'s {service} at {address}: {error}; check the firewall, and that it is running. \
+                         Until then, applications on this host cannot write while {name} is the primary"
                     ));
                 }
             }

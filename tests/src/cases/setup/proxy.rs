@@ -48,6 +48,7 @@ impl ApplicationHost {
 pub fn strings_and_refusals(cluster: &Cluster) -> Result<()> {
     let [mut a, other] = members(cluster);
     let (host, printed) = ApplicationHost::with_cluster(cluster, &mut a)?;
+    ensure!(printed.contains("primacy dsn --for libpq -c "), "{printed}");
     let foreign = other.set_up(&[], &["init"])?.checked()?;
     for (command, expected) in [
         (foreign.replace(&other.address(), &a.address()), "does not have this fingerprint"),
@@ -59,6 +60,10 @@ pub fn strings_and_refusals(cluster: &Cluster) -> Result<()> {
 
     let strings = json(host.set_up(&printed, CONFIG, &["-o", "json"])?)?;
     host.shell.run(&[&host.program, "validate", "--strict", CONFIG])?;
+    assert_refused(
+        host.set_up(&printed, &CONFIG.replace(".yml", "-b.yml"), &[])?,
+        "port 5000 is proxy.read_write",
+    );
     let _proxy = host.start_proxy()?;
     std::fs::copy(a.path("tls/ca.crt"), host.shell.home().join("ca.crt"))?;
     for form in ["libpq", "uri"] {
