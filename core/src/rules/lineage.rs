@@ -160,11 +160,13 @@ pub fn followed(view: &View, saved: &PersistentState, data: &Data) -> Vec<(Epoch
     }
     // The lineage also lists leaders that this member has failed to follow, so the upstream may be any since the parent timeline.
     let sources = earlier.filter(|(known, _)| *known >= parent.epoch).filter_map(elected);
-    let learned = unknown.into_iter().map(|(epoch, fork)| {
+    let learned = unknown.iter().enumerate().map(|(index, &(epoch, fork))| {
+        // An agent that was down learns several timelines at once, and the upstream may have led an earlier one of them.
+        let passed = unknown[..index].iter().filter_map(|(epoch, _)| view.epochs.get(*epoch));
         let record = view.epochs.get(epoch)?;
         // Epoch records written after a store rollback have no leader name, so they never count as the same
         // leader.
-        let same = sources.clone().any(|source| source.holder == record.holder)
+        let same = sources.clone().chain(passed).any(|source| source.holder == record.holder)
             && !record.holder.as_str().is_empty();
         let known = record.fork.map_or(same, |verified| verified == *fork);
         known.then_some((*epoch, record.nonce))
@@ -383,6 +385,21 @@ mod tests {
         assert_eq!(followed(&view, &saved, &stayed), [(Epoch(5), Nonce(50))]);
         let moved = data(&[(1, at(0, 0)), (2, at(1, 100)), (4, at(2, 200)), (5, at(4, 220))]);
         assert_eq!(followed(&view, &saved, &moved), []);
+    }
+
+    #[test]
+    fn learns_a_published_timeline_together_with_its_leaders_next_one() {
+        let mut view = history();
+        let other = EpochRecord { holder: "b".into(), ..EpochRecord::clone(&view.epochs[&Epoch(4)]) };
+        let next = EpochRecord { epoch: Epoch(5), nonce: Nonce(50), fork: None, ..other.clone() };
+        view.put(Record::Epoch(other), Revision(9));
+        view.put(Record::Epoch(next), Revision(9));
+        let learned = |fork| {
+            let own = data(&[(1, at(0, 0)), (2, at(1, 100)), (4, fork), (5, at(4, 220))]);
+            followed(&view, &saved(&[(1, 10), (2, 20)]), &own)
+        };
+        assert_eq!(learned(at(2, 200)), [(Epoch(4), Nonce(40)), (Epoch(5), Nonce(50))]);
+        assert_eq!(learned(at(2, 199)), [], "timeline 4 is not the elected one");
     }
 
     #[test]
