@@ -55,9 +55,14 @@ impl World {
             let leader = self.store.view.reign.as_ref().and_then(|lease| self.setup.host(&lease.holder));
             let is_compared = machine.given_up == Some(machine.saved.copy)
                 && leader.is_some_and(|leader| self.is_unrewindable(host, leader));
+            // A rewind reports before it begins. Its source keeps the shared commits, and reports those that a later leader lacks.
+            let shared = match operation.op {
+                Op::Rewind(_) => held.min(self.end_in_history_of(operation.epoch, *epoch, *by)).max(needed),
+                _ => needed,
+            };
             let reported =
-                is_compared || is_uninformed || left.is_some_and(|left| left.lsn <= needed.max(start));
-            if held > needed.max(start) && !reported {
+                is_compared || is_uninformed || left.is_some_and(|left| left.lsn <= shared.max(start));
+            if held > shared.max(start) && !reported {
                 self.record.wrong = Some((host, DataViolation::Unreported));
             }
         }

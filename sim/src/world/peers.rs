@@ -5,6 +5,7 @@ use super::host::Message;
 use super::output::StepOutput;
 use super::postgres::Process;
 use super::state::World;
+use primacy_core::store::View;
 use primacy_core::successor::BACKLOG_MARGIN;
 use primacy_core::{Command, FailsafeRequest, Input, Lsn, Node, ProbeResult, ProbeTarget, RequestId, Role};
 
@@ -124,10 +125,10 @@ impl World {
         machine.running().filter(|_| runs && is_linked)
     }
 
-    /// Whether enough listed, live standbys satisfy `fit` to elect a successor to a leader whose WAL ends at `end`.
-    fn has_electorate(&self, leader: HostId, end: Lsn, fit: impl Fn(&Node) -> bool) -> bool {
+    /// Whether enough live standbys that `view` lists satisfy `fit` to elect a successor to a leader whose WAL ends at `end`.
+    fn has_electorate(&self, leader: HostId, view: &View, end: Lsn, fit: impl Fn(&Node) -> bool) -> bool {
         let Some(node) = self.hosts[usize::from(leader)].node() else { return false };
-        let Some(quorum_record) = &node.view().rule else { return false };
+        let Some(quorum_record) = &view.rule else { return false };
         let listed = quorum_record.quorum.members.keys().filter_map(|name| self.setup.host(name));
         let voters = listed.filter_map(|peer| self.live_standby(peer, leader)).filter(|peer| {
             let lag = end.0.saturating_sub(peer.instance().data().map_or(0, |data| data.position.lsn.0));
@@ -142,14 +143,17 @@ impl World {
         let forced = (0..)
             .zip(&self.hosts)
             .any(|(peer, machine)| machine.consents && self.live_standby(peer, leader).is_some());
-        forced || self.has_electorate(leader, published, |_| true)
+        // The store may list a standby that has answered before the leader learns that its write was applied.
+        let known = self.hosts[usize::from(leader)].node().map(Node::view);
+        let elects = |view: &View| self.has_electorate(leader, view, published, |_| true);
+        forced || known.is_some_and(elects) || elects(&self.store.view)
     }
 
     /// Whether a successor certainly exists, so that a hung primary must be given up.
     pub(crate) fn has_certain_successor(&self, leader: HostId) -> bool {
         let machine = &self.hosts[usize::from(leader)];
         let (Some(node), Some(data)) = (machine.node(), &machine.postgres.data) else { return false };
-        self.has_electorate(leader, data.end.max(node.published_wal_end()), |peer| {
+        self.has_electorate(leader, node.view(), data.end.max(node.published_wal_end()), |peer| {
             let (view, name) = (node.view(), &peer.config().me);
             let listed = view.rule.as_ref().and_then(|quorum_record| quorum_record.quorum.members.get(name));
             let able = view
