@@ -66,6 +66,12 @@ impl World {
                 self.record.wrong = Some((host, DataViolation::Unreported));
             }
         }
+        self.audit_divergence(host, operation);
+    }
+
+    /// Checks that a data directory which is about to be discarded could not have followed the leader.
+    fn audit_divergence(&mut self, host: HostId, operation: &Operation) {
+        let Some(data) = &self.hosts[usize::from(host)].postgres.data else { return };
         // In synchronous mode, a leader needs standbys with its WAL before it can be activated. A diverged
         // member may therefore rejoin it early: by quarantine and clone at once, or by rewind if no other
         // standby has attached. If the newest epoch has no timeline yet, the previous one counts.
