@@ -165,6 +165,7 @@ impl Archive {
         };
         self.client.spawn(&["sh", "-ec", &script])?.wait(TIMEOUT)?.checked().context("restore the backup")?;
         let options = "-k $PGHOST -c listen_addresses= -c archive_mode=off -c synchronous_standby_names= \
+                       -c max_logical_replication_workers=0 \
                        -c fsync=off -c ssl=off -c hba_file=$HOME/restore.hba";
         let start = format!(
             "echo 'local all all trust' > restore.hba\n\

@@ -20,6 +20,7 @@ pub(crate) mod retention;
 pub(crate) mod slot_file;
 pub(crate) mod timelines;
 pub(crate) mod transit;
+pub(crate) mod upgrade;
 pub(crate) mod volume;
 pub(crate) mod wal_dir;
 pub(crate) mod wal_end;

@@ -13,7 +13,7 @@ use crate::cli::survey::contact_members;
 use crate::cli::terminal::{confirm_loss, notify, print};
 use crate::config::{Settings, pause};
 use crate::host::random;
-use crate::instance::adoption::Candidate;
+use crate::instance::adoption::{Candidate, step_deadline};
 use crate::instance::offline::{self, OfflineInstance};
 use crate::instance::{archive, preflight, state_file};
 use crate::peer::contact::Contacts;
@@ -33,6 +33,7 @@ pub async fn run(cluster: &Cluster, args: &AdoptArgs) -> Result<(), Failure> {
     let locked = if args.dry_run { None } else { Some(offline::inspect(source.settings.clone()).await?) };
     let local = Candidate::examine(&source.settings).await?;
     check(&source, &local, locked.as_ref().map_or(&local.saved, |instance| &instance.saved), &mut report);
+    check_upgrade(&local, &mut report).await;
     let others = match adopt::cluster_exists(view) {
         true => contact_members(&source.settings, &source.snapshot, Some(me.as_str())).await,
         false => first::check(&source, &local, args, &mut report).await,
@@ -85,6 +86,19 @@ fn check(source: &Source, local: &Candidate, saved: &PersistentState, report: &m
     if local.server.is_some() {
         report.steps.push("PostgreSQL is running on this member; stop it".to_owned());
     }
+}
+
+/// `--accept-loss` does not override this check, because scripts pass it for every first member.
+async fn check_upgrade(local: &Candidate, report: &mut Report) {
+    let Some(logs) = report.check(local.postgres.incomplete_upgrade(step_deadline()).await).flatten() else {
+        return;
+    };
+    report.blockers.push(format!(
+        "pg_upgrade has not completed this data directory, so it lacks the old cluster's data; the logs are in {}. Keep the old \
+         data directory, and see \"If pg_upgrade fails\" in docs/operations/upgrades.md. If a later run has reported success, \
+         delete those logs instead",
+        logs.display()
+    ));
 }
 
 /// Lists the changes that [`prepare_files`] makes.
@@ -158,7 +172,8 @@ async fn start_cluster(
     write_records(settings, snapshot, &records).await?;
     LastLeader::forget(settings);
     print(&format!(
-        "created the cluster from the data directory of {me}; start its agent, then adopt the other members"
+        "created the cluster from the data directory of {me}; start its agent. Then adopt each other member that has a \
+         copy of this database; a member without data, as after pg_upgrade, clones it when its agent starts"
     ))
 }
 

@@ -14,22 +14,74 @@ const PREPARE: &str = r#"
 "$0/initdb" -D data.upgraded --data-checksums --encoding=UTF8 --locale=C.UTF-8
 cp data/postgresql.auto.conf data/pg_hba.conf data/pg_ident.conf data.upgraded/"#;
 
-/// Step 4, with `$1` as the directory of the old programs.
+/// Step 7, with `$1` as the directory of the old programs.
 const UPGRADE: &str = r#""$0/pg_upgrade" -b "$1" -d data -D data.upgraded --link"#;
 
-/// Upgrades three members with an archive to a later major version.
-pub fn with_pg_upgrade(cluster: &Cluster) -> Result<()> {
+/// A column type that `pg_upgrade` rejects before it changes the new directory.
+const FAILS_CHECK: &str = "CREATE TABLE obstacle (p regproc)";
+
+/// A view that passes the checks but cannot be restored, because `pg_dump` omits the functions in `pg_catalog`.
+const FAILS_RESTORE: &str = "CREATE FUNCTION pg_catalog.omitted() RETURNS int RETURN 1; \
+                             CREATE VIEW obstacle AS SELECT omitted()";
+
+/// The major version to upgrade to, with the directories of the old and the new programs.
+fn versions() -> Result<Option<(u32, [String; 2])>> {
     let old = postgres::major()?;
     let Some(major) = MAJORS.into_iter().find(|major| *major > old.max(16)) else {
         println!("  skipped: no version follows PostgreSQL {old}");
-        return Ok(());
+        return Ok(None);
     };
-    let [old_bin, new_bin] =
-        [postgres::bin_dir()?, Choice::Major(major).provide()?].map(|dir| dir.display().to_string());
+    let directories = [postgres::bin_dir()?, Choice::Major(major).provide()?];
+    Ok(Some((major, directories.map(|dir| dir.display().to_string()))))
+}
+
+/// `adopt` refuses the results of an early and of a late failure, and accepts that of a success with `--retain`.
+pub fn after_failure(cluster: &Cluster) -> Result<()> {
+    let Some((_, [old_bin, new_bin])) = versions()? else { return Ok(()) };
+    let [a] = cluster.nodes::<1>();
+    a.configure(
+        json!({"bootstrap": {"initdb": ["data-checksums", {"encoding": "UTF8"}, {"locale": "C.UTF-8"}]}}),
+    );
+    let attempts = [
+        ("early", FAILS_CHECK.to_owned()),
+        ("late", format!("DROP TABLE obstacle; {FAILS_RESTORE}")),
+        ("retained", "DROP VIEW obstacle".to_owned()),
+    ];
+    for (name, statement) in attempts {
+        a.start()?;
+        a.wait_ok("/primary")?;
+        a.sql(&statement)?;
+        a.stop()?;
+        a.run(&["sh", "-ec", PREPARE, &new_bin])?;
+        let result = a.run(&["sh", "-ec", &format!("{UPGRADE} --retain"), &new_bin, &old_bin]);
+        ensure!(result.is_ok() == (name == "retained"), "the attempt `{name}` has ended with {result:?}");
+        a.sh(&format!("mv -T data.upgraded {name}"))?;
+    }
+    a.cli(&["remove", "--confirm", "lab"])?.checked()?;
+    a.sh(MOVE_AWAY)?;
+    a.configure(json!({"postgresql": {"bin_dir": new_bin}}));
+    for name in ["early", "late"] {
+        a.sh(&format!("mv -T {name} data"))?;
+        refused(a.cli(&["adopt", "--accept-loss"])?, "pg_upgrade has not completed")?;
+        a.sh("rm -r data")?;
+    }
+    a.sh("mv -T retained data")?;
+    a.cli(&["adopt", "--accept-loss"])?.checked().map(drop)
+}
+
+/// Upgrades three members with an archive to a later major version.
+pub fn with_pg_upgrade(cluster: &Cluster) -> Result<()> {
+    let Some((major, [old_bin, new_bin])) = versions()? else { return Ok(()) };
     let (site, [a, b, c]) = Deployment::start(cluster)?;
     a.cli(&["edit-config", "--force", "-p", "work_mem=7MB"])?.checked()?;
     a.sql("ALTER SYSTEM SET temp_buffers = '9MB'")?;
     a.run(&["sh", "-ec", PREPARE, &new_bin])?;
+    // The logs of the failed check stay in the new directory, and must not prevent its adoption.
+    let check = || a.run(&["sh", "-ec", &format!("{UPGRADE} --check"), &new_bin, &old_bin]);
+    a.sql(FAILS_CHECK)?;
+    ensure!(check().is_err(), "the check has passed");
+    a.sql("DROP TABLE obstacle")?;
+    check()?;
     let mut dynamic: Value = serde_json::from_str(&a.cli(&["show-config", "-o", "json"])?.checked()?)?;
     site.ledger.write(&a)?;
     [&c, &b, &a].iter().try_for_each(|node| node.stop())?;

@@ -50,6 +50,7 @@ pub const CASES: &[Case] = &[
     Case::full("procedure-site-join", sites::join_standby_site),
     // upgrades.md
     Case::full("procedure-major-upgrade", major_upgrade::with_pg_upgrade),
+    Case::full("procedure-failed-major-upgrade", major_upgrade::after_failure),
     // runbook.md, storage.md and maintenance.md
     Case::full("procedure-data-mode", repairs::changed_mode),
     Case::full("procedure-reset-wal", repairs::reset_wal),
