@@ -126,8 +126,8 @@ pub fn select(names: &[String]) -> Result<Vec<Case>> {
 pub fn prepare(cases: &[Case]) -> Result<()> {
     for name in cases.iter().map(|case| case.name) {
         if name.starts_with("upgrade-") || name == "archive-upgrade" {
-            let mut later = [released::SECOND, released::THIRD].into_iter();
-            later.find(|release| name.ends_with(release.commit)).unwrap_or(released::FIRST).agent()?;
+            let named = released::ALL.iter().find(|release| name.ends_with(release.commit));
+            named.unwrap_or(&released::FIRST).agent()?;
         }
     }
     Ok(())

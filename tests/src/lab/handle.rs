@@ -351,8 +351,8 @@ pub fn rerun_as_root(arguments: &[String]) -> Result<bool> {
     let status = Command::new("sudo")
         .args(["-n", "env", &agent])
         .args(
-            [postgres::VARIABLE, released::FIRST.variable, released::SECOND.variable]
-                .iter()
+            std::iter::once(postgres::VARIABLE)
+                .chain(released::ALL.iter().map(|release| release.variable))
                 .flat_map(|name| std::env::var(name).map(|value| format!("{name}={value}"))),
         )
         .arg(own)

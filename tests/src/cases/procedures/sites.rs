@@ -352,9 +352,9 @@ pub fn late_demotion(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-/// The third release switches the sites. They are then upgraded, and switch back.
-pub fn upgrade(cluster: &Cluster) -> Result<()> {
-    let old = released::THIRD.agent()?;
+/// A released agent switches the sites. They are then upgraded, and switch back.
+pub fn upgrade(cluster: &Cluster, release: released::Release) -> Result<()> {
+    let old = release.agent()?;
     cluster.nodes::<3>().iter().try_for_each(|node| node.install_agent(&old))?;
     let sites = Sites::start(cluster, true)?;
     let ([a, b], west) = (&sites.east, &sites.west);

@@ -11,7 +11,7 @@ use anyhow::{Context, Result};
 use super::released::export;
 use crate::system::command::cargo;
 use crate::system::paths;
-use crate::system::released::{FIRST, SECOND, THIRD};
+use crate::system::released::{ALL, FIRST, Release};
 
 /// This version needs Rust 1.93 or later.
 const VERSION: &str = "0.51.0";
@@ -59,6 +59,14 @@ done
 "##;
 
 pub(super) fn check() -> Result<Command> {
+    check_against(ALL)
+}
+
+pub(super) fn check_latest() -> Result<Command> {
+    check_against(&ALL[ALL.len() - 1..])
+}
+
+fn check_against(releases: &[Release]) -> Result<Command> {
     let directory = paths::target().join("semver");
     let mut command = Command::new("sh");
     command.args(["-ec", SCRIPT]).arg(&directory).env("VERSION", VERSION).current_dir(paths::repository());
@@ -66,7 +74,7 @@ pub(super) fn check() -> Result<Command> {
     for (variable, _) in cargo().get_envs() {
         command.env_remove(variable);
     }
-    for release in [FIRST, SECOND, THIRD] {
+    for &release in releases {
         let manifest = export(release, &directory.join(format!("source-{}", release.commit)))?;
         let dependencies = manifest["workspace"]["dependencies"].as_table().context("no dependencies")?;
         let libraries = dependencies.iter().filter(|(_, dependency)| dependency.get("path").is_some());

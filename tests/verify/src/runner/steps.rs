@@ -23,7 +23,7 @@ enum Mode {
     Always,
     /// Only the default run; `--full` has a longer step of the same name.
     Quick,
-    /// Only a run without `--full` that names the step; `--full` has a longer step of the same name.
+    /// Only a run without `--full` that names the step; `--full` has a longer step that includes it.
     Named,
     /// Only `--full`, or a run that names the step.
     Full,
@@ -132,6 +132,8 @@ const STEPS: &[Step] = &[
     step("old-callers", Full,   Background,  20, "").action(Action::Prepare(released::check_first)).aliases(&["api"]),
     step("callers-127d6a4e", Full, Background, 20, "").action(Action::Prepare(released::check_second)).aliases(&["api", "old-callers"]),
     step("callers-86845c0c", Full, Background, 20, "").action(Action::Prepare(released::check_third)).aliases(&["api", "old-callers"]),
+    step("callers-0cfd0059", Full, Background, 20, "").action(Action::Prepare(released::check_fourth)).aliases(&["api", "old-callers"]),
+    step("semver-latest", Named, Background, 90, "").action(Action::Prepare(semver::check_latest)),
     step("semver",      Full,   Background,  90, "").action(Action::Prepare(semver::check)),
     step("installed",   Full,   Background,  30, "").action(Action::Prepare(installed::check)),
     step("fuzz",        Full,   Background,  90, "").action(Action::Prepare(fuzz::run)),

@@ -34,6 +34,13 @@ pub const SECOND: Release =
 pub const THIRD: Release =
     Release { commit: "86845c0c", variable: "PRIMACY_LAB_RELEASED_86845C0C", newest_postgres: 19 };
 
+/// Release 0.2.0.
+pub const FOURTH: Release =
+    Release { commit: "0cfd0059", variable: "PRIMACY_LAB_RELEASED_0CFD0059", newest_postgres: 19 };
+
+/// All releases, the oldest first.
+pub const ALL: &[Release] = &[FIRST, SECOND, THIRD, FOURTH];
+
 /// The agent of [`FIRST`].
 pub fn agent() -> Result<PathBuf> {
     FIRST.agent()
