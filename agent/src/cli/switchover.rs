@@ -47,14 +47,25 @@ pub async fn run(args: &SwitchoverArgs) -> Result<(), Failure> {
 async fn warn_of_losses(contents: &Contents, rest: &Rest, leader: &str, candidate: Option<&str>) {
     let status = async |name: &str| {
         let endpoint = contents.members.get(name)?.api_endpoint()?;
-        timeout(STATUS_TIMEOUT, http::status(rest, &endpoint)).await.ok()?
+        let status = timeout(STATUS_TIMEOUT, http::status(rest, &endpoint)).await.ok()?;
+        status.filter(|status| status["state"].is_string())
     };
-    let Some(primary) = status(leader).await else { return };
+    let unchecked = |what: &str, name: &str| {
+        notify(&printable(&format!(
+            "warning: could not check which {what} the switchover loses, because the status of {name} is unavailable; \
+             `primacy doctor` also lists them"
+        )));
+    };
+    let Some(primary) = status(leader).await else {
+        return unchecked("replication slots and unlogged tables", leader);
+    };
     let is_candidate = |name: &&str| *name != leader && candidate.is_none_or(|chosen| chosen == *name);
     let has_copies = primary.get("logical_slots").is_some();
     let names = contents.members.keys().map(String::as_str).filter(is_candidate).filter(|_| has_copies);
     let standbys: Vec<(&str, Value)> =
         join_all(names.map(async |name| (name, status(name).await.unwrap_or_default()))).await;
+    let (silent, standbys): (Vec<_>, Vec<_>) = standbys.into_iter().partition(|(_, status)| status.is_null());
+    silent.iter().for_each(|(name, _)| unchecked("logical slots", name));
     let promotable = standbys.iter().filter(|(_, status)| status["tags"]["nofailover"] != true);
     let candidates: Vec<_> = promotable.map(|(name, status)| (*name, status)).collect();
     for warning in unreplicated::warnings(&primary, &candidates) {
