@@ -13,6 +13,8 @@ pub const CASES: &[Case] = &[
     Case::full("doctor-fresh", fresh),
     Case::full("doctor-cluster", cluster_findings),
     Case::full("doctor-storage", storage_findings),
+    Case::full("doctor-archiving", archiving),
+    Case::full("doctor-unchecked-switchover", unchecked_switchover),
     Case::full("doctor-outages", outages),
     Case::full("doctor-etcd-disk", etcd_disk),
     Case::full("doctor-rest", rest),
@@ -189,7 +191,7 @@ fn cluster_findings(cluster: &Cluster) -> Result<()> {
 
 fn storage_findings(cluster: &Cluster) -> Result<()> {
     let archive = cluster.archive(Tool::Cp)?;
-    cluster.parameters(json!({"restore_command": archive.restore_command()}));
+    cluster.parameters(json!({"restore_command": archive.restore_command(), "archive_timeout": 600}));
     let [node] = cluster.start()?;
     node.sql("CREATE TABLE t AS SELECT generate_series(1, 1000)")?;
     expect_none(&node, "--skip=cluster,etcd,host,postgres.fencing")?;
@@ -222,6 +224,41 @@ fn storage_findings(cluster: &Cluster) -> Result<()> {
     ensure!(node.get("/metrics")?.text.contains("primacy_checksum_failures_total{"), "the metric is missing");
     archive.set_failing(false)?;
     expect_none(&node, "--skip=cluster,etcd,host,postgres.fencing,postgres.checksums,agent.errors")
+}
+
+/// Commits stay in an incomplete segment, and then archiving ends.
+fn archiving(cluster: &Cluster) -> Result<()> {
+    const OTHERS: &str = "--skip=cluster,etcd,host,agent,postgres.fencing";
+    let archive = cluster.archive(Tool::Cp)?;
+    cluster.parameters(json!({"restore_command": archive.restore_command()}));
+    let [node] = cluster.start()?;
+    node.sql("CREATE TABLE t ()")?;
+    wait_until("the commit is a minute old", 90, || {
+        Ok(node.get("/patroni")?.body["primacy"]["archiving"]["unarchived_seconds"].as_u64() > Some(60))
+    })?;
+    expect(&node, &[("warning postgres.unarchived h1", "archive_timeout=60")])?;
+    archive.flush(&node, TIMEOUT)?;
+    expect_none(&node, OTHERS)?;
+
+    let remedy = "ALTER ROLE postgres RESET primacy.archived";
+    for setting in ["archive_command = '/bin/true'", "archive_mode = off"] {
+        node.sql_in("postgres", &["ALTER SYSTEM RESET ALL", &format!("ALTER SYSTEM SET {setting}")])?;
+        node.stop()?;
+        node.start()?;
+        expect(&node, &[("warning postgres.archive h1", remedy)])?;
+    }
+    node.sql(remedy)?;
+    expect_none(&node, OTHERS)
+}
+
+/// `switchover` says that it cannot check a leader whose agent does not answer.
+fn unchecked_switchover(cluster: &Cluster) -> Result<()> {
+    let [node] = cluster.start()?;
+    let warns = || anyhow::Ok(node.cli(&["switchover", "--leader", "h1"])?.text.contains("could not check"));
+    ensure!(!warns()?, "a warning although the leader answers");
+    node.signal(&[Target::Agent], Signal::Stop)?;
+    ensure!(warns()?, "no warning");
+    Ok(())
 }
 
 /// A slow or frozen component makes its checks fail or unknown, and the others still run.

@@ -58,6 +58,8 @@ pub struct StatusHandle {
     pub pgbouncer: pgbouncer::PgBouncers,
     /// The proxies that use this agent.
     pub proxies: proxies::Proxies,
+    /// The extent to which commits reach the archive, while PostgreSQL reports it. Only the coverage watch writes it.
+    pub archive_coverage: Shared<Option<primacy_postgres::archive::Coverage>>,
     /// The records to publish in the store. Each key has one writer, and all run on the event loop's thread.
     pub notes: Shared<Notes>,
     topics: Arc<Topics>,
@@ -345,6 +347,7 @@ impl StatusHandle {
             node_changed: watch::Sender::default(),
             pgbouncer: pgbouncer::PgBouncers::default(),
             proxies: proxies::Proxies::default(),
+            archive_coverage: Shared::default(),
             notes: Shared::default(),
             topics: Arc::default(),
             commands,

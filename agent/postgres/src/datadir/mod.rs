@@ -1,6 +1,7 @@
 //! Reads, creates, quarantines and deletes data directories. Nothing here needs a running server.
 
 pub(crate) mod backup;
+pub(crate) mod commit_times;
 pub(crate) mod control;
 pub(crate) mod create;
 pub(crate) mod credentials;

@@ -2,7 +2,7 @@
 
 use super::response::ApiResponse;
 use super::state::Api;
-use crate::host::clock::now;
+use crate::host::clock::{now, unix_seconds};
 use crate::host::process::has_exited;
 use crate::patroni;
 use crate::status::Overview;
@@ -10,7 +10,7 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use primacy_core::Time;
 use primacy_core::status::PostgresState;
-use serde_json::Value;
+use serde_json::{Value, json};
 
 /// A copy of the shared state that already shows an exit of the postmaster. The probe after an exit reads the data directory,
 /// which can take seconds, and load balancers must not send clients to this member meanwhile.
@@ -26,7 +26,16 @@ pub(super) fn snapshot(api: &Api) -> Overview {
 /// Builds the status document, which is also the body of every health check.
 pub(super) fn document(api: &Api, snapshot: &Overview, now: Time) -> Value {
     let last_contact = api.directory.get().last_contact;
-    patroni::status(snapshot, &api.settings.get(), last_contact, now)
+    let mut document = patroni::status(snapshot, &api.settings.get(), last_contact, now);
+    if let Some(coverage) = &*api.status.archive_coverage.get() {
+        document["primacy"]["archiving"] = json!({
+            "ended": coverage.ended.is_some(),
+            "recorded_in_role": coverage.ended,
+            "timeout_seconds": coverage.timeout_seconds,
+            "unarchived_seconds": coverage.unarchived_since.map_or(0, |since| unix_seconds().saturating_sub(since)),
+        });
+    }
+    document
 }
 
 pub(super) async fn patroni(State(api): State<Api>) -> ApiResponse {

@@ -2,6 +2,7 @@
 
 mod address;
 mod checksums;
+mod coverage;
 mod exits;
 mod health;
 mod observation;

@@ -1,6 +1,7 @@
 //! Probes the local instance, by SQL if possible and otherwise through its files and processes.
 
 use super::checksums::ChecksumWatch;
+use super::coverage::CoverageWatch;
 use super::exits::Exits;
 use super::health::HealthCheck;
 use super::space::SpaceCheck;
@@ -52,6 +53,7 @@ pub struct Monitor {
     health: HealthCheck,
     space: SpaceCheck,
     checksums: ChecksumWatch,
+    coverage: CoverageWatch,
     details: Shared<Details>,
     exits: RefCell<Exits>,
     /// Notified when an operation begins.
@@ -78,6 +80,7 @@ impl Monitor {
             health: HealthCheck::new(ctx.clone()),
             space: SpaceCheck::start(ctx.clone()),
             checksums: ChecksumWatch::new(&ctx),
+            coverage: CoverageWatch::default(),
             details: ctx.status.details.claim(),
             ctx,
             guard,
@@ -192,6 +195,7 @@ impl Monitor {
             }
         }
         self.health.check_storage(&instance);
+        self.coverage.observe(&self.ctx, &instance);
         self.checksums.observe(&self.ctx, &instance);
         self.follower.observe(&instance, details.paused);
         let postmaster =

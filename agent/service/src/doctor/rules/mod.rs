@@ -34,6 +34,7 @@ const CHECKS: &[(&str, Rule)] = &[
     ("agent.bootstrap", agent::bootstrap),
     ("postgres.fencing", postgres::fencing),
     ("postgres.archive", postgres::archive),
+    ("postgres.unarchived", postgres::unarchived),
     ("postgres.checksums", postgres::checksums),
     ("postgres.restart", postgres::restart),
     ("postgres.versions", postgres::versions),

@@ -6,6 +6,9 @@ use crate::doctor::outcome::Outcome;
 
 const NOT_RUNNING: &str = "PostgreSQL is not running or does not answer";
 
+/// The seconds beyond `archive_timeout` for which a commit may wait for its segment to be completed.
+const UNARCHIVED_SECONDS_MAX: u64 = 60;
+
 /// A missing field means "no problem" only while the agent can observe PostgreSQL.
 fn if_running(status: &MemberStatus, outcome: Outcome) -> Outcome {
     if status.state == "running" { outcome } else { Outcome::unknown(NOT_RUNNING) }
@@ -41,6 +44,18 @@ pub(super) fn fencing(facts: &Facts) -> Vec<Outcome> {
 
 pub(super) fn archive(facts: &Facts) -> Vec<Outcome> {
     each_member(facts, |_, status| {
+        if let Some(role) =
+            status.primacy["archiving"]["recorded_in_role"].as_str().filter(|_| status.role == "primary")
+        {
+            return Outcome::warning(
+                "this database was archived before, but archive_mode is now off or archive_command discards the WAL, so new \
+                 commits cannot be restored from a backup",
+                format!(
+                    "set up archiving again, and take a base backup (docs/operations/backups.md). If no archive is wanted, run \
+                     `ALTER ROLE {role} RESET primacy.archived` on the primary"
+                ),
+            );
+        }
         let Some(archive) = &status.archive else {
             return if_running(status, Outcome::skipped("WAL archiving is off"));
         };
@@ -62,6 +77,34 @@ pub(super) fn archive(facts: &Facts) -> Vec<Outcome> {
                  After a gap, take a new base backup (docs/operations/backups.md)",
             ),
         }
+    })
+}
+
+pub(super) fn unarchived(facts: &Facts) -> Vec<Outcome> {
+    each_member(facts, |_, status| {
+        if status.role != "primary" || status.archive.is_none() {
+            return Outcome::skipped("it is not a primary that archives");
+        }
+        let seconds = |field: &str| status.primacy["archiving"][field].as_u64();
+        let Some((age, timeout)) = seconds("unarchived_seconds").zip(seconds("timeout_seconds")) else {
+            return if_running(
+                status,
+                Outcome::unknown("its agent has not reported the age of unarchived commits"),
+            );
+        };
+        let setting = if timeout == 0 { "not set".to_owned() } else { period(timeout as f64) };
+        let waited = format!(
+            "commits have waited {} to be archived (archive_timeout is {setting})",
+            period(age as f64)
+        );
+        if age <= timeout.saturating_add(UNARCHIVED_SECONDS_MAX) {
+            return Outcome::ok(waited);
+        }
+        let remedy = match timeout {
+            0 => "run `primacy edit-config --pg archive_timeout=60`",
+            _ => "run `SELECT pg_switch_wal()` on the primary, and check whether a checkpoint is stuck",
+        };
+        Outcome::warning(format!("{waited}, so a restore would lack them"), remedy)
     })
 }
 

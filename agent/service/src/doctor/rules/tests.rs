@@ -152,6 +152,19 @@ fn what_a_failover_would_lose_is_a_finding() {
 }
 
 #[test]
+fn commits_may_wait_a_minute_longer_than_archive_timeout() {
+    let waited = |age: u64, timeout: u64| {
+        findings(|facts| {
+            status(facts, 0).archive = Some(Archive::default());
+            status(facts, 0).primacy["archiving"] =
+                json!({"unarchived_seconds": age, "timeout_seconds": timeout});
+        })
+    };
+    assert_eq!([waited(60, 0), waited(360, 300)], [""; 2]);
+    assert_eq!([waited(61, 0), waited(361, 300)], ["WARNING postgres.unarchived"; 2]);
+}
+
+#[test]
 fn nothing_passes_without_facts() {
     let mut facts = healthy();
     (facts.leader, facts.config) = (missing(), missing());
