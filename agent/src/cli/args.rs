@@ -608,7 +608,7 @@ pub struct ReloadArgs {
 pub struct ReinitArgs {
     #[command(flatten)]
     pub of: Members,
-    /// Clone the primary even if a standby has the clonefrom tag
+    /// Clone the primary with pg_basebackup, ignoring create_replica_methods and clonefrom tags
     #[arg(long)]
     pub from_leader: bool,
     /// Do not ask for confirmation; still refuse if the member may have transactions that no other member has

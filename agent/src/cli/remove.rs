@@ -10,7 +10,7 @@ use crate::config::{STORE, pause};
 use crate::peer::contact::Contacts;
 use crate::store::StoreClient;
 use crate::store::addresses::Addresses;
-use crate::store::restore_intent::Intent;
+use crate::store::restore_intent::{Intent, Removals};
 use crate::store::snapshot::Snapshot;
 
 pub async fn run(args: &RemoveArgs) -> Result<(), Failure> {
@@ -96,11 +96,15 @@ async fn announce_restore(
     abandoned.extend(earlier.elected.filter(|it| Some(*it) != elected).map(|(_, timeline)| timeline));
     let end = last.map(|last| last.end).or(earlier.end);
     let intent = Intent { end, timeline, elected, abandoned, ..Intent::default() };
-    if let Some(choice) = intent.timeline_choice(Default::default()) {
+    let mut removals = Removals::find(&removed.contents.notes);
+    if let Some((_, timeline)) = elected {
+        removals.record(timeline);
+    }
+    if let Some(choice) = removals.timeline_choice(&intent, Default::default()) {
         notify(&format!("This cluster was restored before. To use a backup from before that, {choice}."));
     }
     let dynamic = removed.contents.dynamic.clone().map(|stored| pause::without(stored.section));
-    intent.announce(client, dynamic.as_ref(), members).await.map_err(|error| {
+    intent.announce_with(client, dynamic.as_ref(), members, &removals).await.map_err(|error| {
         let message = format!(
             "the cluster was removed, but the restore could not be recorded: {error}. Copy DATA_DIR.run/dynamic.json into \
              bootstrap.dcs of the restoring member, and start that member first"

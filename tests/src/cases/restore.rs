@@ -2,6 +2,7 @@
 
 mod bad_input;
 mod barman;
+mod targets;
 
 use anyhow::{Result, ensure};
 use serde_json::{Value, json};
@@ -10,6 +11,8 @@ use super::harness::{Archive, Case, Cluster, Node, TIMEOUT, Tool, wait_until};
 
 pub const CASES: &[Case] = &[
     Case::full("restore-point-in-time", point_in_time),
+    Case::full("restore-later-backup", targets::later_backup),
+    Case::full("restore-abandoned-timelines", targets::abandoned_timelines),
     Case::full("restore-slow-bootstrap", slow_bootstrap),
     Case::full("restore-replica-methods", replica_methods),
     Case::full("restore-copied-standby", copied_standby),

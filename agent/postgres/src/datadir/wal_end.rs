@@ -18,6 +18,12 @@ const PAGE: u64 = 8192;
 const LONG_HEADER: u64 = 40;
 const SHORT_HEADER: u64 = 24;
 
+/// The end of the WAL that precedes the record at `lsn`. `pg_waldump` fails if its range ends with a page header.
+pub(crate) fn end_before(lsn: u64, segment: u64) -> u64 {
+    let begins_page = lsn % segment == LONG_HEADER || lsn % PAGE == SHORT_HEADER;
+    if begins_page { lsn - lsn % PAGE } else { lsn }
+}
+
 impl Settings {
     /// The end of the last complete record, following timeline switches.
     pub(crate) async fn wal_end(&self, control: &ControlData, deadline: Instant) -> Result<Position, Error> {

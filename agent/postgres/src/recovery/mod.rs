@@ -10,4 +10,5 @@ pub(crate) mod rewind_wal;
 pub(crate) mod script;
 pub(crate) mod space;
 pub(crate) mod target;
+mod target_check;
 pub(crate) mod unreplayed;

@@ -11,6 +11,7 @@ use crate::error::Error;
 use crate::handle::Postgres;
 use crate::names::{BASE_CONF, IDENTITY, REJECT_ALL_HBA, SOURCES_CONF, STANDBY_SIGNAL, SUSPENDED_SIGNAL};
 use crate::process::log::CURRENT_LOGFILES;
+use crate::recovery::target_check;
 use crate::server::config::sources::Sources;
 use crate::settings::Setup;
 use crate::util::child_process::Program;
@@ -25,10 +26,13 @@ use std::os::unix::fs::OpenOptionsExt;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
+const TARGET_TIMELINE: &str = "recovery_target_timeline";
+
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The parameters that isolate the server. With `hot_standby` off, its status is `ready` only after recovery has ended.
-const ISOLATION: [&str; 8] = [
+/// Its log is parsed.
+const ISOLATION: [&str; 10] = [
     "listen_addresses=",
     "ssl=off",
     "hot_standby=off",
@@ -37,6 +41,8 @@ const ISOLATION: [&str; 8] = [
     "max_worker_processes=0",
     "logging_collector=off",
     "log_destination=stderr",
+    "log_min_messages=warning",
+    "lc_messages=C",
 ];
 
 /// Parameters that name files of the server from which the backup was taken.
@@ -58,9 +64,15 @@ impl Postgres {
         let wants_recovery = [RECOVERY_SIGNAL, STANDBY_SIGNAL].iter().any(|name| dir.join(name).exists());
         let mut found = BTreeMap::new();
         for name in [BASE_CONF, "postgresql.conf", "postgresql.auto.conf"] {
+            let is_inherited = name != "postgresql.auto.conf";
             let (text, mut kept) = (files::read_bytes(&dir.join(name))?, Vec::new());
             for line in text.split_inclusive(|byte| *byte == b'\n') {
                 match assignment(String::from_utf8_lossy(line).trim_end()) {
+                    // Every member has this line, so it chooses no timeline. The result must still ask for a recovery.
+                    Some((name, value)) if is_inherited && name == TARGET_TIMELINE && value == "latest" => {
+                        found.remove(&name);
+                        found.insert("recovery_target_action".to_owned(), "promote".to_owned());
+                    }
                     Some((name, value)) if is_recovery_parameter(&name) => drop(found.insert(name, value)),
                     Some((name, _)) if SOURCE_PATHS.contains(&name.as_str()) => {}
                     _ => kept.extend_from_slice(line),
@@ -86,7 +98,7 @@ impl Postgres {
     /// above `used`. The server runs with `environment`, and may make no progress for `stall`.
     ///
     /// # Errors
-    /// If recovery fails or stalls, or the WAL ends before the recovery target.
+    /// If recovery fails or stalls, the backup is newer than the recovery target, or the WAL ends before that.
     pub async fn recover_to_target(
         &self,
         mut parameters: BTreeMap<String, String>,
@@ -97,12 +109,23 @@ impl Postgres {
     ) -> Result<(), Error> {
         let (settings, dir) = (self.setup(), &self.setup().data_dir);
         let control = settings.control(deadline).await?;
+        let backup = self.describe_backup(&control, deadline).await?;
+        backup.check_lsn(&parameters)?;
         if !parameters.contains_key("restore_command") {
             // PostgreSQL takes the number after the highest history file. The empty ones must not become the target.
             let timeline = settings.wal_end(&control, deadline).await?.timeline;
+            if parameters
+                .get(TARGET_TIMELINE)
+                .and_then(|it| it.parse().ok())
+                .is_some_and(|it: u32| it != timeline)
+            {
+                return Err(Error::Unfit(format!(
+                    "the backup's WAL ends on timeline {timeline}; to reach {TARGET_TIMELINE}, set restore_command"
+                )));
+            }
             create_placeholders(&self.setup(), timeline + 1..used + 1).await?;
             parameters.insert("restore_command".into(), "exit 1".into());
-            parameters.insert("recovery_target_timeline".into(), timeline.to_string());
+            parameters.insert(TARGET_TIMELINE.into(), timeline.to_string());
         }
         parameters.insert("recovery_target_action".into(), "promote".into());
         // The parameters go into a file, because a `restore_command` may contain secrets.
@@ -110,14 +133,21 @@ impl Postgres {
         text.extend(parameters.iter().map(|(name, value)| format!("{name} = {}\n", quoted(value))));
         files::write(dir.join(SOURCES_CONF), text.into_bytes()).await?;
         files::write(dir.join(RECOVERY_SIGNAL), Vec::new()).await?;
+        let log_bytes = || self.postmaster.log_path().metadata().map_or(0, |log| log.len());
+        let earlier_bytes = log_bytes();
         let result = self.run_isolated(&control, environment, stall, deadline).await;
         kill_creators(dir, deadline).await?;
         kill_restore_programs(dir, deadline).await?;
         result?;
         let control = settings.control(deadline).await?;
         if !control.clean_primary || files::exists(&dir.join(RECOVERY_SIGNAL))? {
-            return Err(Error::Unfit(format!("recovery failed: {}", self.postmaster.startup_error())));
+            return Err(target_check::failure(&self.postmaster.startup_error()));
         }
+        let log = files::tail(
+            &self.postmaster.log_path(),
+            log_bytes().checked_sub(earlier_bytes).unwrap_or(u64::MAX),
+        );
+        self.check_target_time(&backup, &parameters, &log, environment, deadline).await?;
         settings.write_sources(&Sources::Closed).await?;
         write_ancestors(&settings.wal_dir())?;
         // A standby on an older timeline requests every intermediate history file.

@@ -94,7 +94,7 @@ pub fn second_attempt(cluster: &Cluster) -> Result<()> {
     a.wait_ok("/primary")?;
     site.archive.flush(&a, TIMEOUT)?;
     restore(None)?;
-    a.wait_log("to 1 for the history before that restore")?;
+    a.wait_log("contains the target: 1 (until ")?;
     a.configure(json!({"bootstrap": {"backup": {"recovery_conf": {"recovery_target_timeline": 1}}}}));
     restore(None)?;
     site.check(&[&a], &Rows::new())

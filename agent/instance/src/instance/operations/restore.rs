@@ -9,7 +9,7 @@ use crate::instance::context::Context;
 use crate::instance::convert;
 use crate::instance::fencing::environment;
 use crate::instance::other_site::later_timeline;
-use crate::store::restore_intent::Intent;
+use crate::store::restore_intent::{Intent, Removals};
 use primacy_core::instance::{Data, Failure, Operation};
 use primacy_core::{Epoch, Role, Span};
 use primacy_postgres::{DataDirState, Error, Instant, format};
@@ -71,12 +71,48 @@ pub async fn bootstrap(ctx: &Context, failures: &Failures, operation: &Operation
     let name = &method.0.name;
     let intent =
         Intent { member: ctx.settings().name.to_string(), method: name.clone(), ..removed_cluster(ctx) };
-    let intent = serde_json::to_value(format::versioned(&intent)).unwrap_or_default();
-    ctx.status.note(Intent::KEY.to_owned(), intent);
+    publish(ctx, &intent);
     ctx.work.update(|work| work.activity = Some("running custom bootstrap script"));
     let result = run(ctx, &method, operation).await;
     failures.record(ctx, name, result.as_ref().err());
     result.map_err(|error| Failure::Other(format!("bootstrap.method {name}: {error}").into()))
+}
+
+fn publish(ctx: &Context, intent: &Intent) {
+    ctx.status
+        .note(Intent::KEY.to_owned(), serde_json::to_value(format::versioned(intent)).unwrap_or_default());
+}
+
+/// Records the timeline that a recovery has left, if `primacy remove` has recorded none, as after the loss of all hosts.
+fn record_abandoned(ctx: &Context, timeline: Epoch) {
+    let Some(mut intent) = Intent::find(&ctx.status.notes.get()).filter(|it| it.elected.is_none()) else {
+        return;
+    };
+    intent.abandoned.push(timeline);
+    publish(ctx, &intent);
+    let mut removals = Removals::find(&ctx.directory.get().notes);
+    removals.record(timeline);
+    let (key, note) = removals.note();
+    ctx.status.note(key, note);
+}
+
+/// Fails if discarding the parameters that the command has `written` would make the recovery pass the command's target.
+fn check_discarded(written: &Parameters, configured: &Parameters) -> Result<(), String> {
+    let target =
+        |parameters: &Parameters| RECOVERY_TARGETS.into_iter().find(|name| parameters.contains_key(*name));
+    // Without any parameter, recovery ends with the backup's own WAL, much as with `recovery_target = immediate`.
+    let lost = target(written).filter(|name| {
+        target(configured).is_none() && (*name != "recovery_target" || !configured.is_empty())
+    });
+    let has_number =
+        written.get(TARGET_TIMELINE).is_some_and(|it| it.starts_with(|c: char| c.is_ascii_digit()));
+    match lost.or((has_number && !configured.contains_key(TARGET_TIMELINE)).then_some(TARGET_TIMELINE)) {
+        Some(name) => Err(format!(
+            "the command has set {name}, which the recovery would ignore; set keep_existing_recovery_conf: true, or set {name} in \
+             the method's recovery_conf"
+        )),
+        None => Ok(()),
+    }
 }
 
 async fn run(ctx: &Context, method: &BootstrapMethod, operation: &Operation) -> Result<(), MethodError> {
@@ -87,7 +123,12 @@ async fn run(ctx: &Context, method: &BootstrapMethod, operation: &Operation) -> 
     let finish = async |data: Data| {
         ctx.work.update(|work| work.activity = Some("starting after custom bootstrap"));
         let written = ctx.postgres.configure_restored().await.map_err(|error| error.to_string())?;
-        let mut parameters = if method.keeps_recovery_conf() { written } else { Parameters::new() };
+        let mut parameters = if method.keeps_recovery_conf() {
+            written
+        } else {
+            check_discarded(&written, &configured)?;
+            Parameters::new()
+        };
         if configured.keys().any(|name| RECOVERY_TARGETS.contains(&name.as_str())) {
             parameters.retain(|name, _| !RECOVERY_TARGETS.contains(&name.as_str()));
         }
@@ -135,7 +176,8 @@ async fn choose_timeline(
         return Ok(());
     };
     let chosen = parameters.get(TARGET_TIMELINE);
-    if let Some(choice) = removed.timeline_choice(start).filter(|_| chosen.is_none()) {
+    let removals = Removals::find(&ctx.directory.get().notes);
+    if let Some(choice) = removals.timeline_choice(removed, start).filter(|_| chosen.is_none()) {
         return Err(Error::Unfit(format!("the backup is older than an earlier restore, so {choice}")));
     }
     if chosen.is_none_or(|timeline| timeline == "latest")
@@ -179,6 +221,9 @@ async fn recover(ctx: &Context, mut parameters: Parameters, backup: &Data, by: I
     let forks = convert::data(found.system_id, found.position, &found.forks).forks;
     let end = forks.get(&Epoch(timeline)).copied().unwrap_or_default();
     tracing::info!("recovered the backup up to {end}; the cluster begins on timeline {timeline}");
+    if has_target {
+        record_abandoned(ctx, end.epoch);
+    }
     if let Some(reached) =
         removed.end.filter(|reached| !has_target && reached.lsn.0 > end.lsn.0 + SHUTDOWN_BYTES)
     {
