@@ -71,8 +71,6 @@ pub struct Settings {
     pub loop_wait: Duration,
     /// The leader runs a rolling restart when a parameter needs one.
     pub automatic_restart: bool,
-    /// How long routes may lead writers to a former primary, which then ends its client sessions. Zero disables that.
-    pub stale_route_timeout: Span,
     /// The member's tags, which are published unchanged in its member key.
     pub tags: Section,
     /// The dynamic configuration that the first primary writes to the store.
@@ -116,6 +114,11 @@ pub struct Bootstrap {
 }
 
 impl Settings {
+    /// How long routes may lead writers to a former primary, which then ends its client sessions. Zero disables that.
+    pub fn stale_route_timeout(&self) -> Span {
+        stale_route_timeout(self.dynamic.get("primacy").unwrap_or(&Value::Null), &mut Errors::default())
+    }
+
     /// The settings of the failover protocol that are not part of [`core`](Settings::core).
     pub fn options(&self) -> Options {
         let mut options = Options::default();
@@ -262,7 +265,7 @@ fn build(
     postgres.disk_reserve = storage::reserve(&document["primacy"]["disk_reserve_mb"], &mut errors);
     let slots = slots::config(&file.bootstrap.dcs, core.acks > 0, &mut postgres, &mut ignored, &mut errors);
     let standby_cluster = super::standby_cluster::config(document, &mut postgres, &mut errors);
-    let stale_route_timeout = stale_route_timeout(document, &mut errors);
+    stale_route_timeout(&document["bootstrap"]["dcs"]["primacy"], &mut errors);
     literals::check_names(&postgres, &mut errors);
     if let Some(managed) = &store.managed {
         managed_etcd::check(managed, &postgres, &rest, &mut errors);
@@ -290,7 +293,6 @@ fn build(
         loop_wait: Duration::from_secs(loop_wait),
         tags: document["tags"].as_object().cloned().unwrap_or_default(),
         automatic_restart: file.bootstrap.dcs.primacy.automatic_restart(),
-        stale_route_timeout,
         callbacks,
         proxy: ProxySettings::read(&document["proxy"]),
         log,
@@ -334,8 +336,8 @@ fn initial_dynamic(document: &Value, core: &Config, loop_wait: u64) -> Section {
     dynamic
 }
 
-fn stale_route_timeout(document: &Value, errors: &mut Errors) -> Span {
-    let text = match &document["bootstrap"]["dcs"]["primacy"]["stale_route_timeout"] {
+fn stale_route_timeout(section: &Value, errors: &mut Errors) -> Span {
+    let text = match &section["stale_route_timeout"] {
         Value::Null => return Span::secs(10),
         Value::String(text) => text.clone(),
         other => other.to_string(),

@@ -834,7 +834,7 @@ fn stale_route_timeout_is_a_duration() {
         let dynamic =
             read::<Section>(&format!("primacy: {{stale_route_timeout: {value}}}")).expect("a section");
         Settings::read(GOOD, Some(&dynamic), std::iter::empty())
-            .map(|(settings, _)| settings.stale_route_timeout)
+            .map(|(settings, _)| settings.stale_route_timeout())
     };
     for (value, seconds) in [("null", 10), ("0", 0), ("45", 45), ("2min", 120)] {
         assert_eq!(timeout(value).expect(value), primacy_core::Span::secs(seconds));
