@@ -16,14 +16,15 @@ use crate::protocol::timer::Timer;
 use crate::protocol::view::View;
 use crate::protocol::visitor::StateVisitor;
 use crate::query::{
-    early_failover, election, failsafe, lease, maintenance, operator, rejoin, routing, status, successor,
+    early_failover, election, failsafe, lease, maintenance, operator, rejoin, rollback, routing, status,
+    successor,
 };
 use crate::rules::address::Verdict;
 use crate::rules::offer::Offer;
 use crate::state::State;
 use crate::state::lease::Lease;
 use crate::state::role::Role;
-use crate::types::{Config, Incarnation, Lsn, Name, Options, Time};
+use crate::types::{Config, Incarnation, LastSeen, Lsn, Name, Options, Time};
 use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -54,6 +55,9 @@ impl Node {
     /// Sets the [`Options`] of a node that has not handled an input yet.
     #[must_use]
     pub fn with_options(mut self, options: Options) -> Node {
+        if let Some(seen) = options.last_seen.filter(|_| self.last_seen().is_none()) {
+            self.state.rollback.see(seen);
+        }
         self.state.settings.set_options(options);
         self
     }
@@ -163,6 +167,17 @@ impl Node {
     /// The state that belongs in the data directory.
     pub fn persistent_state(&self) -> &PersistentState {
         self.state.local.persistent()
+    }
+
+    /// The value by which a later agent detects a restore of the store; see [`Options::last_seen`]. It must be durable before an
+    /// [`Op::Require`], after which other standbys may acknowledge commits. Otherwise the caller can save it in the background.
+    pub fn last_seen(&self) -> Option<LastSeen> {
+        self.state.rollback.last_seen()
+    }
+
+    /// Whether the last [`Message::Reverted`] still applies.
+    pub fn is_reverted(&self) -> bool {
+        rollback::is_reverted(&self.state)
     }
 
     /// The condition that keeps this node from continuing without an operator, if any.

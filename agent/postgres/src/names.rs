@@ -9,6 +9,8 @@
 pub const IDENTITY: &str = "primacy.json";
 /// Counts up while the WAL advances, which reveals an older copy of the directory.
 pub const GENERATION: &str = "primacy.generation.json";
+/// The newest state of the store that the member has seen, which reveals a restore of the store.
+pub const LAST_SEEN: &str = "primacy.seen.json";
 /// PostgreSQL's marker that makes the server start as a standby.
 pub const STANDBY_SIGNAL: &str = "standby.signal";
 /// PostgreSQL's marker of a base backup on which no server has started yet.

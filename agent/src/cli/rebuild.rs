@@ -38,9 +38,13 @@ pub async fn run(args: &RebuildArgs) -> Result<(), Failure> {
     let stored = view.highest_epoch();
     let has_current_lease = view.reign.as_ref().is_some_and(|lease| lease.epoch >= stored);
     let is_complete = stored >= saved.highest && has_current_lease && view.rule.is_some();
-    if is_complete && !rebuild::corrects_last(view, saved, data) {
+    let is_restored = instance.last_seen.is_some_and(|seen| rebuild::is_restored(view, saved, &seen));
+    if is_complete && !is_restored && !rebuild::corrects_last(view, saved, data) {
         return Err(Failure::not_done(format!(
-            "nothing to rebuild: {STORE} has the records of epoch {stored}, and {me} has seen no later epoch"
+            "nothing to rebuild: {STORE} has the records of epoch {stored}, and {me} has seen no later ones. Its WAL ends at \
+             {}. If {STORE} was restored, run this command on the other members too; if none has anything to rebuild, start \
+             the agents",
+            data.position
         )));
     }
     let plan = Plan::new(&settings, &instance, &snapshot, &args.hosts).await?;
@@ -117,10 +121,16 @@ impl Plan {
             ),
         };
         let (configuration, demotion) = compare_configuration(settings, snapshot);
+        let excluded = match settings.core.priority {
+            0 => {
+                ". Only this member can lead next, so remove its tag nofailover or failover_priority: 0 before you start it"
+            }
+            _ => "",
+        };
         let warning = format!(
             "The WAL of {me} ends at {}{}. The new primary will lack the transactions that only other members have, so \
              compare their positions first; such a member keeps its data until you accept the loss there, unless its agent is \
-             older than 0.2.0{unverified}{configuration}",
+             older than 0.2.0{unverified}{excluded}{configuration}",
             data.position,
             known_loss(view, data.position)
         );

@@ -152,7 +152,7 @@ async fn run_member(
         never = Upgrader::new(held, &settings, gate.clone(), Some(member)).run() => match never {},
     };
     // In maintenance mode the agent exits and leaves PostgreSQL running.
-    instance.guard_client().dismiss().await;
+    instance.close(FLUSH_TIMEOUT).await;
     io.close(!exit.node.may_detach()).await;
     // If etcd does not take the last update in time, the member key expires instead.
     let _ = tokio::join!(timeout(flush_timeout(&settings), publisher), gate.close());
@@ -238,7 +238,8 @@ fn create_node(
 ) -> anyhow::Result<(Node, Option<Journal>)> {
     let incarnation = Incarnation(random::nonzero_u64()?);
     let state = instance.persistent_state()?;
-    let (config, options) = (Arc::new(settings.core.clone()), settings.options());
+    let (config, mut options) = (Arc::new(settings.core.clone()), settings.options());
+    options.last_seen = instance.last_seen();
     let path = run_dir.join("journal.jsonl");
     let journal = Journal::open(&path, &config, &options, incarnation, &state).inspect_err(|error| {
         tracing::warn!(path = %path.display(), %error, "could not open the journal; primacy explain will not cover this run");

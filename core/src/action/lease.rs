@@ -7,7 +7,7 @@ use crate::protocol::event::Event;
 use crate::protocol::records::{Heartbeat, Key, Record};
 use crate::protocol::transaction::{Request, Txn, TxnResult};
 use crate::protocol::view::View;
-use crate::query::{self, early_failover, heartbeat, lease, maintenance, timing};
+use crate::query::{self, early_failover, heartbeat, lease, maintenance, rollback, timing};
 use crate::state::State;
 use crate::state::lease::{Lease, SentHeartbeat};
 use crate::state::role::{Claim, DemotionReason, LeaseKind};
@@ -94,7 +94,8 @@ pub(crate) fn send_heartbeat(state: &mut State, out: &mut Output) {
         records.iter().any(|record| matches!(record, Record::Rule(record) if record.epoch > active));
     let end = lease::wal_end_to_publish(state, epoch, activating);
     let mut put = vec![Record::Beat(Heartbeat { epoch, end, mark: Nonce(state.ids.random()) })];
-    put.extend(records);
+    let rewrite = rollback::due_rewrite(state, out.now, &records, end);
+    put.extend(records.into_iter().chain(rewrite));
     let id = state.ids.next_op();
     state.lease.send(SentHeartbeat { id, sent: out.now, floor: state.store.view().as_of, put: put.clone() });
     let until = out.now + timing::response_timeout(state);
@@ -128,6 +129,11 @@ pub(crate) fn on_heartbeat_result(
 }
 
 fn on_committed(state: &mut State, out: &mut Output, heartbeat: SentHeartbeat, revision: Revision) {
+    if let [Record::Beat(beat), .., Record::Epoch(_)] = &heartbeat.put[..]
+        && state.options().detects_restore
+    {
+        state.rollback.note_rewritten(heartbeat.sent, beat.end);
+    }
     store::apply_records(state, out.now, heartbeat.put, revision);
     let deadline = heartbeat.sent + state.config().lease_duration();
     state.lease.confirm(deadline, state.store.revision(&Key::Reign), revision);

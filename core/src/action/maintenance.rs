@@ -26,6 +26,7 @@ pub(crate) fn release_abandoned_lease(state: &mut State, out: &mut Output) -> bo
     let has_tried = match state.instance() {
         Instance::Standby { ready, .. } => *ready,
         Instance::Absent | Instance::Incomplete => true,
+        Instance::Stopped { .. } if state.local.is_manually_promoted() => true,
         _ => state.operations.is_failing(&Op::StartStandby),
     };
     let due = !state.maintenance.is_requested()

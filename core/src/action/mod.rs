@@ -19,6 +19,7 @@ pub(crate) mod overdue;
 pub(crate) mod peers;
 pub(crate) mod reconfigure;
 pub(crate) mod restart;
+pub(crate) mod reverted;
 pub(crate) mod space;
 pub(crate) mod store;
 pub(crate) mod switchover;

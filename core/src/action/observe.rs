@@ -52,6 +52,9 @@ fn apply(state: &mut State, now: Time, mut observation: Observation) {
         state.health.note_healthy(now, state.settings.config());
     }
     state.local.observe(observation);
+    if state.local.is_stopped() {
+        state.rollback.set_reverted(None);
+    }
     track_synchronous_end(state);
 }
 

@@ -7,7 +7,7 @@ use crate::protocol::instance::Instance;
 use crate::protocol::records::{Key, LeaseRecord, Member, Record};
 use crate::protocol::transaction::{Request, Response, Txn, TxnResult};
 use crate::protocol::view::View;
-use crate::query::{lease, startup, timing};
+use crate::query::{lease, rollback, startup, timing};
 use crate::rules::standby_cluster;
 use crate::state::State;
 use crate::state::election::GivenGrant;
@@ -145,6 +145,10 @@ pub(crate) fn apply_view(state: &mut State, now: Time, view: View, floor: Revisi
     let before = state.store.lease_version();
     view.members.values().for_each(|member| note_member(state, member));
     state.store.apply_view(view, floor);
+    if state.role.halted().is_none() && rollback::has_restored_lease(state) {
+        let found = state.store.epoch();
+        state.role.halt(NeedsOperator::StoreWentBack { seen: found, found });
+    }
     react_to_change(state, now, &before);
 }
 

@@ -14,7 +14,7 @@ use crate::protocol::inquiry::Answer;
 use crate::protocol::message::{Action, Message};
 use crate::protocol::timer::{Timer, Timers};
 use crate::protocol::transaction::{Response, WatchEvent};
-use crate::query::{lease, maintenance};
+use crate::query::{lease, maintenance, rollback};
 use crate::state::State;
 use crate::state::inquiries::Purpose;
 use crate::steps;
@@ -43,6 +43,7 @@ pub(crate) fn step(state: &mut State, now: Time, message: Message) -> Vec<Action
         Message::LimitsTooLow => restart::on_limits_too_low(state, &mut out),
         Message::Conditions(conditions) => state.host.set_conditions(conditions),
         Message::Address(address, standbys) => state.host.observe_address(now, address, standbys),
+        Message::Reverted(data_dir) => state.rollback.set_reverted(Some(data_dir)),
         Message::RunningMembers(names) => state.requests.set_running_members(names),
         Message::Input(input) => apply(state, &mut out, input),
         Message::Configure(config, options) => {
@@ -116,6 +117,7 @@ fn on_store_response(state: &mut State, out: &mut Output, id: OpId, response: Re
 
 fn advance(state: &mut State, out: &mut Output) {
     overdue::expire(state, out);
+    action::reverted::check(state, out);
     action::lease::check(state, out);
     reconfigure::apply_pending_without_lease(state, out.now);
     fencing::update_mode(state, out);
@@ -140,6 +142,7 @@ fn advance(state: &mut State, out: &mut Output) {
     store::refresh(state, out);
     store::publish_member(state, out);
     peers::send_due(state, out);
+    rollback::seen(state).into_iter().for_each(|seen| state.rollback.see(seen));
 }
 
 pub(crate) fn deadline(state: &State, now: Time) -> Option<(Time, Timer)> {

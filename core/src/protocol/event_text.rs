@@ -252,8 +252,9 @@ impl fmt::Display for NeedsOperator {
                  or move the directory away; then restart the agent"
             }
             NeedsOperator::PromotedByHand => {
-                "this server was promoted outside Primacy and stays stopped, because it may hold commits that no other \
-                 member has; it rejoins once another member is primary, or see the runbook to keep its data"
+                "this server was promoted outside Primacy, or started manually on an older copy of its data \
+                 directory. It stays stopped, because it may hold commits that no other member \
+                 has; it rejoins once another member is primary, or see the runbook to keep its data"
             }
             NeedsOperator::Deserted => {
                 "the leader's agent did not return after maintenance mode, and its PostgreSQL may be running unfenced; \

@@ -5,7 +5,7 @@ use super::effect::Effect;
 use super::input::Input;
 use super::inquiry::{Answer, Inquiry};
 use super::notice::Notice;
-use crate::types::{Config, Name, OpId, Options, Span};
+use crate::types::{Config, DataDirId, Name, OpId, Options, Span};
 use alloc::string::{String, ToString};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -43,6 +43,9 @@ pub enum Message {
     /// What has become of the address at which PostgreSQL is reached. It is reported about once a second while the address is missing,
     /// and once when it is back. [`Node::address_verdict`](crate::Node::address_verdict) gives the result.
     Address(LocalAddress, Standbys),
+    /// PostgreSQL runs on an older copy of this data directory. The caller reports that at every probe, and refuses to start such a
+    /// copy itself. A primary is killed. A standby takes no part in elections, and is stopped when maintenance mode ends.
+    Reverted(DataDirId),
 }
 
 impl From<Input> for Message {

@@ -29,6 +29,8 @@ pub enum Notice {
     AwaitsStandby { standby: Name, timeout: Span },
     /// The leader gives up its lease, because its host has lost the address at which PostgreSQL is reached.
     AddressLost,
+    /// The primary is stopped, because it was started manually on an older copy of its data directory.
+    RevertedPrimary,
 }
 
 /// The reason why a failover cannot replace crash recovery.
@@ -67,6 +69,7 @@ impl Notice {
             Notice::StoppedForSpace => "stopped_for_space",
             Notice::AwaitsStandby { .. } => "awaits_standby",
             Notice::AddressLost => "address_lost",
+            Notice::RevertedPrimary => "reverted_primary",
         }
     }
 }
@@ -100,6 +103,11 @@ impl fmt::Display for Notice {
             Notice::AddressLost => f.write_str(
                 "PostgreSQL cannot be reached at postgresql.connect_address; stopping it and releasing the leader lease for \
                  a failover",
+            ),
+            Notice::RevertedPrimary => f.write_str(
+                "PostgreSQL was started manually on an older copy of the data directory, such as a restored snapshot; \
+                 stopping it, because it overwrites WAL that the standbys and the archive have. After `primacy resume`, a \
+                 standby takes over; see \"Data directory is an older copy\" in docs/operations/runbook.md",
             ),
             Notice::LeftSync => f.write_str("handed the synchronous role over for the restart"),
             Notice::SlotRestart { postponed: false } => {

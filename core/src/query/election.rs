@@ -1,6 +1,6 @@
 //! Whether and from when this member may be elected. The rules are tabulated in [`crate::election`].
 
-use super::{early_failover, lease, maintenance, operator, ranking, standby_cluster};
+use super::{early_failover, lease, maintenance, operator, ranking, rollback, standby_cluster};
 use crate::protocol::event::Eligibility;
 use crate::protocol::instance::{Data, Instance};
 use crate::protocol::records::{LeaseRecord, Released};
@@ -28,6 +28,9 @@ pub(crate) fn eligibility(state: &State) -> Option<(Eligibility, Time)> {
 /// The eligibility that follows from the store and the data directory, ignoring maintenance mode, backoff and failsafe grants.
 pub(crate) fn base_eligibility(state: &State) -> Option<(Eligibility, Time)> {
     let Instance::Standby { data, ready: true, .. } = state.instance() else { return None };
+    if rollback::is_reverted(state) {
+        return None;
+    }
     let (record, active) = (state.store.lease_record()?, state.store.quorum_record()?);
     let rolled_back = record.epoch < state.local.highest_epoch() || state.store.reported_rollback().is_some();
     let known = lineage::is_known(state.local.persistent(), data) && !state.local.is_manually_promoted();

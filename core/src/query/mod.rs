@@ -14,6 +14,7 @@ pub(crate) mod operator;
 pub(crate) mod ranking;
 pub(crate) mod rejoin;
 pub(crate) mod replication;
+pub(crate) mod rollback;
 pub(crate) mod routing;
 pub(crate) mod standby_cluster;
 pub(crate) mod startup;

@@ -1,6 +1,6 @@
 //! Decides whether a standby can follow the leader as it is, or needs a rewind or a re-clone.
 
-use super::{lease, standby_cluster, startup};
+use super::{lease, rollback, standby_cluster, startup};
 use crate::protocol::instance::{Data, Instance};
 use crate::protocol::operation::Operation;
 use crate::protocol::status::KeptWal;
@@ -43,17 +43,22 @@ pub(crate) fn needs_repair(state: &State, now: Time, data: &Data) -> bool {
     follows.is_some_and(|follows| !follows || state.local.is_manually_promoted())
 }
 
-/// The WAL for which a data directory is not repaired, because it may contain commits that a rebuild of the store has left out, or
-/// that the cluster has lost in a demotion. Only an operator's re-clone discards it.
+/// The WAL for which a data directory is not repaired, because it may contain commits that a restore or rebuild of the store has
+/// left out, or that the cluster has lost in a demotion. Only an operator's re-clone discards it.
 pub(crate) fn kept_wal(state: &State, now: Time) -> Option<KeptWal> {
     // Nonces do not identify the timelines of another site, so only the agent can find where this WAL begins.
     let demoted = |data| {
         standby_cluster::may_have_unique_commits(state, data)
             .then_some(KeptWal { from: None, end: data.position })
     };
+    let restored = |data: &Data| {
+        rollback::is_store_restored(state).then(|| KeptWal { from: divergence(state), end: data.position })
+    };
     let wal = match state.instance() {
         Instance::Stopped { data, .. } if needs_repair(state, now, data) => {
-            rebuild::left_out(state.store.view(), state.local.persistent(), data).or_else(|| demoted(data))?
+            rebuild::left_out(state.store.view(), state.local.persistent(), data)
+                .or_else(|| demoted(data))
+                .or_else(|| restored(data))?
         }
         Instance::Standby { data, starved: true, .. } if !state.lease.is_held() => demoted(data)?,
         _ => return None,

@@ -16,6 +16,7 @@ use alloc::vec;
 use alloc::vec::Vec;
 
 pub use crate::protocol::status::KeptWal;
+pub use crate::types::LastSeen;
 
 /// The number of epochs to skip, so that epochs which this member never saw are not reused.
 pub const MARGIN: u32 = 100;
@@ -24,6 +25,18 @@ pub const MARGIN: u32 = 100;
 /// agents of every version can read and no election counts. Its epoch is above all epochs from before the rebuild, and its
 /// position is that of the chosen data directory.
 const MARK: &str = "@rebuild";
+
+/// The nonce of a record that reports a restore within the preceding epoch. Its own epoch has never existed.
+pub(crate) const WITHIN_EPOCH: Nonce = Nonce(u64::MAX - 1);
+
+/// Whether the store has lost writes that the member with this data directory has seen, and has not been rebuilt since.
+pub fn is_restored(view: &View, saved: &PersistentState, seen: &LastSeen) -> bool {
+    // A record without a switch point can be another member's report of the restore.
+    let is_kept = (view.epochs.get(&seen.epoch))
+        .is_some_and(|it| it.nonce == seen.nonce && it.revision >= seen.revision && it.fork.is_some());
+    let is_standby_cluster = view.rule.as_ref().is_some_and(|record| record.epoch == Epoch(0));
+    !is_kept && seen.data_dir == saved.copy && last_epoch(view) < seen.epoch && !is_standby_cluster
+}
 
 /// The records to write: the history of the data directory's timeline, a released lease with an epoch above
 /// any that can have existed, and a quorum record that lets only this member lead next. `None` if the lineage

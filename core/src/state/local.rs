@@ -1,6 +1,6 @@
 //! The local PostgreSQL instance and the persistent state of its data directory.
 
-use crate::protocol::instance::{Data, Instance, Observation, PersistentState};
+use crate::protocol::instance::{Data, Instance, MANUAL_PROMOTION, Observation, PersistentState};
 use crate::protocol::view::View;
 use crate::protocol::visitor::{StateVisitor, visit_persistent_state};
 use crate::rules::{adopt, lineage, rebuild, standby_cluster};
@@ -120,6 +120,14 @@ impl LocalInstance {
 
     pub fn detect_manual_promotion(&mut self) {
         self.persistent.detect_manual_promotion(&self.instance);
+    }
+
+    /// Treats the current timeline like that of a manual promotion: it has WAL that the elected one with this number lacks.
+    pub fn mark_timeline_rewritten(&mut self) {
+        let current = self.instance.data().map(|data| data.position.epoch);
+        for (_, nonce) in self.persistent.lineage.iter_mut().filter(|(epoch, _)| Some(*epoch) == current) {
+            *nonce = MANUAL_PROMOTION;
+        }
     }
 
     /// The newest timeline of the local WAL, if the lineage does not identify it.

@@ -19,6 +19,7 @@ pub(crate) mod peers;
 pub(crate) mod replication;
 pub(crate) mod requests;
 pub(crate) mod role;
+pub(crate) mod rollback;
 pub(crate) mod settings;
 pub(crate) mod store;
 pub(crate) mod version;
@@ -65,6 +66,8 @@ pub(crate) struct State {
     pub crash: crash::CrashState,
     #[cfg_attr(feature = "serde", serde(default))]
     pub host: host::Host,
+    #[cfg_attr(feature = "serde", serde(default))]
+    pub rollback: rollback::Rollback,
 }
 
 impl State {
@@ -87,6 +90,7 @@ impl State {
             peers: peers::PeerRequests::default(),
             crash: crash::CrashState::default(),
             host: host::Host::default(),
+            rollback: rollback::Rollback::default(),
         }
     }
 

@@ -7,7 +7,7 @@ use crate::protocol::records::{Heartbeat, Key, LeaseRecord, Member, QuorumRecord
 use crate::protocol::timer::{Timer, Timers};
 use crate::protocol::view::{Versioned, View};
 use crate::protocol::visitor::{StateVisitor, visit_record, visit_shared};
-use crate::rules::standby_cluster;
+use crate::rules::{rebuild, standby_cluster};
 use crate::types::{Config, DataDirId, Epoch, FOREVER, Name, OpId, Revision, Span, Time};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -162,7 +162,8 @@ impl StoreCache {
         let (seen, record) = self.view.epochs.last_key_value()?;
         let found = self.epoch();
         let refuted = found > Epoch(0) && self.revision(&Key::Beat) > record.revision;
-        (*seen > found && !refuted).then_some(NeedsOperator::StoreWentBack { seen: *seen, found })
+        let lost = if record.nonce == rebuild::WITHIN_EPOCH { found } else { *seen };
+        (*seen > found && !refuted).then_some(NeedsOperator::StoreWentBack { seen: lost, found })
     }
 
     pub fn changed_at(&self) -> Time {

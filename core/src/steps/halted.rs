@@ -6,9 +6,10 @@ use crate::protocol::event::NeedsOperator;
 use crate::protocol::instance::MANUAL_PROMOTION;
 use crate::protocol::records::{EpochRecord, Initialize, Key, QuorumRecord, Record};
 use crate::query::maintenance;
+use crate::rules::rebuild;
 use crate::state::State;
 use crate::state::role::Role;
-use crate::types::Name;
+use crate::types::{Epoch, Name};
 use alloc::vec;
 
 pub(super) fn step(state: &mut State, out: &mut Output) -> Option<Role> {
@@ -22,13 +23,19 @@ pub(super) fn step(state: &mut State, out: &mut Output) -> Option<Role> {
 /// Writes a record for the epoch that the store has lost, so that other members learn of the rollback. It also rewrites a record
 /// that every claim compares, which fails any claim already in flight.
 fn report_rollback(state: &mut State, out: &mut Output) {
-    let Some(NeedsOperator::StoreWentBack { seen, .. }) = state.role.halted() else { return };
+    let Some(NeedsOperator::StoreWentBack { seen, found }) = state.role.halted() else { return };
+    // If no epoch was lost, the record takes the next number, where agents of every version look for it.
+    let is_within_epoch = state.options().detects_restore
+        && (Epoch(1)..=found).contains(&seen)
+        && !state.store.is_standby_cluster();
+    let seen = if is_within_epoch { found.next() } else { seen };
     let view = state.store.view();
     if state.store.is_stale() || view.epochs.last_key_value().is_some_and(|(known, _)| *known >= seen) {
         return;
     }
     let followed = state.local.persistent().lineage.iter().find(|(epoch, _)| *epoch == seen);
     let (holder, nonce) = (Name::from(""), followed.map_or(MANUAL_PROMOTION, |(_, nonce)| *nonce));
+    let nonce = if is_within_epoch { rebuild::WITHIN_EPOCH } else { nonce };
     let mut put =
         vec![Record::Epoch(EpochRecord { epoch: seen, holder, nonce, fork: None, checkpointed: false })];
     match (&view.rule, &view.initialize) {

@@ -9,7 +9,7 @@ use crate::protocol::operation::Op;
 use crate::protocol::records::{Key, Record, WalSeal};
 use crate::protocol::timer::{Timer, Timers};
 use crate::protocol::transaction::Request;
-use crate::query::{election, lease, maintenance, rejoin, standby_cluster, startup};
+use crate::query::{election, lease, maintenance, rejoin, rollback, standby_cluster, startup};
 use crate::rules::adopt::derived_lineage;
 use crate::rules::standby_cluster::REMOTE;
 use crate::state::State;
@@ -127,6 +127,10 @@ fn in_recovery(
     }
     if restarting {
         restart::stop_standby(state, out);
+        return None;
+    }
+    if rollback::is_reverted(state) && !maintenance::is_passive(state) {
+        operation::start(state, out, Op::Stop);
         return None;
     }
     if source.is_some_and(|(name, _)| name.as_str() == REMOTE) && !state.store.is_standby_cluster() {

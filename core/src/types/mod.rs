@@ -13,5 +13,5 @@ pub(crate) use ids::epoch_map;
 pub use ids::{
     DataDirId, Epoch, Incarnation, Lsn, MachineId, Name, Nonce, OpId, Position, RequestId, Revision, SystemId,
 };
-pub use options::Options;
+pub use options::{LastSeen, Options};
 pub use time::{FOREVER, NEVER, Span, Time};

@@ -1,6 +1,6 @@
 //! The settings of a node that are not part of [`Config`](super::Config).
 
-use super::ids::{Epoch, Position, Revision};
+use super::ids::{DataDirId, Epoch, Nonce, Position, Revision};
 use super::time::Span;
 
 /// Further settings of one node. Unlike [`Config`](super::Config), this type can gain fields without breaking its users: start from
@@ -57,10 +57,33 @@ pub struct Options {
     #[cfg_attr(feature = "serde", serde(skip_serializing_if = "core::ops::Not::not"))]
     pub awaits_late_answers: bool,
 
+    /// The node detects a restore of the store within one epoch. The caller keeps [`Node::last_seen`](crate::Node::last_seen) on disk.
+    #[cfg_attr(feature = "serde", serde(skip_serializing_if = "core::ops::Not::not"))]
+    pub detects_restore: bool,
+
+    /// The value that an earlier agent has kept. Only [`Node::with_options`](crate::Node::with_options) reads it.
+    #[cfg_attr(feature = "serde", serde(skip_serializing_if = "Option::is_none"))]
+    pub last_seen: Option<LastSeen>,
+
     /// For a model in which time advances in steps of this length. It replaces the fixed delays, pauses and timeouts of leader probes
     /// and failsafe requests, as the model replaces the durations in [`Config`](super::Config).
     #[cfg_attr(feature = "serde", serde(skip_serializing_if = "Option::is_none"))]
     pub tick: Option<Span>,
+}
+
+/// The newest revision of an activated epoch's record that a member has seen.
+///
+/// The leader rewrites that record as its epoch progresses, and no later leader does. A lower revision therefore reveals a restore of
+/// the store even after further elections, and although a restored store reuses revisions.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+#[non_exhaustive]
+pub struct LastSeen {
+    /// The member's data directory. The value is void in a copy, which may belong to another cluster.
+    pub data_dir: DataDirId,
+    pub(crate) epoch: Epoch,
+    pub(crate) nonce: Nonce,
+    pub(crate) revision: Revision,
 }
 
 impl Options {

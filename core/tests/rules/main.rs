@@ -39,6 +39,7 @@ mod reinit;
 mod restore;
 mod retry_timeout;
 mod rewind;
+mod rollback;
 mod shutdown;
 mod standby_cluster;
 mod state_visitor;

@@ -122,7 +122,8 @@ fn needs_operator_messages_give_cause_and_remedy() {
             "another cluster manager, such as Patroni, has initialized this scope in etcd; to take over \
              its cluster, stop all members and run `primacy adopt`; otherwise change scope or namespace \
              and restart the agent",
-            "this server was promoted outside Primacy and stays stopped, because it may hold commits that \
+            "this server was promoted outside Primacy, or started manually on an older copy of its data \
+             directory. It stays stopped, because it may hold commits that \
              no other member has; it rejoins once another member is primary, or see the runbook to keep \
              its data",
         ]

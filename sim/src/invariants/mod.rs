@@ -39,6 +39,8 @@
 //! | I47 | `policies`, `run::merged_updates` | Transactions and watches on one document behave like those on separate keys. |
 //! | I48 | `conformance` | A run is an execution of the proved model. |
 //! | I49 | `policies` | No writer stays on a former primary, and a reader is disconnected at most once. |
+//! | I50 | `run` | After a restore of the store within one epoch, no commit is discarded without consent. |
+//! | I51 | `run` | A reverted data directory neither leads nor is electable, and rewritten WAL never passes for the original. |
 
 pub(crate) mod adjusted_lease;
 pub(crate) mod crash_failover;

@@ -28,6 +28,7 @@ impl Run {
             slow_at: 20_000_000,
             messages: Vec::new(),
             address_loss: None,
+            rollback: Default::default(),
         };
         Run { inquiries: Some(inquiries), ..self }
     }
@@ -43,6 +44,9 @@ impl Run {
                 options.crash_failover = true;
                 options.asks_peers = true;
                 options.awaits_late_answers = true;
+                if !std::mem::replace(&mut options.detects_restore, true) {
+                    options.last_seen = asker.last_seen;
+                }
             });
             while let Some(inquiry) = self.world.next_inquiry(host, &mut asker.last) {
                 self.start_inquiry(host, &inquiry, asker, &mut inquiries.rng);
@@ -85,6 +89,7 @@ impl Run {
         self.report_conditions(host);
         self.report_host(host);
         self.report_address(host);
+        self.save_last_seen(host);
         let machine = &self.world.hosts[usize::from(host)];
         let backlog = (machine.boot, self.world.backlog(host));
         if let Some(inquiries) = &mut self.inquiries

@@ -5,7 +5,6 @@ use super::state::Run;
 use crate::invariants::{Violation, progress};
 use crate::world::event::HostId;
 use crate::world::host::Host;
-use crate::world::postgres::Process;
 use crate::world::{CHECKED_PROMOTION, EXCUSED_PROMOTION, FORCED_PROMOTION, World};
 use primacy_core::Node;
 use primacy_core::store::Record;
@@ -33,13 +32,6 @@ impl Run {
         lost.commits.extend(held.into_iter().filter(|commit| !commit.is_on(world, host)));
         lost.is_at_risk |= !lost.commits.iter().all(|commit| is_on_quorum(world, commit));
         happened
-    }
-
-    /// A primary that an operator has started after its storage lost commits leads again without a new epoch.
-    pub(super) fn note_resumed_lease(&mut self, host: HostId) {
-        let (world, lost) = (&self.world, &mut self.lost_writes);
-        lost.is_at_risk |= world.hosts[usize::from(host)].postgres.process == Process::Primary
-            && lost.commits.iter().any(|commit| commit.host == host);
     }
 
     /// The label under which a write is counted. For a promotion after lost writes, this also checks invariant I4: a commit that

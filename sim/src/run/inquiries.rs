@@ -1,13 +1,16 @@
 //! The state of a run whose nodes make inquiries.
 
+use super::losses::Commit;
 use crate::invariants::adjusted_lease::Told;
 use crate::invariants::crash_failover::Crash;
 use crate::invariants::full_standby::Space;
 use crate::rng::Rng;
-use crate::world::event::HostId;
+use crate::world::event::{Fault, HostId};
 use primacy_core::inquiry::Answer;
 use primacy_core::policy::address::LocalAddress;
+use primacy_core::rebuild::LastSeen;
 use primacy_core::{Incarnation, Message, OpId};
+use std::collections::VecDeque;
 
 #[derive(Clone)]
 pub(super) struct Inquiries {
@@ -19,8 +22,24 @@ pub(super) struct Inquiries {
     pub slow_at: u64,
     /// Messages for externally driven agents that have not been delivered yet.
     pub messages: Vec<(HostId, Message)>,
-    /// The fault of the last phase, once that has begun.
+    /// The fault of the address phase, once that has begun.
     pub address_loss: Option<AddressLoss>,
+    /// The remaining steps of the rollback phase, each with the time until the next one in microseconds.
+    pub rollback: VecDeque<(RollbackStep, u64)>,
+}
+
+/// A step of the rollback phase.
+#[derive(Clone)]
+pub(super) enum RollbackStep {
+    Fault(Fault),
+    /// Every host loses power, and the store is restored.
+    RestoreStore,
+    /// The stopped data directory loses the end of its WAL, and the operator starts PostgreSQL.
+    Revert(HostId),
+    /// Each of these commits must still exist, unless the operator has been asked.
+    RequireCommits(Vec<Commit>),
+    /// The operator follows the runbook, until the cluster is healthy or this many attempts are used up.
+    Recover(u8),
 }
 
 /// The inquiries of one host.
@@ -32,6 +51,8 @@ pub(super) struct Asker {
     pub answers: Vec<(u64, Incarnation, OpId, Answer)>,
     /// The replay backlog that was last reported, and the agent that has received it.
     pub backlog: Option<(Incarnation, u64)>,
+    /// The state of the store that the agent has saved in the data directory.
+    pub last_seen: Option<LastSeen>,
     pub crash: Crash,
     pub told: Told,
     pub space: Space,

@@ -25,6 +25,17 @@ impl Commit {
 pub(super) struct LostWrites {
     /// The last such commit of each timeline, with the host that has lost it.
     pub commits: Vec<Commit>,
-    /// Whether too few listed members have kept one of them for every election to find it, or its host has resumed the lease.
+    /// Whether too few listed members have kept one of them for every election to find it.
     pub is_at_risk: bool,
+}
+
+/// A data directory that has lost the end of its WAL, and on which an operator has started PostgreSQL.
+#[derive(Clone, Copy, Debug)]
+pub(super) struct Reverted {
+    pub host: HostId,
+    pub data_dir: primacy_core::DataDirId,
+    /// On a primary, the timeline and the position after which its WAL differs from the original.
+    pub rewritten: Option<primacy_core::Position>,
+    /// Whether the agent has found the lower generation.
+    pub is_reported: bool,
 }

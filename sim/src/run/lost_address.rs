@@ -1,4 +1,4 @@
-//! The last phase of a run, in which the leader's host loses its address: briefly or for good, and behind NAT or not.
+//! The phase of a run in which the leader's host loses its address: briefly or for good, and behind NAT or not.
 //!
 //! I43: another member becomes the leader if the change has made the leader unreachable and a successor exists. Otherwise nothing happens.
 

@@ -21,6 +21,8 @@ mod phases;
 mod reconfigure;
 mod restore_fault;
 mod restores;
+mod rewritten;
+mod rollback_phase;
 mod setup;
 mod slow_hosts;
 mod state;

@@ -176,8 +176,13 @@ impl Run {
             },
             Phase::Address => {
                 self.end_address_phase();
-                self.phase = Phase::Over;
+                self.plan_rollback();
+                self.enter(Phase::Rollback, 0);
             }
+            Phase::Rollback => match self.advance_rollback() {
+                Some(length_us) => self.enter(Phase::Rollback, length_us),
+                None => self.phase = Phase::Over,
+            },
             Phase::Over => {}
         }
     }

@@ -2,7 +2,7 @@
 
 use super::bias::Bias;
 use super::inquiries::Inquiries;
-use super::losses::{Commit, LostWrites};
+use super::losses::{Commit, LostWrites, Reverted};
 use super::outcome::{Counts, Outcome};
 use super::restores::Restores;
 use super::setup::setup;
@@ -49,6 +49,7 @@ pub struct Run {
     /// The commits whose loss an operator has accepted in a manual failover of a standby cluster.
     pub(super) accepted_losses: Vec<Commit>,
     pub(super) lost_writes: LostWrites,
+    pub(super) reverted: Option<Reverted>,
     /// The time of the last restore of the store, in microseconds.
     pub(super) restored_at: u64,
     pub(super) plan: Plan,
@@ -101,6 +102,8 @@ pub(super) enum Phase {
     Slow,
     /// The leader's host loses its address.
     Address,
+    /// The store is restored, or a data directory is reverted.
+    Rollback,
     /// The run has ended.
     Over,
 }
@@ -131,6 +134,7 @@ impl Run {
             left_out: Vec::new(),
             accepted_losses: Vec::new(),
             lost_writes: LostWrites::default(),
+            reverted: None,
             restored_at: 0,
             plan: plan.clone(),
             archive: Archive::new(seed, hosts),

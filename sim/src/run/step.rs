@@ -33,6 +33,7 @@ impl Run {
                 }
                 let fails = self.schedule.fails();
                 self.step(&if fails { Event::LookFails(host) } else { Event::Look(host) });
+                self.report_reverted(host);
             }
             event if self.withhold_update(&event) => {}
             event => self.step(&event),
@@ -111,7 +112,10 @@ impl Run {
         }
         match event {
             Event::Fault(Fault::StoreRebuilt) => self.note_rebuild(),
-            Event::Fault(Fault::StartedByHand(_)) => self.conformance.note_manual_start(&self.world),
+            Event::Fault(Fault::StartedByHand(host)) => {
+                self.conformance.note_manual_start(&self.world);
+                self.note_rewritten_wal(*host);
+            }
             Event::Fault(Fault::StoreRestored) => self.restored_at = self.world.now,
             _ => {}
         }
@@ -196,6 +200,7 @@ impl Run {
         }
         self.check_restores();
         self.check_left_out();
+        self.check_reverted();
         if let Some(changes) = &mut self.reconfiguration {
             let result = changes.check_lease(&self.world);
             self.record_reconfiguration(result);
@@ -253,7 +258,6 @@ impl Run {
             self.switchover_attempts.record(*host, event);
             match event {
                 primacy_core::Event::Consented { .. } => self.note_manual_failover(*host),
-                primacy_core::Event::Resumed { .. } => self.note_resumed_lease(*host),
                 // A standby may have become electable since the last periodic check.
                 primacy_core::Event::PrimaryHangs { .. } => self.record_successor(*host),
                 _ => {}

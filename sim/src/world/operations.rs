@@ -256,7 +256,7 @@ impl World {
     }
 
     /// Starts PostgreSQL in recovery. No process of an earlier primary is left, so the guard is disarmed.
-    fn start_standby(&mut self, host: HostId, output: &mut StepOutput) -> Result<(), Failure> {
+    pub(crate) fn start_standby(&mut self, host: HostId, output: &mut StepOutput) -> Result<(), Failure> {
         let (replays, acks) = (!self.setup.instant, self.initial_sync_standbys(host));
         let machine = self.host(host);
         let fit = machine.postgres.data.as_ref().is_some_and(|data| !data.damaged);

@@ -84,8 +84,12 @@ impl World {
     /// Loses WAL that the storage had confirmed as durable, as a volatile cache or a restored snapshot would.
     /// The start of a timeline is never lost: its history file is synced separately, and more than once.
     pub(crate) fn writes_lost(&mut self, host: HostId) -> bool {
-        let machine = &mut self.hosts[usize::from(host)];
-        let Some(data) = machine.postgres.data.as_mut().filter(|_| !machine.up) else { return false };
+        !self.host(host).up && self.shorten_wal(host)
+    }
+
+    /// The same loss on a stopped server, whose host may be running.
+    pub(crate) fn shorten_wal(&mut self, host: HostId) -> bool {
+        let Some(data) = &mut self.hosts[usize::from(host)].postgres.data else { return false };
         let first = data.timeline().map_or(Lsn(0), |timeline| Lsn(timeline.start.0 + 1));
         let left = Lsn(data.end.0.saturating_sub(LOST_WRITES)).max(first).min(data.end);
         if left == data.end {

@@ -128,6 +128,7 @@ impl Settings {
             primacy_core::policy::standby_cluster::timelines_to_skip(&self.scope, &self.name);
         options.asks_peers = true;
         options.awaits_late_answers = true;
+        options.detects_restore = true;
         options.crash_failover = self.crash_failover;
         options.retry_timeout = self.retry_timeout;
         options.bootstrap_from_backup = self.methods.bootstrap.is_some();

@@ -116,7 +116,7 @@ topics! {
     delay: upstream::DelayStatus,
     /// Check of a primary: what a failover would lose; `None` until the check is complete, and on a standby.
     unreplicated: Option<Unreplicated>,
-    /// Check of kept WAL: whether it contains commits.
+    /// Checks of kept WAL and of replay: whether this member may have commits that the leader lacks.
     kept_wal: KeptWal,
     /// Address tracker: where the members connect from.
     addresses: Addresses,
@@ -180,7 +180,7 @@ pub struct Work {
     pub activity: Option<&'static str>,
     /// Set while a clone waits for disk space: the shortage and the operator's choices.
     pub space_wait: Option<String>,
-    /// The error of the last start of PostgreSQL, if that has failed.
+    /// The error of the last start of PostgreSQL, if that has failed or the agent would have refused it.
     pub start_error: Option<String>,
     /// Why this member gets no data from the upstream of its standby cluster.
     pub remote_problem: Option<String>,
@@ -241,7 +241,15 @@ impl Overview {
     /// The reason why this member needs an operator, with the remedy.
     pub fn needs_operator(&self) -> Option<String> {
         let reason = self.node.as_deref().and_then(Node::needs_operator);
-        reason.map(|reason| STORE.name_in(&reason.to_string())).or_else(|| self.kept_wal.commits.clone())
+        reason
+            .map(|reason| STORE.name_in(&reason.to_string()))
+            .or_else(|| self.kept_wal.commits.as_ref().or(self.unfit_standby()).cloned())
+    }
+
+    /// Why the running standby must not serve clients: its data is not known to be a state that the primary has had.
+    pub fn unfit_standby(&self) -> Option<&String> {
+        let node = self.node.as_deref().filter(|node| node.instance().is_running())?;
+        if node.is_reverted() { self.work.start_error.as_ref() } else { self.kept_wal.commits.as_ref() }
     }
 
     /// Whether this member needs an operator and has a database, even a damaged one or one of another major version.

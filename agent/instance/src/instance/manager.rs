@@ -1,12 +1,12 @@
 //! Connects the components of the instance layer to the driver.
 
 use super::context::{CloneRequest, Context};
-use super::datadir::{kept_wal, losses, retention, state_file, volume};
+use super::datadir::{kept_wal, last_seen, losses, retention, state_file, volume};
 use super::fencing::{self, GuardClient};
 use super::monitor::Monitor;
 use super::operations::{Executor, examine};
 use super::reconfigure::Reconfigurer;
-use super::replication::{Follower, SlotManager, member_addresses};
+use super::replication::{Follower, SlotManager, member_addresses, replay_check};
 use super::timing::{RETRY_INTERVAL, probe_deadline};
 use super::{adapter, archive, former_primary};
 use crate::config::live::LiveSettings;
@@ -18,6 +18,7 @@ use primacy_core::inquiry::{Answer, Inquiry};
 use primacy_core::instance::{
     Failure, Instance, Observation, Op, Operation, OperationResult, PersistentState,
 };
+use primacy_core::rebuild::LastSeen;
 use primacy_core::{Epoch, Guard, Span, Time};
 use primacy_guard::client::Location;
 use primacy_guard::server::Options;
@@ -77,7 +78,9 @@ impl InstanceManager {
         let archiver = archive::start(&ctx);
         losses::publish_existing(&ctx);
         tokio::spawn(former_primary::run(ctx.clone()));
-        tokio::spawn(kept_wal::run(ctx.clone()));
+        let kept = ctx.status.kept_wal.claim();
+        tokio::spawn(kept_wal::run(ctx.clone(), kept.clone()));
+        tokio::spawn(replay_check::run(ctx.clone(), kept));
         tokio::spawn(retention::run(ctx.clone()));
         tokio::spawn(crate::telemetry::log_rotation::run(ctx.postgres.log_path()));
         let unmanaged = fencing::take_over(&ctx, &guard).await;
@@ -120,6 +123,20 @@ impl InstanceManager {
     /// If a state file cannot be read.
     pub fn persistent_state(&self) -> anyhow::Result<PersistentState> {
         Ok(state_file::load(&self.ctx.data_dir, &self.ctx.run_dir)?)
+    }
+
+    /// The newest state of the store that an earlier agent has seen.
+    pub fn last_seen(&self) -> Option<LastSeen> {
+        last_seen::read(&self.ctx.data_dir)
+    }
+
+    /// Before the agent exits: dismisses the guard, and saves that state within `limit`.
+    pub async fn close(&self, limit: std::time::Duration) {
+        self.guard.dismiss().await;
+        // The storage may hang if the last probe has failed.
+        if self.monitor.last().data().is_some() {
+            let _ = tokio::time::timeout(limit, last_seen::save(self.ctx.clone())).await;
+        }
     }
 
     async fn run(&self, operation: &Operation) -> Result<(), Failure> {

@@ -26,9 +26,10 @@ const FILES: &str = "PG_VERSION backup_label backup_label.old backup_manifest cu
     tablespace_map tablespace_map.old";
 
 /// The entries that the agent creates.
-const AGENTS: [&str; 19] = [
+const AGENTS: [&str; 20] = [
     names::IDENTITY,
     names::GENERATION,
+    names::LAST_SEEN,
     names::IDENTIFIED_BACKUP,
     names::SUSPENDED_SIGNAL,
     names::SPOOL_PENDING,

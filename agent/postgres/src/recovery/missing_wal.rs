@@ -5,7 +5,7 @@ use crate::datadir::inspect::DataDirState;
 use crate::datadir::timelines::TimelineHistory;
 use crate::error::Error;
 use crate::handle::Postgres;
-use crate::lsn::{Position, segment_name, segment_start_lsn};
+use crate::lsn::{Position, format_lsn, segment_name, segment_start_lsn};
 use crate::names::{REQUESTED_WAL, RESTORED_WAL};
 use crate::settings::Setup;
 use crate::settings::{Settings, Upstream};
@@ -47,6 +47,34 @@ impl Postgres {
             }
             (_, _) => Ok(true),
         }
+    }
+
+    /// Why this standby cannot replay the WAL of the primary `source`, if that has other WAL at the same positions.
+    ///
+    /// # Errors
+    /// If either server cannot be queried.
+    pub async fn replay_obstacle(
+        &self,
+        source: &Upstream,
+        deadline: Instant,
+    ) -> Result<Option<String>, Error> {
+        // Recovery ends the WAL receiver at an invalid record, and waits before it reads the record again.
+        const REJECTS_WAL: &str = "SELECT count(*) > 0 FROM pg_stat_activity WHERE backend_type = 'startup' \
+            AND wait_event = 'RecoveryRetrieveRetryInterval' AND pg_last_wal_receive_lsn() > pg_last_wal_replay_lsn()";
+        let own = self.probe(deadline).await?;
+        let ((system, end), replayed) =
+            (self.setup().identify(source, deadline).await?, format_lsn(own.replayed));
+        if system != own.system_id {
+            return Ok(None);
+        }
+        if end.timeline == own.position.timeline && end.lsn < own.replayed {
+            let end = format_lsn(end.lsn);
+            return Ok(Some(format!(
+                "that WAL ends at {end}, but the standby has replayed its timeline up to {replayed}"
+            )));
+        }
+        let rejects = self.sql.value("read the state of recovery", REJECTS_WAL, deadline).await? == "t";
+        Ok(rejects.then(|| format!("the WAL that it has received has no valid record at {replayed}")))
     }
 
     /// Returns the system identifier and the position of the next WAL that this standby needs. If the server

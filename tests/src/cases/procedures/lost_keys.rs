@@ -60,28 +60,62 @@ pub fn wrong_host(cluster: &Cluster) -> Result<()> {
     site.check(&[&a, &b, &c], &given_up)
 }
 
+fn address() -> String {
+    format!("{}:2479", CLIENT.address())
+}
+
+/// Runs an external etcd until the result is dropped.
+fn serve(cluster: &Cluster) -> Result<impl Sized> {
+    let (host, address) = (cluster.client(), address());
+    let command = format!(
+        "exec etcd --data-dir external --listen-peer-urls http://127.0.0.1:2480 --listen-client-urls http://{address} \
+         --advertise-client-urls http://{address}"
+    );
+    let etcd = host.spawn(&["sh", "-c", &command])?;
+    let get = format!("ETCDCTL_ENDPOINTS={address} etcdctl get /");
+    wait_until("etcd is up", TIMEOUT, || host.sh(&get).map(|_| true)).map(|()| etcd)
+}
+
+fn restore(cluster: &Cluster, etcd: impl Sized, backup: &str) -> Result<impl Sized> {
+    drop(etcd);
+    cluster.client().sh(&format!("rm -r external; etcdctl snapshot restore {backup} --data-dir external"))?;
+    serve(cluster)
+}
+
+/// A backup of the current timeline lists a standby that has been down since. It is elected before the primary returns.
+pub fn outdated_standby(cluster: &Cluster) -> Result<()> {
+    let etcd = serve(cluster)?;
+    let (site, [a, b]) = Deployment::start_with_etcd(cluster, Some(&address()))?;
+    wait_replicated(&site, &b)?;
+    // The standby must not see anything that the backup lacks.
+    b.signal(&[Target::Agent], Signal::Stop)?;
+    a.cli(&["etcd", "snapshot", "nightly.db"])?.checked()?;
+    b.crash()?;
+    site.ledger.write(&a)?;
+    a.crash()?;
+    let backup = a.home().join("nightly.db").display().to_string();
+    let _etcd = restore(cluster, etcd, &backup)?;
+    lead(&b)?;
+    let given_up = site.ledger.write(&b)?;
+    a.start()?;
+    wait_keeping_commits(&a)?;
+
+    println!("  a rebuild on the former primary brings its commits back");
+    a.stop()?;
+    b.stop()?;
+    a.cli(REBUILD)?.checked()?;
+    lead(&a)?;
+    b.start()?;
+    wait_keeping_commits(&b)?;
+    b.cli(&["reinit", "--accept-loss"])?.checked()?;
+    site.check(&[&a, &b], &given_up)
+}
+
 /// An external etcd is restored: first from a backup that names the previous leader, then from a newer one, and then from that one
 /// again while the agents are running.
 pub fn external_backups(cluster: &Cluster) -> Result<()> {
-    let host = cluster.client();
-    let address = format!("{}:2479", CLIENT.address());
-    let etcdctl = |words: &str| host.sh(&format!("ETCDCTL_ENDPOINTS={address} etcdctl {words}"));
-    let serve = || {
-        let command = format!(
-            "exec etcd --data-dir external --listen-peer-urls http://127.0.0.1:2480 --listen-client-urls http://{address} \
-             --advertise-client-urls http://{address}"
-        );
-        let etcd = host.spawn(&["sh", "-c", &command])?;
-        wait_until("etcd is up", TIMEOUT, || etcdctl("get /").map(|_| true)).map(|()| etcd)
-    };
-    let restore = |etcd, backup: &str| {
-        drop(etcd);
-        host.sh("rm -r external")?;
-        etcdctl(&format!("snapshot restore {backup} --data-dir external"))?;
-        serve()
-    };
-    let etcd = serve()?;
-    let (site, [a, b, c]) = Deployment::start_with_etcd(cluster, Some(&address))?;
+    let etcd = serve(cluster)?;
+    let (site, [a, b, c]) = Deployment::start_with_etcd(cluster, Some(&address()))?;
     let members = [&a, &c, &b];
     let stop_agents = || members.iter().try_for_each(|node| node.stop());
     a.cli(&["etcd", "snapshot", "old.db"])?.checked()?;
@@ -93,14 +127,19 @@ pub fn external_backups(cluster: &Cluster) -> Result<()> {
     site.ledger.write(&b)?;
 
     stop_agents()?;
-    let etcd = restore(etcd, &old)?;
+    let etcd = restore(cluster, etcd, &old)?;
     for node in members {
         node.start()?;
         wait_status(node, "needs_operator", "restored from an old backup")?;
     }
     stop_agents()?;
-    let etcd = restore(etcd, &new)?;
-    members.iter().try_for_each(|node| node.start())?;
+    let etcd = restore(cluster, etcd, &new)?;
+    b.start()?;
+    wait_status(&b, "needs_operator", "its records are older")?;
+    b.stop()?;
+    b.cli(REBUILD)?.checked()?;
+    lead(&b)?;
+    [&a, &c].iter().try_for_each(|node| node.start())?;
     let primary = site.check_members(&members, &Rows::new())?;
 
     println!("  step 1 is skipped, after a further change of the leader");
@@ -109,7 +148,7 @@ pub fn external_backups(cluster: &Cluster) -> Result<()> {
     cluster.switchover(&primary, last)?;
     cluster.wait_healthy()?;
     let client = site.ledger.keep_writing(&members)?;
-    let _etcd = restore(etcd, &new)?;
+    let _etcd = restore(cluster, etcd, &new)?;
     members.iter().try_for_each(|node| wait_status(node, "needs_operator", "restored from an old backup"))?;
     drop(client);
     stop_agents()?;

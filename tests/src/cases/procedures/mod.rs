@@ -16,6 +16,7 @@ mod major_upgrade;
 mod no_leader;
 mod recreate;
 mod repairs;
+mod reverted;
 mod rotation;
 pub(super) mod sites;
 pub(super) mod upgrade;
@@ -88,6 +89,10 @@ pub const CASES: &[Case] = &[
     Case::full("procedure-keep-recovered", lost_quorum::keep_recovered),
     Case::full("procedure-lost-keys", lost_keys::wrong_host),
     Case::full("procedure-etcd-backup", lost_keys::external_backups),
+    Case::full("procedure-etcd-backup-outdated-standby", lost_keys::outdated_standby),
+    Case::full("procedure-reverted-primary", reverted::primary),
+    Case::full("procedure-reverted-standby", reverted::standby),
+    Case::full("procedure-reverted-unnoticed", reverted::unnoticed),
     Case::full("procedure-lost-etcd-directory", hosts::lose_etcd_directory),
     Case::full("procedure-replace-host", hosts::replace),
     Case::full("procedure-replace-isolated-host", hosts::replace_isolated),

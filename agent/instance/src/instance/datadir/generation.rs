@@ -1,13 +1,13 @@
-//! Refuses to start a data directory that has gone back in time, as after the restore of a snapshot.
+//! Detects a data directory that has gone back in time, as after the restore of a snapshot.
 //!
 //! Elections rely on a data directory having all the WAL that it has ever acknowledged under its ID, and an older copy has the
 //! same ID. While the WAL advances, the agent therefore counts up a number, first in the data directory and then in etcd. A
-//! lower number in the directory reveals a copy. Like the volume record, it can only make a start fail.
+//! lower number in the directory reveals a copy. The agent does not start it, and tells the core if an operator has.
 
 use crate::host::clock::now;
 use crate::instance::context::Context;
 use primacy_core::instance::{Failure, Instance};
-use primacy_core::{DataDirId, Position, Span, Time};
+use primacy_core::{DataDirId, Message, Position, Span, Time};
 use primacy_postgres::names::GENERATION as FILE;
 use primacy_postgres::{files, format};
 use serde::{Deserialize, Serialize};
@@ -37,13 +37,17 @@ fn is_outdated(id: DataDirId, content: Option<&[u8]>, recorded: Option<Generatio
 pub struct Generations {
     /// The time and the end of the WAL at the last generation.
     last: Cell<Option<(Time, Position)>>,
+    /// The postmaster whose data directory has been compared with the store.
+    verified: Cell<Option<i32>>,
 }
 
 impl Generations {
-    /// Begins a new generation in the background if the WAL of the running server has advanced.
+    /// Begins a new generation in the background if the server has been started or its WAL has advanced.
     pub fn observe(&self, ctx: &Context, id: DataDirId, instance: &Instance) {
         let Some(data) = instance.data().filter(|_| instance.is_running()) else { return };
-        if self.last.get().is_some_and(|(at, end)| end == data.position || now().since(at) < INTERVAL) {
+        if !self.verify(ctx, id, instance)
+            || self.last.get().is_some_and(|(at, end)| end == data.position || now().since(at) < INTERVAL)
+        {
             return;
         }
         self.last.set(Some((now(), data.position)));
@@ -61,20 +65,60 @@ impl Generations {
             }
         });
     }
+
+    /// Whether the running server is known to use the current data directory. Until then a new generation would erase the evidence.
+    fn verify(&self, ctx: &Context, id: DataDirId, instance: &Instance) -> bool {
+        let Some(postmaster) = ctx.status.details.get().postmaster else { return false };
+        if self.verified.get() == Some(postmaster) {
+            return true;
+        }
+        let has_read_store = ctx.status.node_is(|node| node.view().reign.is_some());
+        let found = refusal(ctx, id, matches!(instance, Instance::Primary { .. }));
+        let Some(reason) = found.ok().filter(|_| has_read_store) else { return false };
+        let Some(reason) = reason else {
+            self.verified.set(Some(postmaster));
+            self.last.take();
+            return true;
+        };
+        if matches!(instance, Instance::Standby { .. })
+            && ctx.work.update(|work| work.start_error.replace(reason.clone())).is_none()
+        {
+            tracing::warn!("needs an operator: {reason}");
+        }
+        ctx.status.tell(Message::Reverted(id));
+        false
+    }
 }
 
 /// Fails if the stopped data directory, which has the ID `id`, is an older copy of itself.
-pub fn check(ctx: &Context, id: DataDirId) -> Result<(), Failure> {
-    if !is_outdated(id, std::fs::read(ctx.data_dir.join(FILE)).ok().as_deref(), recorded(ctx, id)) {
-        return Ok(());
+pub fn check(ctx: &Context, id: DataDirId, is_writable: bool) -> Result<(), Failure> {
+    let reason = refusal(ctx, id, is_writable).unwrap_or_else(|error| {
+        Some(format!("could not read {}: {error}", ctx.data_dir.join(FILE).display()))
+    });
+    reason.map_or(Ok(()), |reason| Err(Failure::Other(reason.into())))
+}
+
+/// Why no server may run on the data directory, with the remedy.
+fn refusal(ctx: &Context, id: DataDirId, is_writable: bool) -> std::io::Result<Option<String>> {
+    // The file is written first, so it must be read last.
+    let (recorded, dir) = (recorded(ctx, id), ctx.data_dir.display());
+    let content = match std::fs::read(ctx.data_dir.join(FILE)) {
+        Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
+        content => Some(content?),
+    };
+    if is_writable && content.as_ref().is_some_and(Vec::is_empty) {
+        return Ok(Some(format!(
+            "{dir} is an older copy, which cannot continue its timeline; it must start as a standby and be elected"
+        )));
     }
-    let dir = ctx.data_dir.display();
-    let message = format!(
-        "{dir} is an older copy of this member's data directory, such as a restored snapshot. It may lack commits that this \
-         member has acknowledged, so it is not started. If another member leads, stop the agent, delete {dir}/primacy.json and \
-         start the agent. If no newer data is left, accept the loss by replacing {dir}/{FILE} with an empty file"
-    );
-    Err(Failure::Other(message.into()))
+    Ok(is_outdated(id, content.as_deref(), recorded).then(|| {
+        format!(
+            "{dir} is an older copy of this member's data directory, such as a restored snapshot. It may lack commits that this \
+             member has acknowledged, so it is not used. If another member leads, stop the agent and PostgreSQL, delete \
+             {dir}/primacy.json and start the agent. If no newer data is left, accept the loss by replacing {dir}/{FILE} with an \
+             empty file"
+        )
+    }))
 }
 
 /// The newest generation of the directory `id` in etcd, under any name that its member has had.

@@ -1,11 +1,13 @@
-//! Reads the WAL that the core keeps after a recovery from another member or a demotion, and reports the commits in it.
+//! Reads the WAL that the core keeps after a restore or rebuild of the store or a demotion, and reports the commits in it.
 //!
 //! The core sees only positions. If the WAL has no commit, as after a mere shutdown checkpoint, the core is told so and rejoins.
 
+use crate::config::STORE;
 use crate::host::clock::{deadline, now, tick};
 use crate::instance::context::Context;
 use crate::instance::convert::wal_position;
 use crate::instance::replication::history_check::{LocalHistory, must_verify, parting_point};
+use crate::status::{KeptWal, Shared};
 use primacy_core::Position;
 use primacy_core::instance::Data;
 use primacy_core::policy::standby_cluster::Verdict;
@@ -14,8 +16,8 @@ use std::time::Duration;
 const INTERVAL: Duration = Duration::from_secs(1);
 
 /// Keeps the status current. Never ends.
-pub async fn run(ctx: Context) {
-    let (found, mut examined) = (ctx.status.kept_wal.claim(), None);
+pub async fn run(ctx: Context, found: Shared<KeptWal>) {
+    let mut examined = None;
     loop {
         tick(INTERVAL).await;
         let kept = ctx.with_node(|node| node.status(now()).kept_wal).flatten();
@@ -66,8 +68,8 @@ fn report(ctx: &Context, contents: &str, is_demoted: bool) -> String {
              copy out the rows that you need"
         ),
         false => format!(
-            "this member has WAL that the primary lacks, because the cluster was recovered from another member: {contents}. \
-             PostgreSQL stays stopped and its data is kept. To keep these commits, see \"Member has commits that a recovery left \
+            "this member has WAL that the primary lacks, because the cluster was recovered from another member or \
+             from a backup of {STORE}: {contents}. PostgreSQL stays stopped and its data is kept. To keep these commits, see \"Member has commits that a recovery left \
              out\" in docs/operations/runbook.md"
         ),
     };

@@ -3,6 +3,7 @@
 
 pub mod generation;
 pub mod kept_wal;
+pub mod last_seen;
 pub mod losses;
 pub mod offline;
 pub mod previous_cluster;

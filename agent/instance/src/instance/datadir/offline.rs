@@ -1,6 +1,6 @@
 //! Inspects a data directory whose agent is stopped, for commands such as `adopt` and `rebuild-store`.
 
-use super::state_file;
+use super::{last_seen, state_file};
 use crate::config::Settings;
 use crate::host::{directories, service_user};
 use crate::instance::adapter;
@@ -21,6 +21,8 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 pub struct OfflineInstance {
     /// The contents of the state file.
     pub saved: PersistentState,
+    /// The newest state of the store that the member has seen.
+    pub last_seen: Option<primacy_core::rebuild::LastSeen>,
     /// The system identifier, timeline history and end of the WAL.
     pub data: Data,
     /// The data directory has a `standby.signal` file.
@@ -66,7 +68,14 @@ pub async fn inspect(mut settings: Settings) -> anyhow::Result<OfflineInstance> 
             let data = data(present.system_id, present.position, &present.forks);
             let (clean, signal) = (present.clean, present.signal);
             saved.detect_manual_promotion(&Instance::Stopped { data: data.clone(), clean, signal });
-            Ok(OfflineInstance { saved, data, standby: signal, postgres, _lock: lock })
+            Ok(OfflineInstance {
+                saved,
+                last_seen: last_seen::read(&dir),
+                data,
+                standby: signal,
+                postgres,
+                _lock: lock,
+            })
         }
         DataDirState::Absent => bail!("{path} is empty or does not exist"),
         DataDirState::Incomplete(why) => bail!("{path}: {why}"),

@@ -12,7 +12,7 @@ use crate::instance::archive::Archiver;
 use crate::instance::context::Context;
 use crate::instance::convert::{failure, state_failure};
 use crate::instance::datadir::generation::{self, Generations};
-use crate::instance::datadir::{retention, state_file};
+use crate::instance::datadir::{last_seen, retention, state_file};
 use crate::instance::fencing::{GuardClient, GuardRunner};
 use crate::instance::monitor::Monitor;
 use crate::instance::replication::{Follower, SlotManager};
@@ -22,6 +22,7 @@ use primacy_core::policy::copied;
 use primacy_core::policy::disk_space::Level;
 use primacy_core::policy::reclone_space::Consent;
 use primacy_core::policy::standby_cluster::REMOTE;
+use primacy_core::rebuild::LastSeen;
 use primacy_core::{DataDirId, Node, Span};
 use primacy_postgres::{Instant, SyncStandbys, Upstream, files, names};
 use std::cell::Cell;
@@ -46,6 +47,8 @@ pub struct Executor {
     /// The ID that the data directory last had on disk. It is never given to a copy that has replaced that directory.
     last_id: Cell<DataDirId>,
     generations: Generations,
+    /// The value whose write has last been started in the background.
+    last_seen: Cell<Option<LastSeen>>,
 }
 
 impl Executor {
@@ -69,6 +72,7 @@ impl Executor {
             reporter: OperationReporter::new(ctx.clone()),
             last_id: Cell::default(),
             generations: Generations::default(),
+            last_seen: Cell::default(),
             ctx,
             guard,
             monitor,
@@ -87,6 +91,10 @@ impl Executor {
         {
             self.last_id.set(found.copy);
             self.generations.observe(&self.ctx, found.copy, instance);
+            let seen = self.ctx.with_node(Node::last_seen).flatten();
+            if instance.is_running() && self.last_seen.replace(seen) != seen {
+                tokio::spawn(last_seen::save(self.ctx.clone()));
+            }
         }
     }
 
@@ -121,9 +129,12 @@ impl Executor {
             retention::take_inventory(&self.ctx.postgres, true).await;
         }
         if matches!(operation.op, Op::StartStandby | Op::StartInPlace) {
-            generation::check(&self.ctx, operation.saved.copy)?;
+            generation::check(&self.ctx, operation.saved.copy, operation.op == Op::StartInPlace)?;
             // The record describes a cluster that was removed, and would mislead a later `primacy adopt`.
             drop(std::fs::remove_file(self.ctx.run_dir.join(names::LAST_LEADER)));
+        }
+        if matches!(operation.op, Op::Require(_)) {
+            last_seen::save(self.ctx.clone()).await;
         }
         if now() >= operation.start_by {
             return Err(Failure::TooLate);

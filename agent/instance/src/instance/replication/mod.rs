@@ -9,6 +9,7 @@ mod logical_transitions;
 mod logical_upkeep;
 pub mod member_addresses;
 pub mod remote;
+pub(super) mod replay_check;
 mod replay_delay;
 mod restore_watch;
 mod slot_plan;

@@ -1,0 +1,58 @@
+//! Finds out whether a standby's replay has stopped because the leader has other WAL on the same timeline.
+//!
+//! That happens if the primary was reverted to a snapshot and started while no agent could notice. The standby may then have the only
+//! copy of some commits, so it is not re-cloned without an operator.
+
+use crate::host::clock::{now, tick};
+use crate::instance::context::Context;
+use crate::instance::timing::probe_deadline;
+use crate::status::{KeptWal, Shared};
+use primacy_core::instance::Instance;
+use primacy_core::{Lsn, Name, Node};
+use std::time::Duration;
+
+/// Replay must stand still for this long before the leader is asked.
+const INTERVAL: Duration = Duration::from_secs(3);
+
+/// Keeps the status current. Never ends.
+pub async fn run(ctx: Context, kept: Shared<KeptWal>) {
+    let (mut last, mut was_found, mut reported) = (None, false, None);
+    loop {
+        tick(INTERVAL).await;
+        let replayed = ctx.status.details.get().replayed;
+        if std::mem::replace(&mut last, replayed) != replayed {
+            was_found = false;
+            if let Some(reason) = reported.take() {
+                kept.update(|kept| kept.commits.take_if(|shown| *shown == reason));
+            }
+            continue;
+        }
+        let leader = ctx.with_node(|node| leader_to_ask(node, replayed?)).flatten();
+        let Some(leader) = leader.filter(|_| !ctx.is_standby_cluster()) else { continue };
+        let Ok(source) = ctx.upstream(&leader) else { continue };
+        let Ok(obstacle) = ctx.postgres.replay_obstacle(&source, probe_deadline()).await else { continue };
+        // A leader that has just returned can answer before PostgreSQL has reconnected to it.
+        let is_confirmed = std::mem::replace(&mut was_found, obstacle.is_some());
+        let Some(obstacle) = obstacle.filter(|_| is_confirmed) else { continue };
+        let reason = format!(
+            "this standby cannot replay the WAL of {leader}: {obstacle}. One of them may have been reverted to a snapshot, so \
+             this standby can have commits that {leader} lacks. Copy out the rows that you need, and run `primacy reinit \
+             --accept-loss {}`",
+            ctx.settings().name
+        );
+        kept.update(|kept| kept.commits = Some(reason.clone()));
+        if reported.replace(reason.clone()).is_none() {
+            tracing::warn!(postgres_log = %ctx.postgres.log_path().display(), "needs an operator: {reason}");
+        }
+    }
+}
+
+/// The leader, unless the standby streams from it and simply has no new WAL.
+fn leader_to_ask(node: &Node, replayed: Lsn) -> Option<Name> {
+    let Instance::Standby { source: Some((leader, _)), streaming, starved: false, .. } = node.instance()
+    else {
+        return None;
+    };
+    (!streaming || node.status(now()).leader_wal_end.is_some_and(|end| end < replayed))
+        .then(|| leader.clone())
+}

@@ -1,0 +1,55 @@
+//! The evidence that the store or the data directory has gone back to an earlier state.
+
+use crate::types::{DataDirId, LastSeen, Lsn, Time};
+
+#[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+pub(crate) struct Rollback {
+    last_seen: Option<LastSeen>,
+    /// When this node last rewrote its epoch record, and the end of the WAL that it published then.
+    rewritten: Option<(Time, Lsn)>,
+    /// The running server uses an older copy of this data directory.
+    reverted: Option<DataDirId>,
+    /// The lineage marks a rewritten timeline, and no operation has saved that yet.
+    unsaved: bool,
+}
+
+impl Rollback {
+    pub fn last_seen(&self) -> Option<LastSeen> {
+        self.last_seen
+    }
+
+    /// Keeps the newer value, unless the data directory has changed.
+    pub fn see(&mut self, seen: LastSeen) {
+        let is_outdated = |last: LastSeen| {
+            last.data_dir != seen.data_dir || (last.epoch, last.revision) < (seen.epoch, seen.revision)
+        };
+        if self.last_seen.is_none_or(is_outdated) {
+            self.last_seen = Some(seen);
+        }
+    }
+
+    pub fn rewritten(&self) -> Option<(Time, Lsn)> {
+        self.rewritten
+    }
+
+    pub fn note_rewritten(&mut self, at: Time, end: Lsn) {
+        self.rewritten = Some((at, end));
+    }
+
+    pub fn reverted(&self) -> Option<DataDirId> {
+        self.reverted
+    }
+
+    pub fn set_reverted(&mut self, data_dir: Option<DataDirId>) {
+        self.reverted = data_dir;
+    }
+
+    pub fn is_unsaved(&self) -> bool {
+        self.unsaved
+    }
+
+    pub fn set_unsaved(&mut self, unsaved: bool) {
+        self.unsaved = unsaved;
+    }
+}
