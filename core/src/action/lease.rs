@@ -3,7 +3,7 @@
 use super::output::Output;
 use super::{demote, failsafe, fencing, observe, reconfigure, store};
 use crate::protocol::effect::Effect;
-use crate::protocol::event::Event;
+use crate::protocol::event::{Event, NeedsOperator};
 use crate::protocol::records::{Heartbeat, Key, Record};
 use crate::protocol::transaction::{Request, Txn, TxnResult};
 use crate::protocol::view::View;
@@ -129,6 +129,11 @@ pub(crate) fn on_heartbeat_result(
 }
 
 fn on_committed(state: &mut State, out: &mut Output, heartbeat: SentHeartbeat, revision: Revision) {
+    if state.options().detects_restore && revision <= heartbeat.floor {
+        // The revision is reused, so the watch has delivered records that a restore has removed.
+        let found = state.store.epoch();
+        return state.role.halt(NeedsOperator::StoreWentBack { seen: found, found });
+    }
     if let [Record::Beat(beat), .., Record::Epoch(_)] = &heartbeat.put[..]
         && state.options().detects_restore
     {

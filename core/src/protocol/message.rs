@@ -43,8 +43,8 @@ pub enum Message {
     /// What has become of the address at which PostgreSQL is reached. It is reported about once a second while the address is missing,
     /// and once when it is back. [`Node::address_verdict`](crate::Node::address_verdict) gives the result.
     Address(LocalAddress, Standbys),
-    /// PostgreSQL runs on an older copy of this data directory. The caller reports that at every probe, and refuses to start such a
-    /// copy itself. A primary is killed. A standby takes no part in elections, and is stopped when maintenance mode ends.
+    /// PostgreSQL runs on an older copy of this data directory. The caller reports that before the result of every probe, and refuses
+    /// to start such a copy itself. A primary is killed. A standby takes no part in elections, and is stopped when maintenance mode ends.
     Reverted(DataDirId),
 }
 

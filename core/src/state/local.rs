@@ -158,6 +158,7 @@ impl LocalInstance {
         {
             return self.identify_timelines(view);
         }
+        self.identify_published_timelines(view);
         // The local timeline's own nonce is unknown. Any other than the leader's marks it as diverged, also after a restart.
         // A record without a leader's name only reports the rollback.
         let record = self.unelected.and_then(|timeline| view.epochs.get(&timeline));
@@ -188,6 +189,24 @@ impl LocalInstance {
         let system = view.initialize.as_ref().and_then(|initialize| initialize.system);
         if system == Some(data.system) && !self.is_manually_promoted() && self.data_dir() != DataDirId(0) {
             self.persistent.lineage = standby_cluster::lineage(view, &self.persistent, data);
+        }
+    }
+
+    /// A standby leader publishes the switch point of its own earlier timeline only just before it promotes the cluster. A member that
+    /// has missed that moment still has the derived nonce.
+    fn identify_published_timelines(&mut self, view: &View) {
+        let Some(data) = self.instance.data().filter(|_| standby_cluster::is_promoted_since(view, Epoch(0)))
+        else {
+            return;
+        };
+        for (epoch, nonce) in &mut self.persistent.lineage {
+            if let Some(record) = view.epochs.get(epoch).filter(|record| record.nonce != *nonce)
+                && record.fork.as_ref() == data.forks.get(epoch)
+                && standby_cluster::is_promoted_since(view, *epoch)
+                && adopt::derived_lineage(data).contains(&(*epoch, *nonce))
+            {
+                *nonce = record.nonce;
+            }
         }
     }
 

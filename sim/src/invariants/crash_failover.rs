@@ -139,8 +139,9 @@ impl Releases {
                     "releases its lease without a recovery, although {successor} may lack commits"
                 ));
             }
-            // The recovery has failed for lack of space. The release that follows cannot be taken back if space is freed meanwhile.
-            Event::Failed { op: Op::StartInPlace, .. }
+            // The recovery or the last checkpoint has failed for lack of space. The release that follows cannot be taken back if space
+            // is freed after the last probe.
+            Event::Failed { op: Op::StartInPlace | Op::Checkpoint, .. }
                 if machine.postgres.full
                     && machine.node().is_some_and(|node| matches!(node.role(), Role::Leaving(_))) =>
             {

@@ -32,12 +32,11 @@ impl Run {
         }
     }
 
-    /// After a probe, the agent compares the generation of a running server's data directory with the store.
+    /// Before it passes on the result of a probe, the agent compares the generation of a running server's data directory with the store.
     pub(super) fn report_reverted(&mut self, host: HostId) {
         let machine = &self.world.hosts[usize::from(host)];
         let Some(reverted) = self.reverted.as_mut().filter(|it| it.host == host) else { return };
-        let is_probed = machine.listens() && machine.node().is_some_and(|node| node.instance().is_running());
-        if is_probed && machine.postgres.process != Process::Down && !self.world.setup.outside {
+        if machine.listens() && machine.postgres.process != Process::Down && !self.world.setup.outside {
             reverted.is_reported = true;
             let message = Message::Reverted(reverted.data_dir);
             self.apply_external(self.world.now, |world, output| _ = world.step_node(host, message, output));
@@ -51,7 +50,9 @@ impl Run {
             self.reverted = None;
             return;
         }
-        let Some(node) = machine.running().filter(|_| is_reported) else { return };
+        let Some(node) = machine.running().filter(|node| is_reported && node.instance().is_running()) else {
+            return;
+        };
         let problem = match (rewritten, machine.postgres.process) {
             (Some(from), Process::Primary) if node.is_leader(self.world.local(host)) => {
                 format!("leads although it has rewritten the WAL after {from}")

@@ -5,12 +5,12 @@
 use super::inquiries::RollbackStep as Step;
 use super::losses::{Commit, Reverted};
 use super::state::Run;
-use crate::invariants::{Violation, progress, succession};
+use crate::invariants::{Violation, progress};
 use crate::plan::name;
 use crate::world::event::{Event, Fault, HostId};
 use crate::world::postgres::Process;
+use primacy_core::Node;
 use primacy_core::instance::PersistentState;
-use primacy_core::{Node, rebuild};
 use std::sync::Arc;
 
 /// One second in microseconds.
@@ -132,17 +132,14 @@ impl Run {
         self.world.host(host).postgres.refuses = true;
     }
 
-    /// Only the source of a rebuild can lead next, so `rebuild-store` tells the operator to remove its tag.
+    /// As in the healing phase, no member keeps that tag. `rebuild-store` asks for this, because only its source can lead next.
     fn remove_nofailover(&mut self) {
-        let is_tagged = |host: &HostId| self.world.setup.configs[usize::from(*host)].priority == 0;
-        let is_rebuilt = rebuild::last_epoch(&self.world.store.view) == self.world.store.view.epoch();
-        let Some(host) = succession::last_leader(&self.world).filter(|host| is_rebuilt && is_tagged(host))
-        else {
+        let Some(host) = self.world.setup.configs.iter().position(|config| config.priority == 0) else {
             return;
         };
         self.apply_external(self.world.now, |world, output| {
-            Arc::make_mut(&mut Arc::make_mut(&mut world.setup).configs[usize::from(host)]).priority = 1;
-            world.reload_config(host, output);
+            Arc::make_mut(&mut Arc::make_mut(&mut world.setup).configs[host]).priority = 1;
+            world.reload_config(host as HostId, output);
         });
     }
 
@@ -151,12 +148,17 @@ impl Run {
         self.step(&Event::Fault(Fault::StoreRebuilt));
         self.remove_nofailover();
         self.accept_loss_of_kept_wal();
-        let is_stopped =
-            |it: &Reverted| self.world.hosts[usize::from(it.host)].postgres.process == Process::Down;
-        if let Some(Reverted { host, rewritten: None, .. }) = self.reverted.filter(is_stopped) {
+        // A timeline that the agent has seen rewritten is re-cloned automatically. Any other copy loses its `primacy.json`.
+        let is_refused = |it: &Reverted| {
+            let machine = &self.world.hosts[usize::from(it.host)];
+            machine.postgres.process == Process::Down
+                && machine.node().and_then(Node::needs_operator).is_none()
+        };
+        if let Some(Reverted { host, rewritten, .. }) = self.reverted.filter(is_refused) {
             self.step(&Event::Fault(Fault::HostDies(host)));
             let machine = self.world.host(host);
             machine.saved = PersistentState { highest: machine.saved.highest, ..PersistentState::default() };
+            machine.given_up = rewritten.map(|_| machine.saved.copy);
             self.conformance.replace_directory(host);
             self.step(&Event::Fault(Fault::HostStarts(host)));
         }

@@ -21,6 +21,9 @@ impl Run {
     pub(super) fn apply_next_event(&mut self) {
         let Some((at, event)) = self.schedule.pop() else { return };
         self.world.now = self.world.now.max(at);
+        if let Event::Look(host) | Event::Perform(host, _) = event {
+            self.report_reverted(host);
+        }
         match event {
             Event::Commit(_) => self.commit(),
             Event::Contact(host, true) if self.inquiries.is_some() => self.deliver_answers(host),
@@ -33,7 +36,6 @@ impl Run {
                 }
                 let fails = self.schedule.fails();
                 self.step(&if fails { Event::LookFails(host) } else { Event::Look(host) });
-                self.report_reverted(host);
             }
             event if self.withhold_update(&event) => {}
             event => self.step(&event),

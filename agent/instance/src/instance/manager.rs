@@ -155,6 +155,8 @@ impl InstanceManager {
         let observation = self.monitor.probe().await;
         self.executor.observe(&observation.instance);
         volume::record(&self.ctx, &observation.instance);
+        // The node must learn of a reverted primary first, or it would drop the standbys that cannot stream from it.
+        tokio::task::yield_now().await;
         observation
     }
 
