@@ -212,10 +212,6 @@ impl World {
                 Effect::Reply(_, reply) => output.replies.push((host, reply)),
                 Effect::Tell(event) => {
                     self.audit_event(host, &event);
-                    // A leader that promotes or demotes the cluster begins an epoch without an election.
-                    if !matches!(output.moves.last(), Some(("primary", ..))) {
-                        self.audit_lag(host, &event);
-                    }
                     self.reinit_after_failed_rewind(host, &event, output);
                     output.told.push((host, event));
                 }

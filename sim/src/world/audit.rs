@@ -413,13 +413,7 @@ impl World {
         if self.hosts[usize::from(host)].postgres.replays {
             self.record.wrong = Some((host, DataViolation::Unready));
         }
-    }
-
-    /// Audits the lag of a node that claims the lease in an election.
-    pub(crate) fn audit_lag(&mut self, host: HostId, event: &Event) {
-        if let Event::Stands { right: Eligibility::Listed | Eligibility::Leader, .. } = event
-            && self.exceeds_lag_limit(host)
-        {
+        if matches!(eligibility, Eligibility::Listed | Eligibility::Leader) && self.exceeds_lag_limit(host) {
             self.record.wrong = Some((host, DataViolation::TooShort));
         }
     }
