@@ -68,9 +68,13 @@ impl Removals {
             choices.extend((timeline >= backup).then(|| format!("{timeline} ({from}until {until})")));
             from = format!("from {until} ");
         }
-        (choices.len() > 1).then(|| format!(
-                "set recovery_target_timeline in the method's recovery_conf to the timeline whose period contains the target: {}",
-choices.join(", ")))
+        let older = match intent.abandoned.iter().any(|timeline| *timeline < backup) {
+            true => "; for an earlier target, restore an older backup",
+            false => "",
+        };
+        let request = "set recovery_target_timeline in the method's recovery_conf to the timeline";
+        (choices.len() > 1)
+            .then(|| format!("{request} whose period contains the target: {}{older}", choices.join(", ")))
     }
 }
 

@@ -93,6 +93,7 @@ pub const CASES: &[Case] = &[
     Case::full("procedure-reverted-primary", reverted::primary),
     Case::full("procedure-reverted-standby", reverted::standby),
     Case::full("procedure-reverted-unnoticed", reverted::unnoticed),
+    Case::full("procedure-reverted-same-segment", reverted::same_segment),
     Case::full("procedure-lost-etcd-directory", hosts::lose_etcd_directory),
     Case::full("procedure-replace-host", hosts::replace),
     Case::full("procedure-replace-isolated-host", hosts::replace_isolated),

@@ -68,3 +68,23 @@ pub fn unnoticed(cluster: &Cluster) -> Result<()> {
     b.wait_ok("/replica")?;
     site.check_members(&[&a, &b], &Rows::new()).map(drop)
 }
+
+/// As before, but the snapshot is from the standby's current segment. It streams, overwrites WAL that it has replayed, and crashes.
+pub fn same_segment(cluster: &Cluster) -> Result<()> {
+    let (site, [a, b]) = Deployment::start(cluster)?;
+    a.cli(&["pause", "--wait"])?.checked()?;
+    a.stop()?;
+    // A server that archives begins a new segment at its shutdown.
+    let unarchived = |script: &str| script.replace("-l manual.log", "-l manual.log -o --archive_mode=off");
+    a.sh(&unarchived(SNAPSHOT))?;
+    a.sql("CREATE TABLE kept AS SELECT generate_series(1, 20000)")?;
+    a.sh(&unarchived(REVERT))?;
+    a.sql("SET synchronous_commit = local; CREATE TABLE other AS SELECT 'a longer row'")?;
+    b.wait_sql("SELECT pg_last_wal_replay_lsn() - redo_lsn < 1000 FROM pg_control_checkpoint()", "t")?;
+    a.start()?;
+    wait_status(&a, "needs_operator", "older copy")?;
+    b.sh("pg_ctl -w -m immediate stop")?;
+    b.cli(&["resume"])?.checked()?;
+    a.wait_sql("SELECT count(*) FROM kept", "20000")?;
+    site.check_members(&[&a, &b], &Rows::new()).map(drop)
+}

@@ -13,7 +13,7 @@ use crate::instance::context::Context;
 use crate::instance::convert::data;
 use crate::instance::datadir::state_file;
 use crate::instance::fencing::GuardClient;
-use crate::instance::replication::{Follower, cascade};
+use crate::instance::replication::{Follower, cascade, replay_check};
 use crate::instance::timing::{
     ADMISSION_PROBE_INTERVAL, FAST_PROBE_INTERVAL, PROBE_TIMEOUT, RETRY_INTERVAL, probe_deadline,
 };
@@ -253,6 +253,7 @@ impl Monitor {
         match answer {
             Ok(mut probe) => {
                 self.health.check(&probe, by).await?;
+                replay_check::compare_followers(&self.ctx, &probe, by).await;
                 remote_apply::use_replay_positions(&self.ctx, &mut probe, by).await;
                 self.sql_warnings.reset();
                 let postmaster = self.unchanged_postmaster(&probe);

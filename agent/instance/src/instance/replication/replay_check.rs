@@ -1,14 +1,15 @@
-//! Finds out whether a standby's replay has stopped because the leader has other WAL on the same timeline.
+//! Finds out whether a standby and its leader have different WAL on the same timeline.
 //!
 //! That happens if the primary was reverted to a snapshot and started while no agent could notice. The standby may then have the only
 //! copy of some commits, so it is not re-cloned without an operator.
 
-use crate::host::clock::{now, tick};
+use crate::host::clock::{deadline, now, tick};
 use crate::instance::context::Context;
 use crate::instance::timing::probe_deadline;
 use crate::status::{KeptWal, Shared};
 use primacy_core::instance::Instance;
-use primacy_core::{Lsn, Name, Node};
+use primacy_core::{Lsn, Message, Name, Node};
+use primacy_postgres::{Instant, ServerStatus};
 use std::time::Duration;
 
 /// Replay must stand still for this long before the leader is asked.
@@ -17,6 +18,7 @@ const INTERVAL: Duration = Duration::from_secs(3);
 /// Keeps the status current. Never ends.
 pub async fn run(ctx: Context, kept: Shared<KeptWal>) {
     let (mut last, mut was_found, mut reported) = (None, false, None);
+    let mut flushed = None;
     loop {
         tick(INTERVAL).await;
         let replayed = ctx.status.details.get().replayed;
@@ -26,6 +28,11 @@ pub async fn run(ctx: Context, kept: Shared<KeptWal>) {
                 kept.update(|kept| kept.commits.take_if(|shown| *shown == reason));
             }
             continue;
+        }
+        if ctx.in_maintenance() && replayed.is_some() && std::mem::replace(&mut flushed, replayed) != replayed
+        {
+            // A reverted primary overwrites the start of this standby's last segment, so a crash recovery must not begin there.
+            drop(ctx.postgres.checkpoint(deadline(ctx.settings().core.instance_patience)).await);
         }
         let leader = ctx.with_node(|node| leader_to_ask(node, replayed?)).flatten();
         let Some(leader) = leader.filter(|_| !ctx.is_standby_cluster()) else { continue };
@@ -55,4 +62,19 @@ fn leader_to_ask(node: &Node, replayed: Lsn) -> Option<Name> {
     };
     (!streaming || node.status(now()).leader_wal_end.is_some_and(|end| end < replayed))
         .then(|| leader.clone())
+}
+
+/// Tells the node if a member has flushed more of the timeline than this primary has written. Its position would acknowledge commits
+/// that it never replays. Only maintenance mode lets an operator start such a primary.
+pub async fn compare_followers(ctx: &Context, probe: &ServerStatus, by: Instant) {
+    let Some(node) = ctx.status.node().filter(|node| node.is_paused() && !probe.in_recovery) else { return };
+    let members =
+        probe.followers.iter().filter(|(name, _)| node.view().members.contains_key(&name.as_str().into()));
+    let Some(flushed) = members.map(|(_, lsn)| *lsn).max().filter(|lsn| *lsn > probe.position.lsn) else {
+        return;
+    };
+    // The query reads the primary's position first, so only a second one is conclusive.
+    if ctx.postgres.probe(by).await.is_ok_and(|later| !later.in_recovery && later.position.lsn < flushed) {
+        ctx.status.tell(Message::Reverted(node.persistent_state().copy));
+    }
 }
