@@ -12,6 +12,9 @@ use super::paths;
 
 /// Debian's Python, which the user postgres can run.
 pub const PYTHON: &str = "/usr/bin/python3";
+/// Debian's pgJDBC.
+pub const JDBC: &str = "/usr/share/java/postgresql.jar";
+
 /// Debian's pgJDBC and HikariCP, with a logger that discards the pool's messages.
 pub const CLASS_PATH: &str = "/usr/share/java/postgresql.jar:/usr/share/java/HikariCP.jar:\
                               /usr/share/java/slf4j-api.jar:/usr/share/java/slf4j-nop.jar";
@@ -20,7 +23,7 @@ const DEBIAN: &[Requirement] = &[
     Requirement { package: "python3-pip", program: "/usr/bin/pip3" },
     Requirement { package: "npm", program: "npm" },
     Requirement { package: "default-jdk-headless", program: "javac" },
-    Requirement { package: "libpostgresql-jdbc-java", program: "/usr/share/java/postgresql.jar" },
+    Requirement { package: "libpostgresql-jdbc-java", program: JDBC },
     Requirement { package: "libhikaricp-java", program: "/usr/share/java/HikariCP.jar" },
 ];
 /// psycopg's binary package has a libpq that encrypts cancel requests.
