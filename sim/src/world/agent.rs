@@ -28,7 +28,7 @@ pub(crate) fn message_label(message: &NodeMessage) -> &'static str {
         NodeMessage::Answer(_, Answer::ReplayBytes(_) | Answer::Inventory(_)) => "crash examined",
         NodeMessage::Answer(_, Answer::Liveness(false)) => "leader unresponsive",
         NodeMessage::Answer(_, Answer::Granted) => "failsafe grant",
-        NodeMessage::ReplayBacklog(_) => "probe result",
+        NodeMessage::ReplayBacklog(_) | NodeMessage::Reverted(_) => "probe result",
         NodeMessage::Answer(..) => "peer answered",
         _ => "other message",
     }

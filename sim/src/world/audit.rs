@@ -43,9 +43,13 @@ impl World {
                     machine.postgres.data.as_ref().filter(|data_dir| other != host && !data_dir.torn);
                 data_dir.is_some_and(|data_dir| data_dir.holds(*epoch, *by, needed))
             });
+            // In strict mode, a leader from a restored store is activated only after the operator has given up the newer commits.
+            let is_accepted = machine.consents
+                && machine.given_up == Some(machine.saved.copy)
+                && self.record.unwarned.contains(&self.store.view.epoch());
             // A node cannot foresee that other hosts' storage loses writes. The quarantined directory still
             // has the commits.
-            if needed > start && !elsewhere && !self.record.forgetful {
+            if needed > start && !elsewhere && !self.record.forgetful && !is_accepted {
                 self.record.wrong = Some((host, DataViolation::Destroyed));
             }
             // A member that an operator re-clones cannot report a failover that it has not learned of.
