@@ -9,7 +9,7 @@ mod pool;
 pub use outcome::{Answer, Outcome};
 pub use pool::Pool;
 
-use crate::config::{Endpoint, Rest};
+use crate::config::{Address, Endpoint, Rest};
 use http_body_util::{BodyExt, Full};
 use hyper::body::{Bytes, Incoming};
 use hyper::client::conn::http1::{SendRequest, handshake};
@@ -19,6 +19,8 @@ use hyper::{Method, Request, Response};
 use hyper_util::rt::TokioIo;
 use primacy_tls::Client;
 use std::fmt::Display;
+use std::io;
+use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
@@ -62,13 +64,23 @@ pub struct Connection {
     sender: SendRequest<Full<Bytes>>,
     /// The value of the `Host` header.
     authority: String,
+    peer: SocketAddr,
 }
 
 impl Connection {
-    /// Connects to `endpoint`, with TLS if `tls` is given.
+    /// Connects to the first address of `endpoint` that responds, with TLS if `tls` is given.
     pub async fn open(tls: Option<&Client>, endpoint: &Endpoint) -> Result<Connection, Error> {
-        let stream = TcpStream::connect(endpoint.address.to_string()).await.map_err(not_sent)?;
-        Connection::over(tls, endpoint, stream).await
+        let Address { host, port } = &endpoint.address;
+        if tls.is_none() {
+            let stream = primacy_net::connect_responsive(host, *port).await.map_err(not_sent)?;
+            return Connection::over(None, endpoint, stream).await;
+        }
+        let handshake = |address| async move {
+            Connection::over(tls, endpoint, TcpStream::connect(address).await?)
+                .await
+                .map_err(io::Error::other)
+        };
+        primacy_net::race(host, *port, handshake).await.map_err(not_sent)
     }
 
     /// Like [`open`](Self::open), for a caller that has resolved `endpoint` and connected to it.
@@ -77,18 +89,19 @@ impl Connection {
         endpoint: &Endpoint,
         stream: TcpStream,
     ) -> Result<Connection, Error> {
+        let peer = stream.peer_addr().map_err(not_sent)?;
         let sender = match tls {
             Some(tls) => start(tls.connect(&endpoint.address.host, stream).await.map_err(not_sent)?).await?,
             None => start(stream).await?,
         };
-        Ok(Connection { sender, authority: endpoint.address.to_string() })
+        Ok(Connection { sender, authority: endpoint.address.to_string(), peer })
     }
 
     /// Connects to a member's REST API within [`CONNECT_TIMEOUT`].
     async fn to_member(rest: &Rest, endpoint: &Endpoint) -> Result<Connection, Error> {
         let tls = endpoint.tls.then(|| tls_client(rest)).transpose().map_err(not_sent)?;
         let opened = timeout(CONNECT_TIMEOUT, Connection::open(tls.as_ref(), endpoint)).await;
-        opened.map_err(|_| not_sent("connection timed out"))?
+        opened.map_err(|_| not_sent(primacy_net::timed_out(&endpoint.address.host)))?
     }
 
     /// Sends a request and returns the response as soon as its header has arrived. `body` is JSON, and `authorization`

@@ -12,7 +12,6 @@ use tonic::Status;
 
 mod overdue;
 
-use crate::connect::Resolver;
 use crate::connection::Connection;
 use crate::login::{Link, Login, Token};
 use crate::timeouts::Timeouts;
@@ -35,7 +34,7 @@ struct Shared {
     config: Config,
     endpoints: Vec<Endpoint>,
     /// The rotation order: the configured endpoints, followed by discovered members.
-    rotation: Mutex<Vec<(Endpoint, Resolver)>>,
+    rotation: Mutex<Vec<Endpoint>>,
     login: Login,
     /// The ID of the etcd cluster that this client is pinned to.
     cluster: OnceCell<u64>,
@@ -96,8 +95,8 @@ impl Client {
     fn build(config: Config, timeouts: Option<Mutex<Timeouts>>) -> Result<Client, ConfigError> {
         let endpoints = config.parse_endpoints()?;
         let all = endpoints.iter().chain(config.others.iter().flatten());
-        let rotation: Vec<_> = all.map(|endpoint| (endpoint.clone(), Resolver::default())).collect();
-        let connection = Connection::new(endpoints[0].clone(), rotation[0].1.clone(), config.tls.clone());
+        let rotation: Vec<_> = all.cloned().collect();
+        let connection = Connection::new(endpoints[0].clone(), config.tls.clone());
         Ok(Client {
             strict: timeouts.is_none(),
             shared: Arc::new(Shared {
@@ -116,7 +115,7 @@ impl Client {
     /// A configuration for a new client that includes this client's cluster ID and discovered members.
     pub fn config(&self) -> Config {
         let Shared { config, endpoints, cluster, .. } = &*self.shared;
-        let found = self.rotation()[endpoints.len()..].iter().map(|(endpoint, _)| endpoint.clone()).collect();
+        let found = self.rotation()[endpoints.len()..].to_vec();
         let others = config.others.is_some().then_some(found);
         Config { others, cluster: cluster.get().copied().or(config.cluster), ..config.clone() }
     }
@@ -139,12 +138,12 @@ impl Client {
         let urls =
             members.iter().flat_map(|member| &member.client_urls).filter(|_| members.len() > endpoints.len());
         let advertised: Vec<_> = urls.filter_map(|url| config.endpoint(url).ok()).collect();
-        self.rotation().retain(|(endpoint, _)| endpoints.contains(endpoint) || advertised.contains(endpoint));
+        self.rotation().retain(|endpoint| endpoints.contains(endpoint) || advertised.contains(endpoint));
         for endpoint in advertised {
-            let is_new = self.rotation().iter().all(|(known, _)| *known != endpoint);
+            let is_new = !self.rotation().contains(&endpoint);
             // Skip unreachable members: one behind a firewall would waste an attempt in every rotation.
             if is_new && self.cluster_at(&endpoint, deadline).await == Ok(cluster) {
-                self.rotation().push((endpoint, Resolver::default()));
+                self.rotation().push(endpoint);
             }
         }
         Ok(())
@@ -154,10 +153,12 @@ impl Client {
     pub fn set_others(&self, others: &[Endpoint]) {
         let configured = &self.shared.endpoints;
         let mut rotation = self.rotation();
-        rotation.retain(|(endpoint, _)| configured.contains(endpoint) || others.contains(endpoint));
+        rotation.retain(|endpoint| configured.contains(endpoint) || others.contains(endpoint));
         for endpoint in others {
-            if rotation.iter().all(|(known, _)| known != endpoint) {
-                rotation.push((endpoint.clone(), Resolver::default()));
+            if !rotation.contains(endpoint) {
+                // DNS may have failed by the time this member is needed.
+                primacy_net::refresh(endpoint.host());
+                rotation.push(endpoint.clone());
             }
         }
     }
@@ -351,6 +352,7 @@ impl Client {
     fn leave(&self, connection: &Arc<Connection>, replacement: Option<Current>, reason: &str) {
         let mut current = self.current();
         if Arc::ptr_eq(&current.connection, connection) {
+            connection.demote();
             let index = (current.index + 1) % self.rotation().len();
             *current = replacement
                 .unwrap_or_else(|| Current { index, connection: Arc::new(self.connection_to(index)) });
@@ -407,8 +409,10 @@ impl Client {
         match timeout_at(end, settling).await {
             Ok(pinned) => pinned.copied(),
             Err(_) => {
-                let reason = "no endpoint responded in time".to_owned();
-                Err(Error::NotSent { endpoint: self.current_endpoint(), reason })
+                let endpoint = self.current_endpoint();
+                let reason = primacy_net::dns_problem(endpoint.host())
+                    .unwrap_or_else(|| "no endpoint responded in time".to_owned());
+                Err(Error::NotSent { endpoint, reason })
             }
         }
     }
@@ -450,7 +454,7 @@ impl Client {
         let started = Instant::now();
         let available = end.saturating_duration_since(started);
         let mut queries = JoinSet::new();
-        let mut endpoints: Vec<_> = self.rotation().iter().map(|(endpoint, _)| endpoint.clone()).collect();
+        let mut endpoints = self.rotation().clone();
         if self.shared.config.cluster.is_none() {
             endpoints.truncate(self.endpoints().len());
         }
@@ -488,16 +492,12 @@ impl Client {
     /// A new connection to the endpoint at this index of the rotation.
     fn connection_to(&self, index: usize) -> Connection {
         let rotation = self.rotation();
-        let (endpoint, resolver) = rotation[index % rotation.len()].clone();
-        Connection::new(endpoint, resolver, self.shared.config.tls.clone())
+        self.separate_connection(&rotation[index % rotation.len()])
     }
 
     /// A new connection to `endpoint` that is independent of the rotation.
     pub(crate) fn separate_connection(&self, endpoint: &Endpoint) -> Connection {
-        match self.endpoints().iter().position(|known| known == endpoint) {
-            Some(index) => self.connection_to(index),
-            None => Connection::new(endpoint.clone(), Resolver::default(), self.shared.config.tls.clone()),
-        }
+        Connection::new(endpoint.clone(), self.shared.config.tls.clone())
     }
 
     /// The time at which an attempt that starts now must end.
@@ -518,7 +518,7 @@ impl Client {
         Some(self.shared.timeouts.as_ref()?.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    fn rotation(&self) -> MutexGuard<'_, Vec<(Endpoint, Resolver)>> {
+    fn rotation(&self) -> MutexGuard<'_, Vec<Endpoint>> {
         self.shared.rotation.lock().unwrap_or_else(PoisonError::into_inner)
     }
 

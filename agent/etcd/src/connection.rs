@@ -7,7 +7,7 @@ use tokio::time::{Instant, timeout_at};
 use tonic::Status;
 use tonic::transport::{Channel, Endpoint as Transport};
 
-use crate::connect::{Connector, Once, Resolver};
+use crate::connect::{Connector, Once};
 use crate::login::{Link, Login, Token};
 use crate::proto::etcdserverpb as pb;
 use crate::{Cause, Endpoint, Error, Header};
@@ -34,18 +34,14 @@ pub(crate) struct Connection {
 }
 
 impl Connection {
-    pub(crate) fn new(
-        endpoint: Endpoint,
-        resolver: Resolver,
-        tls: Option<primacy_tls::Client>,
-    ) -> Connection {
+    pub(crate) fn new(endpoint: Endpoint, tls: Option<primacy_tls::Client>) -> Connection {
         let once = Once::default();
         // Ping only while a stream is open: etcd also closes idle connections that ping.
         let transport = Transport::from(endpoint.uri().clone())
             .http2_keep_alive_interval(PING_INTERVAL)
             .keep_alive_timeout(PING_TIMEOUT)
             .keep_alive_while_idle(false);
-        let connector = Connector { once: once.clone(), resolver, tls };
+        let connector = Connector { once: once.clone(), tls };
         let channel = transport.connect_with_connector_lazy(connector);
         Connection {
             endpoint,
@@ -75,11 +71,11 @@ impl Connection {
             Ok(Ok(id)) => Ok(*id),
             Ok(Err(status)) => Err(Error::from_status(self.endpoint.clone(), status).into_not_sent()),
             Err(_) => {
-                let reason = match self.once.is_taken() {
-                    true => "connected, but the response timed out",
-                    false => "the connection attempt timed out",
+                let reason = match self.once.address() {
+                    Some(_) => "connected, but the response timed out".to_owned(),
+                    None => primacy_net::timed_out(self.endpoint.host()).to_string(),
                 };
-                Err(Error::NotSent { endpoint: self.endpoint.clone(), reason: reason.to_owned() })
+                Err(Error::NotSent { endpoint: self.endpoint.clone(), reason })
             }
         }
     }
@@ -94,6 +90,13 @@ impl Connection {
             Ok(Ok(response)) => Ok(response),
             Ok(Err(status)) => Err(Error::from_status(self.endpoint.clone(), status)),
             Err(_) => Err(Error::Unknown { endpoint: self.endpoint.clone(), cause: Cause::Timeout }),
+        }
+    }
+
+    /// Makes the next connection prefer another member, if the endpoint's name has several addresses.
+    pub(crate) fn demote(&self) {
+        if let Some(address) = self.once.address() {
+            primacy_net::demote(self.endpoint.host(), address);
         }
     }
 

@@ -16,7 +16,11 @@ impl Endpoint {
         &self.uri
     }
 
-    /// `host:port`, in the form that the resolver accepts.
+    pub(crate) fn host(&self) -> &str {
+        self.uri.host().unwrap_or_default()
+    }
+
+    /// `host:port`.
     fn address(&self) -> &str {
         self.uri.authority().map_or("", |authority| authority.as_str())
     }

@@ -179,7 +179,12 @@ impl Link<'_> {
             biased;
             () = port.withdrawn(server) => Err(Setback::Withdrawn),
             result = send_and_receive(stream, kind, packet) => result,
-            () = sleep(limit) => Err(Setback::Failed(format!("no answer within {limit:?}"))),
+            () = sleep(limit) => {
+                if let Ok(address) = stream.peer_addr() {
+                    primacy_net::demote(&server.backend.host, address);
+                }
+                Err(Setback::Failed(format!("no answer within {limit:?}")))
+            }
         };
         if let (Kind::SslRequest, Ok(answer)) = (kind, &result) {
             port.negotiation.record_answer(answer);

@@ -143,7 +143,7 @@ fn start_thread(index: usize) -> io::Result<(Handle, oneshot::Sender<()>)> {
     let (report, started) = std::sync::mpsc::channel();
     // The runtime is built on its thread, because dropping it on the caller's async thread would panic.
     std::thread::Builder::new().name(format!("proxy-{index}")).spawn(move || {
-        match Builder::new_current_thread().enable_io().enable_time().max_blocking_threads(4).build() {
+        match Builder::new_current_thread().enable_io().enable_time().build() {
             Ok(runtime) => {
                 let _ = report.send(Ok(runtime.handle().clone()));
                 let _ = runtime.block_on(stopped);

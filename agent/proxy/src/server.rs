@@ -14,8 +14,6 @@ use tokio::net::{TcpSocket, TcpStream};
 use tokio::sync::{Notify, Semaphore};
 use tokio::time::timeout;
 
-/// How long the addresses of a host name are used before it is resolved again.
-const ADDRESS_LIFETIME: Duration = Duration::from_secs(5);
 /// Bounds the sockets that a flood of cancel requests can open to one server.
 const CONCURRENT_CANCELS: usize = 8;
 
@@ -64,8 +62,6 @@ pub struct Server {
     failing: Mutex<Option<Instant>>,
     /// When a failure was last logged, and whether its end has yet to be.
     warned: Mutex<(Option<Instant>, bool)>,
-    /// The resolved addresses, and the start of the last lookup.
-    addresses: Mutex<(Vec<SocketAddr>, Instant)>,
 }
 
 impl Server {
@@ -78,7 +74,6 @@ impl Server {
             clients: Mutex::default(),
             failing: Mutex::new(None),
             warned: Mutex::default(),
-            addresses: Mutex::new((Vec::new(), Instant::now())),
         })
     }
 
@@ -150,51 +145,10 @@ impl Server {
     }
 
     /// Connects to the first address that accepts within the connect timeout.
-    pub async fn connect(self: &Arc<Self>, limits: &Limits) -> io::Result<TcpStream> {
-        if let Ok(address) = self.backend.host.parse::<IpAddr>() {
-            return connect((address, self.backend.port).into(), limits).await;
-        }
-        let mut error = io::Error::other("the host name has no address");
-        for address in timeout(limits.connect_timeout, self.addresses()).await?? {
-            match connect(address, limits).await {
-                Ok(stream) => {
-                    // Later connections should not wait for an unreachable address again.
-                    lock(&self.addresses).0.sort_by_key(|other| *other != address);
-                    return Ok(stream);
-                }
-                Err(failure) => error = failure,
-            }
-        }
-        Err(error)
-    }
-
-    /// Returns the host's addresses. They are refreshed in the background, so a DNS outage delays no client.
-    async fn addresses(self: &Arc<Self>) -> io::Result<Vec<SocketAddr>> {
-        let (known, refresh) = {
-            let (known, looked_up) = &mut *lock(&self.addresses);
-            let refresh = known.is_empty() || looked_up.elapsed() > ADDRESS_LIFETIME;
-            if refresh {
-                *looked_up = Instant::now();
-            }
-            (known.clone(), refresh)
-        };
-        if refresh {
-            // The task outlives a caller that times out, so that the next attempt has the result.
-            let lookup = tokio::spawn(self.clone().resolve());
-            if known.is_empty() {
-                return lookup.await?;
-            }
-        }
-        Ok(known)
-    }
-
-    async fn resolve(self: Arc<Self>) -> io::Result<Vec<SocketAddr>> {
-        let mut found: Vec<_> =
-            tokio::net::lookup_host((&*self.backend.host, self.backend.port)).await?.collect();
-        let known = &mut lock(&self.addresses).0;
-        found.sort_by_key(|address| Some(address) != known.first());
-        known.clone_from(&found);
-        Ok(found)
+    pub async fn connect(&self, limits: &Limits) -> io::Result<TcpStream> {
+        let host = &*self.backend.host;
+        let attempts = primacy_net::race(host, self.backend.port, |address| connect(address, limits));
+        timeout(limits.connect_timeout, attempts).await.map_err(|_| primacy_net::timed_out(host))?
     }
 }
 
@@ -205,7 +159,7 @@ async fn connect(address: SocketAddr, limits: &Limits) -> io::Result<TcpStream> 
             io::Error::other(format!("cannot connect to {address} from the source address {source}: {error}"))
         })?;
     }
-    let stream = timeout(limits.connect_timeout, socket.connect(address)).await??;
+    let stream = socket.connect(address).await?;
     socket::configure(&stream)?;
     Ok(stream)
 }

@@ -14,7 +14,6 @@ use anyhow::bail;
 use primacy_core::Name;
 use std::net::{SocketAddr, UdpSocket};
 use std::time::Duration;
-use tokio::net::lookup_host;
 use tokio::time::timeout;
 
 /// An unreachable etcd must not delay the start: a leader's agent has to resume before its kill deadline.
@@ -64,10 +63,11 @@ async fn answers_as_member(
     name: &Name,
     listening: SocketAddr,
 ) -> bool {
-    let address = (endpoint.address.host.as_str(), endpoint.address.port);
-    let Ok(mut addresses) = lookup_host(address).await else { return false };
+    let Ok(addresses) = primacy_net::resolve(&endpoint.address.host, endpoint.address.port).await else {
+        return false;
+    };
     // After a restart the key names this agent's own socket, which would not answer until the timeout.
-    if addresses.any(|address| reaches(address, listening)) {
+    if addresses.into_iter().any(|address| reaches(address, listening)) {
         return false;
     }
     // The address may have been reassigned to another member or cluster.

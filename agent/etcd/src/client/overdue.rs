@@ -103,6 +103,7 @@ impl Client {
         if !Arc::ptr_eq(&self.connection(), connection) || connection.is_suspected.send_replace(true) {
             return;
         }
+        connection.demote();
         let endpoints = self.rotation().len();
         if let Some(mut timeouts) = self.timeouts() {
             timeouts.record_timeout(Instant::now(), endpoints);

@@ -15,8 +15,6 @@ use std::io::ErrorKind;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::PathBuf;
 use std::time::Duration;
-use tokio::net::TcpStream;
-use tokio::time::timeout;
 
 /// The time limit for each server, and for reading the local WAL.
 const TIMEOUT: Duration = Duration::from_secs(20);
@@ -87,8 +85,8 @@ impl OtherSite {
             Ok(server) => return server,
             Err(error) => error,
         };
-        match timeout(CONNECT_TIMEOUT, TcpStream::connect((address.host.as_str(), address.port))).await {
-            Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => Server::Stopped,
+        match primacy_net::connect_within(&address.host, address.port, CONNECT_TIMEOUT).await {
+            Err(error) if error.kind() == ErrorKind::ConnectionRefused => Server::Stopped,
             Ok(_) | Err(_) => Server::Unknown(error.to_string()),
         }
     }

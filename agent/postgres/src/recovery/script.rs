@@ -110,7 +110,7 @@ impl Postgres {
     /// The connection string with which a restore command can copy `source`. It contains no password.
     pub fn restore_conninfo(&self, source: &Upstream) -> String {
         let database = conninfo(&[("dbname", self.options.database.clone())]);
-        format!("{} {database}", self.setup().transfer_conninfo("is copied", source))
+        format!("{} {database}", self.setup().script_conninfo(source))
     }
 
     /// Sets the user's own configuration file, which a restore command may have created outside the data directory.

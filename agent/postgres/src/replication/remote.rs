@@ -9,6 +9,7 @@ use crate::handle::Postgres;
 use crate::lsn::{Position, parse_lsn};
 use crate::server::roles::REWIND_FUNCTIONS;
 use crate::settings::{Setup, Upstream, User};
+use crate::util::hostaddr;
 use crate::util::quoting::{conninfo, literal};
 use crate::version::Feature;
 use std::time::Duration;
@@ -77,6 +78,7 @@ impl Setup {
         deadline: Instant,
     ) -> Result<(String, String), Error> {
         let deadline = deadline.min(Instant::now() + self.stall);
+        hostaddr::locate(&source.host, source.port).await;
         let mut first_error = None;
         for login in self.logins(source) {
             let error =
@@ -135,6 +137,11 @@ impl Setup {
         self.conninfo_of(&self.replication, &format!("{} {activity}", self.name), source) + TRANSFER
     }
 
+    /// Like [`Setup::transfer_conninfo`], for a user's script, which may expect a single host.
+    pub(crate) fn script_conninfo(&self, source: &Upstream) -> String {
+        conninfo(&self.keywords(&self.replication, &format!("{} is copied", self.name), source)) + TRANSFER
+    }
+
     /// Runs a command of the replication protocol on another member.
     pub(crate) async fn replication_command(
         &self,
@@ -142,6 +149,7 @@ impl Setup {
         command: &str,
         deadline: Instant,
     ) -> Result<String, Error> {
+        hostaddr::locate(&source.host, source.port).await;
         let login = self.conninfo_of(&self.replication, "primacy", source) + " replication=true";
         self.psql(&login, command, deadline.min(Instant::now() + self.stall)).await
     }
@@ -193,6 +201,7 @@ impl Postgres {
     /// Waits, until the deadline at most, while the `pg_hba.conf` of `source` rejects this member. A member that has just
     /// joined is admitted as soon as the source's agent sees its address.
     pub async fn wait_for_hba_access(&self, source: &Upstream, deadline: Instant) {
+        hostaddr::locate(&source.host, source.port).await;
         let conninfo = self.setup().conninfo(source) + " replication=true";
         if self.setup().write_passfile().is_err() {
             return;

@@ -4,6 +4,7 @@ pub(crate) mod bytes;
 pub(crate) mod child_process;
 pub(crate) mod dirs;
 pub(crate) mod files;
+pub(crate) mod hostaddr;
 pub mod layout;
 pub(crate) mod parser;
 pub(crate) mod password;

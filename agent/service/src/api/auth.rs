@@ -18,7 +18,6 @@ use primacy_tls::ClientAuth;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
-use tokio::net::lookup_host;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
@@ -145,8 +144,9 @@ async fn is_allowed(allowlist: &Allowlist, directory: &Directory, address: Optio
 /// Whether one of `hosts` has `address`. The lookups run in parallel, so a slow one does not delay a match.
 async fn any_resolves_to(hosts: BTreeSet<String>, address: IpAddr) -> bool {
     let matches = |host: String| async move {
-        match lookup_host((host.as_str(), 0)).await {
-            Ok(mut resolved) => resolved.any(|socket| socket.ip().to_canonical() == address),
+        match primacy_net::resolve(&host, 0).await {
+            Ok(_) if primacy_net::is_withdrawn(&host) => false,
+            Ok(resolved) => resolved.iter().any(|socket| socket.ip().to_canonical() == address),
             Err(error) => {
                 if rate_limit::is_due("allowlist") {
                     tracing::warn!(%host, %error, "could not resolve a host of restapi.allowlist; its requests are denied");

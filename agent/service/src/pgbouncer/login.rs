@@ -33,13 +33,15 @@ pub async fn on_own_thread<T: Send + 'static>(work: impl AsyncFnOnce() -> T + Se
 
 /// Connects and logs in to the admin console.
 pub async fn open(address: &Address, settings: &PgBouncer) -> Result<Console> {
-    let attempt = async { log_in(connect(address).await?, address, settings, ADMIN_DATABASE).await };
-    tokio::time::timeout(TIMEOUT, attempt).await.context("no answer")?
+    let deadline = tokio::time::Instant::now() + TIMEOUT;
+    let login = log_in(connect(address).await?, address, settings, ADMIN_DATABASE);
+    tokio::time::timeout_at(deadline, login).await.context("no answer")?
 }
 
-/// Opens the TCP connection.
+/// Opens the TCP connection within [`TIMEOUT`].
 pub async fn connect(address: &Address) -> Result<TcpStream> {
-    let stream = TcpStream::connect(address.to_string()).await?;
+    let stream = tokio::time::timeout(TIMEOUT, primacy_net::connect_responsive(&address.host, address.port));
+    let stream = stream.await.map_err(|_| primacy_net::timed_out(&address.host))??;
     stream.set_nodelay(true)?;
     Ok(stream)
 }

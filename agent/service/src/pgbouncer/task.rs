@@ -82,8 +82,7 @@ impl<'a> Task<'a> {
 
     /// Returns a connection, or an error and the time until the next attempt.
     async fn open(&self) -> Result<Console, (anyhow::Error, Duration)> {
-        let stream =
-            limited(login::connect(self.address)).await.map_err(|error| (error, RECONNECT_INTERVAL))?;
+        let stream = login::connect(self.address).await.map_err(|error| (error, RECONNECT_INTERVAL))?;
         let console = limited(async {
             let mut console =
                 login::log_in(stream, self.address, &self.shared.settings, ADMIN_DATABASE).await?;

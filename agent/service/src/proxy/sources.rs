@@ -122,7 +122,9 @@ async fn connect(endpoint: &Endpoint, settings: &LiveSettings) -> Result<Connect
     let tls =
         if endpoint.tls { Some(blocking(move || http::tls_client(&settings.rest)).await?) } else { None };
     let opened = timeout(CONNECT_TIMEOUT, Connection::open(tls.as_ref(), endpoint)).await;
-    opened.map_err(|_| "connection timed out".to_owned())?.map_err(|error| error.to_string())
+    opened
+        .map_err(|_| primacy_net::timed_out(&endpoint.address.host).to_string())?
+        .map_err(|error| error.to_string())
 }
 
 /// An open connection hides that a new one would fail, as it does after a change of the CA or the firewall.

@@ -13,7 +13,6 @@ use std::io::Write as _;
 use std::net::IpAddr;
 use std::time::Duration;
 use tempfile::NamedTempFile;
-use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -102,9 +101,8 @@ async fn exchange(
     path: &str,
     body: &str,
 ) -> anyhow::Result<(IpAddr, u16, String)> {
-    let stream = timeout(CONNECT_TIMEOUT, TcpStream::connect(to.address.to_string())).await;
-    let stream = stream.unwrap_or_else(|_| Err(std::io::ErrorKind::TimedOut.into()));
-    let stream = stream
+    let stream = primacy_net::connect_within(&to.address.host, to.address.port, CONNECT_TIMEOUT)
+        .await
         .context("could not connect; check the address, the firewall, and that its agent is running")?;
     let local_ip = stream.local_addr()?.ip().to_canonical();
     let response = async {

@@ -13,11 +13,8 @@ use anyhow::{Context as _, anyhow, bail, ensure};
 use futures_util::future::join_all;
 use serde_json::json;
 use std::collections::{BTreeMap, BTreeSet};
-use std::io::ErrorKind;
 use std::net::TcpListener;
 use std::path::{Path, PathBuf};
-use tokio::net::TcpStream;
-use tokio::time::timeout;
 
 /// Every member's certificate includes this address.
 const HOST: &str = "127.0.0.1";
@@ -201,8 +198,9 @@ impl Cluster {
         let check = async |(name, urls): (&String, &MemberUrls)| {
             for (service, url) in [("REST API", &urls.api_url), ("PostgreSQL", &urls.conn_url)] {
                 let address = Endpoint::from_url(url)?.address;
-                let connected = timeout(CONNECT_TIMEOUT, TcpStream::connect(address.to_string())).await;
-                if let Err(error) = connected.unwrap_or_else(|_| Err(ErrorKind::TimedOut.into())) {
+                if let Err(error) =
+                    primacy_net::connect_within(&address.host, address.port, CONNECT_TIMEOUT).await
+                {
                     return Some(format!(
                         "could not connect to {name}'s {service} at {address}: {error}; check the firewall, and that it is running. \
                          Until then, applications on this host cannot write while {name} is the primary"

@@ -12,7 +12,6 @@ use serde_json::Value;
 use std::fmt;
 use std::io::ErrorKind;
 use std::time::Duration;
-use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -32,11 +31,10 @@ pub enum Port {
 impl Port {
     /// Connects to `address`. No request is sent, so TLS or authentication settings cannot hide a running program.
     pub async fn probe(address: &Address) -> Port {
-        match timeout(CONNECT_TIMEOUT, TcpStream::connect((address.host.as_str(), address.port))).await {
-            Ok(Ok(_)) => Port::Open,
-            Ok(Err(error)) if error.kind() == ErrorKind::ConnectionRefused => Port::Closed,
-            Ok(Err(error)) => Port::Unknown(format!("{address}: {error}")),
-            Err(_) => Port::Unknown(format!("{address}: connection timed out")),
+        match primacy_net::connect_within(&address.host, address.port, CONNECT_TIMEOUT).await {
+            Ok(_) => Port::Open,
+            Err(error) if error.kind() == ErrorKind::ConnectionRefused => Port::Closed,
+            Err(error) => Port::Unknown(format!("{address}: {error}")),
         }
     }
 }

@@ -15,7 +15,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, UdpSocket};
 use std::path::PathBuf;
 use std::time::Duration;
-use tokio::net::lookup_host;
 use tokio::time::timeout;
 
 const REFRESH: Duration = Duration::from_secs(1);
@@ -59,8 +58,8 @@ impl Peer {
         if self.resolved.is_some_and(|at| at.elapsed() < DNS_TTL) {
             return;
         }
-        if let Ok(Ok(found)) = timeout(DNS_TIMEOUT, lookup_host((self.host.as_str(), 0))).await {
-            self.advertised = found.map(|address| address.ip().to_canonical()).collect();
+        if let Ok(Ok(found)) = timeout(DNS_TIMEOUT, primacy_net::resolve(&self.host, 0)).await {
+            self.advertised = found.iter().map(|address| address.ip().to_canonical()).collect();
         }
         self.resolved = Some(Instant::now());
     }
@@ -171,6 +170,12 @@ impl Tracker {
         if !self.ctx.in_maintenance() {
             let grace = duration(settings.slots.member_ttl.max(settings.core.ttl));
             self.known.retain(|_, peer| peer.seen.elapsed() < grace);
+        }
+        // The REST API may have another name, which is first needed during a fault.
+        for endpoint in self.ctx.directory.get().members.values().filter_map(Member::api_endpoint) {
+            if primacy_net::known(&endpoint.address.host, 0).is_empty() {
+                primacy_net::refresh(&endpoint.address.host);
+            }
         }
         join_all(self.known.values_mut().map(Peer::resolve)).await;
     }

@@ -3,8 +3,8 @@
 use crate::error::Error;
 use crate::names::PASSFILE;
 use crate::settings::{Settings, Setup, Upstream, User};
-use crate::util::files;
 use crate::util::quoting::conninfo;
+use crate::util::{files, hostaddr};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 
@@ -23,6 +23,16 @@ impl Setup {
 impl Settings {
     /// A connection string for another member. It appears in process lists and logs, so the password is in a file.
     pub(crate) fn conninfo_of(&self, user: &User, application: &str, source: &Upstream) -> String {
+        conninfo(&hostaddr::added(self.keywords(user, application, source)))
+    }
+
+    /// The keywords of [`Settings::conninfo_of`], without the host's addresses.
+    pub(crate) fn keywords(
+        &self,
+        user: &User,
+        application: &str,
+        source: &Upstream,
+    ) -> Vec<(&'static str, String)> {
         let mut keywords = vec![
             ("host", source.host.clone()),
             ("port", source.port.to_string()),
@@ -34,7 +44,7 @@ impl Settings {
         if user.password.is_some() {
             keywords.push(("passfile", self.passfile().to_string_lossy().into_owned()));
         }
-        conninfo(&keywords)
+        keywords
     }
 
     pub(crate) fn passfile(&self) -> PathBuf {

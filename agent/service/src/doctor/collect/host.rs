@@ -13,7 +13,6 @@ use rustix::fs::statvfs;
 use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
 use std::path::{Path, PathBuf};
-use tokio::net::lookup_host;
 use tokio::time::timeout;
 
 /// The body of `GET /diagnostics`.
@@ -42,9 +41,10 @@ pub(super) async fn is_this_host(settings: &Settings) -> bool {
     let address = settings.rest.connect.to_string();
     let is_local = |address: String| machine::sort_local_first(&mut [address]);
     let resolves_to_local = async {
-        lookup_host(&address).await.into_iter().flatten().any(|resolved| is_local(resolved.to_string()))
+        let addresses = primacy_net::resolve(&settings.rest.connect.host, 0).await;
+        addresses.into_iter().flatten().any(|resolved| is_local(resolved.to_string()))
     };
-    is_local(address.clone()) || timeout(HOST_TIMEOUT, resolves_to_local).await.unwrap_or(false)
+    is_local(address) || timeout(HOST_TIMEOUT, resolves_to_local).await.unwrap_or(false)
 }
 
 pub(super) async fn inspect(settings: &Settings) -> HostReport {

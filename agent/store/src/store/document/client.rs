@@ -2,7 +2,7 @@
 
 use super::layout::{self, Contents, Document, node_entry, record_entry};
 use super::native::{Listing, Native};
-use crate::config::Settings;
+use crate::config::{Endpoint, Settings};
 use crate::host::clock::duration;
 use crate::host::random::nonzero_u64;
 use crate::store::backend::{
@@ -41,6 +41,8 @@ struct Attempts {
     deadline: Instant,
     /// What to report at the deadline.
     failure: String,
+    /// The servers, as `host:port` with commas between them.
+    endpoints: String,
     may_be_applied: bool,
 }
 
@@ -52,7 +54,10 @@ impl Attempts {
         request: impl Future<Output = Result<T, StoreError>>,
     ) -> Result<Option<T>, StoreError> {
         let Ok(result) = timeout_at(self.deadline, request).await else {
-            return Err(StoreError::new(self.failure.clone(), self.may_be_applied || is_write));
+            let dns = |text: &str| primacy_net::dns_problem(&text.parse::<Endpoint>().ok()?.address.host);
+            let cause = self.endpoints.split(',').find_map(dns).filter(|cause| !self.failure.contains(cause));
+            let cause = cause.map(|cause| format!(" ({cause})")).unwrap_or_default();
+            return Err(StoreError::new(format!("{}{cause}", self.failure), self.may_be_applied || is_write));
         };
         let error = match result {
             Ok(value) => return Ok(Some(value)),
@@ -98,8 +103,9 @@ impl<N: Native> DocumentClient<N> {
 
     fn attempts(&self, timeout: Duration) -> Attempts {
         let timeout = timeout.max(Duration::from_millis(self.patience.load(Ordering::Relaxed)));
-        let failure = format!("{} at {} did not answer in time", self.name, self.native.endpoint());
-        Attempts { deadline: Instant::now() + timeout, failure, may_be_applied: false }
+        let endpoints = self.native.endpoint();
+        let failure = format!("{} at {endpoints} did not answer in time", self.name);
+        Attempts { deadline: Instant::now() + timeout, failure, endpoints, may_be_applied: false }
     }
 
     fn decode(&self, listing: &Listing) -> Result<Contents, StoreError> {

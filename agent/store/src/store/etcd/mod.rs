@@ -1,7 +1,6 @@
 //! The etcd v3 backend.
 
 mod client;
-mod dns;
 pub(super) mod health;
 mod maintenance;
 pub(super) mod metrics;

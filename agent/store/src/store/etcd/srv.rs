@@ -2,13 +2,13 @@
 //!
 //! The records only add endpoints. The client still uses no endpoint that belongs to another etcd cluster than its own.
 
-use super::dns::Resolver;
 use crate::config::{Address, Endpoint, Srv, StoreSettings};
 use crate::host::clock::now;
 use crate::http::Connection;
 use crate::telemetry::rate_limit::LogRateLimiter;
 use anyhow::{Context as _, anyhow, bail, ensure};
 use primacy_etcd::{Client, Instant};
+use primacy_net::NameServers;
 use primacy_postgres::{files, format};
 use primacy_tls::ServerVerification;
 use serde::{Deserialize, Serialize};
@@ -131,7 +131,7 @@ fn lookup_blocking(srv: &Srv, limit: Duration) -> anyhow::Result<Found> {
 }
 
 async fn lookup(srv: &Srv) -> anyhow::Result<Found> {
-    let (mut resolver, mut tried) = (Resolver::system(), Vec::new());
+    let (mut resolver, mut tried) = (NameServers::system(), Vec::new());
     let suffix = srv.suffix.as_ref().map(|suffix| format!("-{suffix}")).unwrap_or_default();
     for service in SERVICES {
         let (name, tls) = (format!("_{service}{suffix}._tcp.{}", srv.domain), service.ends_with("-ssl"));
@@ -140,7 +140,8 @@ async fn lookup(srv: &Srv) -> anyhow::Result<Found> {
         if srv.tls == Some(!tls) && !is_peer {
             continue;
         }
-        let targets = resolver.targets(&name).await?;
+        let targets: Vec<_> =
+            resolver.targets(&name).await?.into_iter().map(|(host, port)| Address { host, port }).collect();
         if targets.is_empty() {
             tried.push(name);
             continue;

@@ -15,7 +15,7 @@ use primacy_tls::{Client, ServerVerification};
 use std::cell::RefCell;
 use std::convert::Infallible;
 use std::time::Duration;
-use tokio::net::{TcpStream, lookup_host};
+use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout};
 
@@ -108,10 +108,12 @@ impl Probe {
     /// nor on its disk.
     async fn round_trip(&self, local: &LocalEtcd) -> Option<Duration> {
         let peer = Endpoint::from_url(&self.member.peer_url)?;
-        let addresses: Vec<_> = lookup_host(peer.address.to_string()).await.ok()?.collect();
-        let started = Instant::now();
-        let stream = TcpStream::connect(&addresses[..]).await.ok()?;
-        let round_trip = started.elapsed();
+        let timed = |address| async move {
+            let started = Instant::now();
+            Ok((TcpStream::connect(address).await?, started.elapsed()))
+        };
+        let (stream, round_trip) =
+            primacy_net::race(&peer.address.host, peer.address.port, timed).await.ok()?;
         // etcd logs a warning for each connection that ends before its TLS handshake.
         let files = local.settings.store.tls_files.clone();
         if let Some(Ok(tls)) = files.map(|files| Client::new(files, ServerVerification::Names, "http/1.1")) {

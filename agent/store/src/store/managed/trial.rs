@@ -12,7 +12,6 @@ use primacy_core::policy::etcd::timing::Timeouts;
 use primacy_core::policy::etcd::view::View;
 use std::net::Ipv4Addr;
 use std::time::Duration;
-use tokio::net::TcpStream;
 use tokio::time::timeout;
 
 const START_TIMEOUT: Duration = Duration::from_secs(60);
@@ -52,10 +51,10 @@ pub(super) async fn reach_peers(view: &View) -> anyhow::Result<()> {
         let (name, url) = (member.label(), &member.peer_url);
         let peer =
             Endpoint::from_url(url).with_context(|| format!("{name} has the unusable peer URL {url}"))?;
-        let connect = TcpStream::connect((peer.address.host.as_str(), peer.address.port));
-        if !matches!(timeout(TIMEOUT, connect).await, Ok(Ok(_))) {
+        if let Err(error) = primacy_net::connect_within(&peer.address.host, peer.address.port, TIMEOUT).await
+        {
             bail!(
-                "cannot reach the peer port of etcd member {name} at {url}; allow that port between all hosts"
+                "cannot reach the peer port of etcd member {name} at {url}: {error}; allow that port between all hosts"
             );
         }
     }

@@ -4,5 +4,6 @@ mod multi;
 mod nodes;
 mod servers;
 mod session;
+mod tunnel;
 
 pub(super) use nodes::ZooKeeperNodes;

@@ -4,13 +4,17 @@
 //! therefore has one server, and a slow request makes this module look for another. The publisher moves its keys to the new session
 //! before the old one expires.
 
-use super::servers::Servers;
+use super::servers::{Servers, parse};
+use crate::config::Address;
 use crate::host::machine;
 use crate::store::backend::StoreError;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
+use std::collections::BTreeSet;
 use std::future::pending;
-use std::sync::{Arc, OnceLock};
+use std::io;
+use std::net::SocketAddr;
+use std::sync::{Arc, Mutex, OnceLock, PoisonError};
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use tokio::time::sleep;
@@ -31,6 +35,8 @@ const RETURN_INTERVAL: Duration = Duration::from_secs(5);
 pub(super) struct Session {
     pub client: Client,
     pub server: String,
+    /// The one of the addresses of `server` that has the session.
+    address: SocketAddr,
     /// The timeout that was asked for, if the session serves as a lease.
     pub ttl: Option<Duration>,
 }
@@ -152,7 +158,7 @@ impl Keeper {
     async fn run(self) {
         loop {
             let mut session =
-                self.open(|_| true, |error| drop(self.state.send_replace(Some(Err(error))))).await;
+                self.open(|_| true, None, |error| drop(self.state.send_replace(Some(Err(error))))).await;
             loop {
                 tracing::debug!(server = session.server, "opened a ZooKeeper session");
                 self.state.send_replace(Some(Ok(session.clone())));
@@ -163,31 +169,73 @@ impl Keeper {
         }
     }
 
-    /// Tries the `eligible` servers until one opens a session. A failure is reported once each of them has failed.
-    async fn open(&self, eligible: impl Fn(&String) -> bool, report: impl Fn(StoreError)) -> Session {
-        let attempt = async |server: &String, delay| {
-            sleep(delay).await;
-            let ttl = *self.ttl.borrow();
-            let opened = self.servers.connect(server, ttl).await;
-            (server.clone(), opened.map(|client| Session { client, server: server.clone(), ttl }))
-        };
+    /// Tries the addresses of the `eligible` servers, except `avoided`, until one opens a session. A failure is reported once each of
+    /// them has failed.
+    async fn open(
+        &self,
+        eligible: impl Fn(&String) -> bool,
+        avoided: Option<SocketAddr>,
+        report: impl Fn(StoreError),
+    ) -> Session {
         let servers: Vec<_> = self.order.iter().filter(|server| eligible(server)).collect();
-        let mut attempts: FuturesUnordered<_> =
-            (0..).zip(&servers).map(|(index, server)| attempt(server, HEAD_START * index)).collect();
-        let mut untried = servers.clone();
-        while let Some((server, result)) = attempts.next().await {
-            let error = match result {
-                Ok(session) => return session,
-                Err(error) => error,
+        let failures = Mutex::new(BTreeSet::new());
+        let on_failure = |name: &Address, address, error| {
+            let mut failures = failures.lock().unwrap_or_else(PoisonError::into_inner);
+            failures.insert((name.clone(), address));
+            let has_failed = |name: Address| match &primacy_net::known(&name.host, name.port)[..] {
+                [] => failures.contains(&(name, None)),
+                all => all.iter().all(|address| failures.contains(&(name.clone(), Some(*address)))),
             };
-            untried.retain(|other| **other != server);
-            if untried.is_empty() {
+            if servers.iter().map(|server| parse(server)).all(has_failed) {
                 report(error);
             }
-            attempts
-                .extend(servers.iter().find(|it| ***it == server).map(|server| attempt(server, RETRY_DELAY)));
+        };
+        let (mut attempts, mut delay) = (FuturesUnordered::new(), Duration::ZERO);
+        for server in &servers {
+            let name = parse(server);
+            // DNS may have failed by the time this server is needed.
+            primacy_net::refresh(&name.host);
+            attempts.push(self.open_at(server, delay, avoided, &on_failure));
+            if avoided.is_none_or(|avoided| primacy_net::known(&name.host, name.port) != [avoided]) {
+                delay += HEAD_START;
+            }
         }
-        pending().await
+        let Some(session) = attempts.next().await else { return pending().await };
+        session
+    }
+
+    /// Each address is retried on its own, so that a silent one does not delay the others.
+    async fn open_at(
+        &self,
+        server: &str,
+        delay: Duration,
+        avoided: Option<SocketAddr>,
+        on_failure: &impl Fn(&Address, Option<SocketAddr>, StoreError),
+    ) -> Session {
+        let name = &parse(server);
+        let attempt = |address| async move {
+            while Some(address) != avoided
+                && primacy_net::resolve(&name.host, name.port).await?.contains(&address)
+            {
+                let ttl = *self.ttl.borrow();
+                match self.servers.connect(server, address, ttl).await {
+                    Ok(client) => return Ok(Session { client, server: server.to_owned(), address, ttl }),
+                    Err(error) => on_failure(name, Some(address), error),
+                }
+                sleep(RETRY_DELAY).await;
+            }
+            Err(io::Error::other("its address has changed"))
+        };
+        sleep(delay).await;
+        loop {
+            match primacy_net::race(&name.host, name.port, attempt).await {
+                Ok(session) => return session,
+                Err(error) => {
+                    on_failure(name, None, StoreError::new(format!("ZooKeeper at {server}: {error}"), false))
+                }
+            }
+            sleep(RETRY_DELAY).await;
+        }
     }
 
     /// Returns a session that is better than `current`, or `None` when that has lost its connection.
@@ -201,7 +249,7 @@ impl Keeper {
         let retimed = async {
             // The sender lives as long as any client.
             let _ = self.ttl.clone().wait_for(|ttl| *ttl != current.ttl).await;
-            self.open(|_| true, drop).await
+            self.open(|_| true, None, drop).await
         };
         let faster = async {
             loop {
@@ -209,13 +257,14 @@ impl Keeper {
                 tokio::select! {
                     biased;
                     Ok(()) = current.catch_up() => {}
-                    other = self.open(|server| *server != current.server, drop) => return other,
+                    other = self.open(|_| true, Some(current.address), drop) => return other,
                 }
             }
         };
         let local = async {
             sleep(RETURN_INTERVAL).await;
-            self.open(|server| Some(server) == self.local.as_ref() && *server != current.server, drop).await
+            self.open(|server| Some(server) == self.local.as_ref() && *server != current.server, None, drop)
+                .await
         };
         tokio::select! {
             () = lost => None,

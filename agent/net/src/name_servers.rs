@@ -1,7 +1,7 @@
-//! Looks up DNS SRV records, which the C library's `getaddrinfo` cannot return.
+//! Queries to the name servers, for SRV records and for addresses that the C library is slow to find.
 
-use crate::config::Address;
 use anyhow::{Context as _, anyhow, ensure};
+use futures_util::future::{join, select_ok};
 use simple_dns::rdata::RData;
 use simple_dns::{CLASS, Name, Packet, PacketFlag, Question, RCODE, TYPE};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -14,51 +14,76 @@ use tokio::time::timeout;
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The name servers and search domains.
-pub(super) struct Resolver {
+#[derive(Debug)]
+pub struct NameServers {
     servers: Vec<SocketAddr>,
     search: Vec<String>,
     /// A name with fewer dots is tried with the search domains first.
     ndots: usize,
 }
 
-impl Resolver {
+impl NameServers {
     /// Reads `/etc/resolv.conf`. As in the C library, invalid lines are skipped.
-    pub(super) fn system() -> Resolver {
+    pub fn system() -> NameServers {
         let text = std::fs::read("/etc/resolv.conf").unwrap_or_default();
         let (config, _) = resolv_conf::Config::parse_with_errors(&text);
         let servers = config.get_nameservers_or_local().into_iter();
-        Resolver {
+        NameServers {
             servers: servers.map(|server| SocketAddr::new(server.into(), 53)).collect(),
             search: config.get_last_search_or_domain().cloned().collect(),
             ndots: config.ndots as usize,
         }
     }
 
-    /// The targets of the SRV records of `name`, by priority; empty if there are none.
+    /// The hosts and ports in the SRV records of `name`, by priority; empty if there are none.
     ///
     /// # Errors
     /// If no name server responds.
-    pub(super) async fn targets(&mut self, name: &str) -> anyhow::Result<Vec<Address>> {
-        let search = self.search.iter().filter(|_| !name.ends_with('.'));
-        let mut names: Vec<_> = search.map(|domain| format!("{name}.{domain}")).collect();
-        let position = if name.matches('.').count() >= self.ndots { 0 } else { names.len() };
-        names.insert(position, name.to_owned());
-        for name in names {
-            let targets = self.ask_servers(name.trim_end_matches('.')).await?;
+    pub async fn targets(&mut self, name: &str) -> anyhow::Result<Vec<(String, u16)>> {
+        for name in self.candidates(name) {
+            let mut targets = self.ask_servers(&name).await?;
+            targets.sort();
             if !targets.is_empty() {
-                return Ok(targets);
+                return Ok(targets.into_iter().map(|(_, host, port)| (host, port)).collect());
             }
         }
         Ok(Vec::new())
     }
 
+    /// Asks all servers at once, and returns the first answer that has addresses.
+    pub(crate) async fn addresses(&self, host: &str) -> Option<Vec<IpAddr>> {
+        let search = async |server| {
+            for name in self.candidates(host) {
+                let (v4, v6) =
+                    join(ask(server, &name, TYPE::A, address), ask(server, &name, TYPE::AAAA, address)).await;
+                let found: Vec<_> = [v4?, v6.unwrap_or_default()].into_iter().flatten().flatten().collect();
+                if !found.is_empty() {
+                    return Ok(found);
+                }
+            }
+            Err(anyhow!("no address"))
+        };
+        // The list has the local host if no server is configured.
+        let searches = select_ok(self.servers.iter().map(|server| Box::pin(search(*server))));
+        Some(timeout(QUERY_TIMEOUT, searches).await.ok()?.ok()?.0)
+    }
+
+    /// The full names that `name` may stand for, in the C library's order.
+    fn candidates(&self, name: &str) -> Vec<String> {
+        let search = self.search.iter().filter(|_| !name.ends_with('.'));
+        let mut names: Vec<_> = search.map(|domain| format!("{name}.{domain}")).collect();
+        let position = if name.matches('.').count() >= self.ndots { 0 } else { names.len() };
+        names.insert(position, name.to_owned());
+        names.iter().map(|name| name.trim_end_matches('.').to_owned()).collect()
+    }
+
     /// A server that fails moves to the end of the list, so that it delays only one query.
-    async fn ask_servers(&mut self, name: &str) -> anyhow::Result<Vec<Address>> {
+    async fn ask_servers(&mut self, name: &str) -> anyhow::Result<Vec<Target>> {
         let mut result = Err(anyhow!("no name server is configured"));
         // Each server gets a second attempt, because a datagram may be lost.
         for _ in 0..self.servers.len() * 2 {
             let server = self.servers[0];
-            let answer = timeout(QUERY_TIMEOUT, ask(server, name)).await;
+            let answer = timeout(QUERY_TIMEOUT, ask(server, name, TYPE::SRV, target)).await;
             match answer.unwrap_or_else(|_| Err(anyhow!("no response"))) {
                 Ok(Some(targets)) => return Ok(targets),
                 Ok(None) => result = Ok(Vec::new()),
@@ -70,14 +95,37 @@ impl Resolver {
     }
 }
 
+/// The priority, host and port of an SRV record.
+type Target = (u16, String, u16);
+
+fn target(record: &RData<'_>) -> Option<Target> {
+    let RData::SRV(srv) = record else { return None };
+    let host = srv.target.to_string();
+    // The target `.` says that the service is not offered.
+    (!["", "."].contains(&host.as_str())).then_some((srv.priority, host, srv.port))
+}
+
+fn address(record: &RData<'_>) -> Option<IpAddr> {
+    match record {
+        RData::A(v4) => Some(Ipv4Addr::from(v4.address).into()),
+        RData::AAAA(v6) => Some(Ipv6Addr::from(v6.address).into()),
+        _ => None,
+    }
+}
+
 /// Returns `None` if the server refuses the query, as one without recursion does for a foreign name.
-async fn ask(server: SocketAddr, name: &str) -> anyhow::Result<Option<Vec<Address>>> {
+async fn ask<T>(
+    server: SocketAddr,
+    name: &str,
+    kind: TYPE,
+    read: fn(&RData<'_>) -> Option<T>,
+) -> anyhow::Result<Option<Vec<T>>> {
     let id: [u8; 2] = ring::rand::generate(&ring::rand::SystemRandom::new())
         .map_err(|_| anyhow!("no random numbers are available"))?
         .expose();
     let mut query = Packet::new_query(u16::from_be_bytes(id));
     query.set_flags(PacketFlag::RECURSION_DESIRED);
-    query.questions.push(Question::new(Name::new(name)?, TYPE::SRV.into(), CLASS::IN.into(), false));
+    query.questions.push(Question::new(Name::new(name)?, kind.into(), CLASS::IN.into(), false));
     let query = query.build_bytes_vec()?;
     let mut response = over_udp(server, &query).await?;
     // A truncated response may end within a record, so only its header is read.
@@ -90,15 +138,7 @@ async fn ask(server: SocketAddr, name: &str) -> anyhow::Result<Option<Vec<Addres
         RCODE::Refused => return Ok(None),
         other => return Err(anyhow!("error {other:?} for {name}")),
     }
-    let records = response.answers.iter().filter_map(|answer| match &answer.rdata {
-        RData::SRV(srv) => Some((srv.priority, Address { host: srv.target.to_string(), port: srv.port })),
-        _ => None,
-    });
-    // The target `.` says that the service is not offered.
-    let mut records: Vec<_> =
-        records.filter(|(_, target)| !["", "."].contains(&target.host.as_str())).collect();
-    records.sort();
-    Ok(Some(records.into_iter().map(|(_, target)| target).collect()))
+    Ok(Some(response.answers.iter().filter_map(|answer| read(&answer.rdata)).collect()))
 }
 
 async fn over_udp(server: SocketAddr, query: &[u8]) -> anyhow::Result<Vec<u8>> {

@@ -1,0 +1,68 @@
+//! TLS to one address of a name.
+//!
+//! The library resolves the name that it verifies, and accepts no open connection. It therefore connects without TLS to a port on the
+//! loopback interface, which leads to a connection whose certificate has been verified.
+
+use primacy_tls::ClientStream;
+use std::io;
+use std::net::{Ipv4Addr, SocketAddr};
+use std::os::fd::BorrowedFd;
+use tokio::net::TcpListener;
+use tokio::task::JoinSet;
+use zookeeper_client::Client;
+
+/// Forwards one connection of this process, until it is dropped.
+pub(super) struct Tunnel {
+    pub entrance: SocketAddr,
+    _task: JoinSet<()>,
+}
+
+impl Tunnel {
+    pub async fn open(server: ClientStream) -> io::Result<Tunnel> {
+        let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
+        let (entrance, mut server, mut task) = (listener.local_addr()?, Some(server), JoinSet::new());
+        task.spawn(async move {
+            while let Ok((mut client, source)) = listener.accept().await {
+                if let Some(mut server) = server.take_if(|_| is_own(source, entrance)) {
+                    drop(client.set_nodelay(true));
+                    drop(tokio::io::copy_bidirectional(&mut client, &mut server).await);
+                }
+            }
+        });
+        Ok(Tunnel { entrance, _task: task })
+    }
+
+    /// Keeps the port for as long as the library may reconnect, because it would send its credentials to the port's next owner.
+    pub fn keep_for(self, client: &Client) {
+        let mut session = client.state_watcher();
+        tokio::spawn(async move {
+            while !session.state().is_terminated() {
+                session.changed().await;
+            }
+            drop(self);
+        });
+    }
+}
+
+/// Whether this process has the connection from `source` to `target`. Another local user must not act with the client certificate.
+fn is_own(source: SocketAddr, target: SocketAddr) -> bool {
+    let files = std::fs::read_dir("/proc/self/fd").into_iter().flatten().flatten();
+    files.filter_map(|file| file.file_name().to_str()?.parse().ok()).any(|number| {
+        // SAFETY: both calls only read addresses, so a descriptor that was closed or reused meanwhile just does not match.
+        let socket = unsafe { BorrowedFd::borrow_raw(number) };
+        rustix::net::getsockname(socket) == Ok(source.into())
+            && rustix::net::getpeername(socket) == Ok(Some(target.into()))
+    })
+}
+
+#[test]
+fn only_a_connection_of_this_process_is_its_own() -> io::Result<()> {
+    let listener = std::net::TcpListener::bind("127.0.0.1:0")?;
+    let target = listener.local_addr()?;
+    let client = std::net::TcpStream::connect(target)?;
+    let (_accepted, source) = listener.accept()?;
+    assert!(is_own(source, target));
+    drop(client);
+    assert!(!is_own(source, target));
+    Ok(())
+}
