@@ -3,6 +3,7 @@
 use crate::config::{Binaries, Hba, Requested, Slots, Sockets};
 use crate::error::Error;
 use crate::process::Postmaster;
+use crate::process::silence::SenderWatch;
 use crate::settings::{DesiredConfig, Options, Settings, Setup};
 use crate::setup::LiveSetup;
 use crate::sql::Sessions;
@@ -27,6 +28,7 @@ pub struct Postgres {
     pub(crate) hba: Hba,
     pub(crate) sockets: Sockets,
     pub(crate) slots: Slots,
+    pub(crate) senders: Shared<SenderWatch>,
     progress: SharedProgress,
     /// The user's stall timeout for a start.
     pub(crate) start_timeout: Shared<Duration>,
@@ -62,6 +64,7 @@ impl Postgres {
             postmaster,
             sql,
             requested,
+            senders: Shared::default(),
             progress: SharedProgress::default(),
             start_timeout: Shared::default(),
             rewind_options: Shared::default(),

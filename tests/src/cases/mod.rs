@@ -42,6 +42,7 @@ mod slots;
 mod sql;
 mod stale_routes;
 mod standby_cluster;
+mod standby_queries;
 mod storage;
 mod stores;
 mod synchronous;
@@ -80,6 +81,7 @@ pub const AREAS: &[(&str, &[Case])] = &[
     ("restore", restore::CASES),
     ("procedures", procedures::CASES),
     ("standby-cluster", standby_cluster::CASES),
+    ("standby-queries", standby_queries::CASES),
     ("storage", storage::CASES),
     ("stores", stores::CASES),
     ("setup", setup::CASES),

@@ -33,6 +33,9 @@ pub struct DelayStatus {
     pub awaits_replay: bool,
 }
 
+/// The flag in the key of a member whose agent detects silent standbys, and whose own standby replies often enough for that.
+pub const WATCHES_STREAMS_FIELD: &str = "watches_streams";
+
 /// The value of [`UPSTREAM_FIELD`].
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Following {

@@ -6,7 +6,7 @@ use super::fencing::{self, GuardClient};
 use super::monitor::Monitor;
 use super::operations::{Executor, examine};
 use super::reconfigure::Reconfigurer;
-use super::replication::{Follower, SlotManager, member_addresses, replay_check};
+use super::replication::{Follower, SlotManager, member_addresses, reconnection, replay_check};
 use super::timing::{RETRY_INTERVAL, probe_deadline};
 use super::{adapter, archive, former_primary};
 use crate::config::live::LiveSettings;
@@ -81,6 +81,8 @@ impl InstanceManager {
         let kept = ctx.status.kept_wal.claim();
         tokio::spawn(kept_wal::run(ctx.clone(), kept.clone()));
         tokio::spawn(replay_check::run(ctx.clone(), kept));
+        tokio::spawn(reconnection::release_slots(ctx.clone()));
+        tokio::spawn(reconnection::end_conflicts(ctx.clone()));
         tokio::spawn(retention::run(ctx.clone()));
         tokio::spawn(crate::telemetry::log_rotation::run(ctx.postgres.log_path()));
         let unmanaged = fencing::take_over(&ctx, &guard).await;

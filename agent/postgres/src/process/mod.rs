@@ -6,5 +6,6 @@ pub(crate) mod log;
 pub(crate) mod ping;
 pub(crate) mod postmaster;
 pub(crate) mod restore_command;
+pub(crate) mod silence;
 
 pub(crate) use postmaster::Postmaster;

@@ -36,6 +36,9 @@ pub struct WalSources {
     /// New segments are not filled with zeros first. That saves writing and syncing a whole segment before the first WAL of a new
     /// timeline can be confirmed, but makes each later flush to that segment slower.
     pub sparse_segments: bool,
+    /// The upstream uses [`Postgres::watch_standbys`], and the caller [`Postgres::retry_unanswered_connection`], so the connection
+    /// needs no short timeouts.
+    pub is_watched: bool,
 }
 
 /// The replication slot that a standby streams through.
@@ -133,18 +136,23 @@ impl Postgres {
             (Some(_), SlotChoice::Named(name)) => name.clone(),
             (_, _) => String::new(),
         };
-        let mut walsender_options = self.setup().walsender_options(&self.desired_config());
+        let desired = self.desired_config();
+        let reply_interval = sources.is_watched.then(|| self.setup().reply_interval(&desired)).flatten();
+        let mut walsender_options = self.setup().walsender_options(&desired, reply_interval.is_some());
         if !sources.connection.is_empty() {
             walsender_options += &format!(" {}", conninfo(&sources.connection));
         }
         let sparse_segments = sources.sparse_segments;
-        let open = Sources::Open { source, slot, restore, walsender_options, sparse_segments };
-        let replaced =
-            if self.setup().has_connection(&open)? { None } else { self.postmaster.wal_receiver() };
+        let open = Sources::Open { source, slot, restore, walsender_options, sparse_segments, reply_interval };
+        let outdated =
+            if self.setup().has_connection(&open)? { Vec::new() } else { self.postmaster.children().unwrap_or_default() };
+        let replaced = |kind| outdated.iter().find(|child| child.kind == kind).map(|child| child.process);
         self.setup().write_sources(&open).await?;
         self.postmaster.reload()?;
+        // This worker ignores the reload while it waits for a lost host.
+        replaced(Kind::SlotSync).into_iter().for_each(|worker| worker.signal(Signal::TERM));
         if let Some(source) = source.filter(|_| needed && sources.slot == SlotChoice::Own)
-            && !self.postmaster.starts_streaming(replaced.map(|child| child.process), deadline).await
+            && !self.postmaster.starts_streaming(replaced(Kind::WalReceiver), deadline).await
         {
             self.slots.try_create_on(source, deadline).await;
         }
@@ -175,7 +183,7 @@ impl Postgres {
 }
 
 impl Postmaster {
-    fn wal_receiver(&self) -> Option<Child> {
+    pub(super) fn wal_receiver(&self) -> Option<Child> {
         self.children_of_kind(Kind::WalReceiver).next()
     }
 

@@ -1,10 +1,12 @@
 //! Controls replication: following a primary, promotion, synchronous standbys and replication slots.
 
+pub(crate) mod conflicts;
 pub(crate) mod delay;
 pub(crate) mod detach;
 pub(crate) mod follow;
 pub(crate) mod logical_slots;
 pub(crate) mod promote;
+pub(crate) mod receiver;
 pub(crate) mod remote;
 pub(crate) mod slot_copy;
 pub(crate) mod slot_list;

@@ -1,5 +1,6 @@
 //! Promoting a standby.
 
+use super::conflicts::IN_TRANSACTION;
 use crate::datadir::timelines::SKIPPED_MAX;
 use crate::error::Error;
 use crate::handle::Postgres;
@@ -8,7 +9,6 @@ use crate::process::Postmaster;
 use crate::process::children::{Kind, field, state};
 use crate::process::postmaster::{BLOCKED_AFTER, UrgentPoll, step_deadline};
 use crate::server::config::sources::Sources;
-use crate::sql::Sessions;
 use crate::util::files;
 use rustix::process::Signal;
 use std::convert::Infallible;
@@ -96,7 +96,7 @@ impl Postgres {
                 biased;
                 reached = self.end_of_recovery(deadline) => reached,
                 stalled = self.stalled("replay what is left of the WAL") => Err(stalled),
-                never = end_conflicts(&self.postmaster, &self.sql, deadline) => match never {},
+                never = end_conflicts(self, deadline) => match never {},
                 never = self.postmaster.release_workers() => match never {},
             }
         };
@@ -154,27 +154,10 @@ impl Postmaster {
     }
 }
 
-/// Whether replay is blocked by a conflicting query. With `max_standby_streaming_delay = -1` that can
-/// last forever.
-async fn has_recovery_conflict(sql: &Sessions, deadline: Instant) -> Result<bool, Error> {
-    // PostgreSQL 19 calls the wait for a buffer pin `BufferCleanup`.
-    let query = "SELECT count(*) FROM pg_stat_get_activity(NULL) WHERE backend_type = 'startup' \
-                    AND (wait_event LIKE 'RecoveryConflict%' OR wait_event_type IN ('Lock', 'BufferPin') \
-                         OR wait_event = 'BufferCleanup')";
-    Ok(sql.value("check for recovery conflicts", query, deadline).await? == "1")
-}
-
-/// Terminates all client sessions that are in a transaction. PostgreSQL does not reveal which one blocks
-/// replay.
-async fn terminate_readers(sql: &Sessions, deadline: Instant) -> Result<(), Error> {
-    let statement = "SELECT pg_terminate_backend(pid) FROM pg_stat_get_activity(NULL) WHERE backend_type = 'client backend' \
-                 AND pid <> pg_backend_pid() AND xact_start IS NOT NULL";
-    sql.execute("terminate sessions that block the promotion", statement, deadline).await
-}
-
 /// Repeatedly terminates the sessions that block replay. If SQL is unavailable, it terminates all client
 /// sessions.
-async fn end_conflicts(postmaster: &Postmaster, sql: &Sessions, deadline: Instant) -> Infallible {
+async fn end_conflicts(postgres: &Postgres, deadline: Instant) -> Infallible {
+    let Postgres { postmaster, sql, .. } = postgres;
     let mut waited = false;
     let mut read = (None, Instant::now());
     loop {
@@ -187,9 +170,11 @@ async fn end_conflicts(postmaster: &Postmaster, sql: &Sessions, deadline: Instan
         let unblock =
             sql.execute("terminate stuck sessions", END_STUCK_SESSIONS, sql.brief_deadline(deadline));
         unblock.await.unwrap_or_default();
-        match has_recovery_conflict(sql, sql.brief_deadline(deadline)).await {
+        match postgres.has_recovery_conflict(deadline).await {
             Ok(true) if waited => {
-                terminate_readers(sql, sql.brief_deadline(deadline)).await.unwrap_or_default()
+                // All transactions are ended at once, because finding the right ones would lengthen the outage.
+                let reason = "this standby is being promoted";
+                drop(postgres.terminate_readers(IN_TRANSACTION, u32::MAX, reason, deadline).await);
             }
             Ok(waits) => waited = waits,
             Err(_) if read.1.elapsed() >= BLOCKED => {

@@ -8,6 +8,7 @@ pub(crate) mod databases;
 pub(crate) mod hooks;
 pub(crate) mod limits;
 pub(crate) mod logins;
+pub(crate) mod lost_standbys;
 pub(crate) mod observe;
 pub(crate) mod old_sessions;
 pub(crate) mod process;

@@ -46,6 +46,7 @@ impl Postgres {
     /// # Errors
     /// If no postmaster runs, the files cannot be read, or the server is neither a standby nor out of recovery.
     pub async fn observe(&self, deadline: Instant) -> Result<Observation, Error> {
+        self.end_silent_senders();
         let children = self.postmaster.children()?;
         let child = |kind| children.iter().find(|child| child.kind == kind);
         // A base backup has the state of its source until recovery begins, and may become a ready standby during the scan.

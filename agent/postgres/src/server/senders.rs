@@ -82,6 +82,14 @@ impl Postgres {
         self.postmaster.children_of_kind(Kind::WalSender).filter_map(with_server).collect()
     }
 
+    /// Terminates the senders of lost standbys. It runs for as long as a shutdown takes.
+    pub(crate) async fn end_lost_senders(&self) -> Infallible {
+        loop {
+            self.end_silent_senders();
+            sleep(GRACE / 4).await;
+        }
+    }
+
     /// After the shutdown checkpoint, waits until one of the `successors` has it or all their senders have exited. A sender also exits
     /// when its standby fails, so that standby is asked.
     pub(crate) async fn await_successor(&self, successors: &[(Process, &Upstream)]) {

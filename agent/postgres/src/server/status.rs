@@ -69,9 +69,9 @@ impl Timestamp {
 
 /// The status query. It uses only functions, because a view or the catalog behind it can be locked.
 ///
-/// The last column is for [`Postgres::has_session_checks_due`].
+/// The last two columns are for [`Postgres::watch_standbys`] and [`Postgres::has_session_checks_due`].
 const STATUS_QUERY: &str = "\
-WITH senders AS (SELECT usesysid, application_name, client_addr, sender.*
+WITH senders AS (SELECT datid, usesysid, application_name, client_addr, sender.*
                    FROM pg_stat_get_wal_senders() AS sender JOIN pg_stat_get_activity(NULL) USING (pid))
 SELECT (SELECT system_identifier FROM pg_control_system()),
        pg_is_in_recovery(),
@@ -96,6 +96,9 @@ SELECT (SELECT system_identifier FROM pg_control_system()),
                                           'client_addr', client_addr, 'state', state, 'sync_state', sync_state,
                                           'sync_priority', sync_priority))
           FROM senders),
+       (SELECT json_agg(json_build_object('pid', pid, 'name', application_name, 'time', reply_time,
+                                          'has_replayed', replay_lsn >= write_lsn))
+          FROM senders WHERE datid IS NULL AND (reply_time, replay_lsn, write_lsn) IS NOT NULL),
        CASE WHEN NOT EXISTS (SELECT FROM pg_stat_get_activity(NULL) WHERE pid <> pg_backend_pid()
                                 AND (state = 'disabled' OR state = 'active' AND lower(query COLLATE \"C\") LIKE '%database%'))
             THEN pg_postmaster_start_time()::text || ' ' || pg_current_snapshot()::text END";
@@ -110,9 +113,16 @@ impl Postgres {
         self.sql.set_snapshot(None);
         let mut row = self.sql.read_row("query the server's status", STATUS_QUERY, deadline).await?;
         self.sql.set_snapshot(row.pop().flatten());
+        let replies = row.pop().flatten().and_then(|replies| serde_json::from_str(&replies).ok());
+        let lost = self.find_lost_standbys(replies.unwrap_or_default());
         let row: Vec<Option<&str>> = row.iter().map(Option::as_deref).collect();
         let row = row.try_into().map_err(|_| parse_error())?;
-        parse_status(&self.setup(), row, deadline).await
+        let mut status = parse_status(&self.setup(), row, deadline).await?;
+        for name in lost {
+            status.followers.remove(&name);
+            status.senders.retain(|sender| sender["application_name"] != name);
+        }
+        Ok(status)
     }
 
     /// The timeline that a primary writes to; `None` while the server is in recovery.

@@ -78,6 +78,7 @@ impl Postgres {
                 () = gone => true,
                 () = lingering => false,
                 never = self.postmaster.end_slow_senders(&logical, &senders) => match never {},
+                never = self.end_lost_senders() => match never {},
                 error = self.stalled("shut down") => {
                     tracing::warn!(%error, "killing PostgreSQL; its next start will need crash recovery");
                     false

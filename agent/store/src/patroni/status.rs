@@ -78,6 +78,7 @@ pub fn member(snapshot: &Overview, settings: &Settings, now: Time) -> Member {
         more.optional(PROMOTED_SITE_FIELD, snapshot.promoted_site);
     }
     upstream(&mut more, snapshot);
+    more.flag(crate::status::upstream::WATCHES_STREAMS_FIELD, true);
     let data = snapshot
         .node
         .as_deref()

@@ -32,7 +32,7 @@ pub async fn watch(ctx: Context) {
             LocalAddress::Present
         } else {
             if was_present {
-                // This cannot wait for the connection attempt, because `wal_sender_timeout` is running.
+                // This cannot wait for the connection attempt, because the standbys count as lost after 5 s.
                 ctx.status.tell(Message::Address(LocalAddress::Changed, standbys(&ctx)));
             }
             let is_published = watched.iter().all(|it| it.is_published && is_gone(it.local));

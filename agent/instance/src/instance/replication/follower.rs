@@ -4,6 +4,8 @@
 use super::archive_trust::ArchiveTrust;
 use super::cascade::Router;
 use super::leader_check::LeaderCheck;
+use super::receiver_watch::ReceiverWatch;
+use super::reconnection::watches_streams;
 use super::remote::{self, Remote};
 use super::replay_delay::DelayWatch;
 use super::restore_watch::RestoreWatch;
@@ -40,6 +42,9 @@ pub struct Follower {
     outdated: Cell<bool>,
     /// Set while the commits of a new primary may be waiting for this standby's first segment on the new timeline.
     sparse_until: Cell<Option<Time>>,
+    /// The connection settings are those for an upstream whose agent watches the stream.
+    is_watched: Cell<bool>,
+    receiver: ReceiverWatch,
     stall: RefCell<ReplicationStall>,
     replay: RefCell<ReplayPause>,
     wal_search: WalSearch,
@@ -60,6 +65,8 @@ impl Follower {
             completes_backup: Cell::new(false),
             outdated: Cell::new(false),
             sparse_until: Cell::new(None),
+            is_watched: Cell::new(false),
+            receiver: ReceiverWatch::default(),
             stall: RefCell::default(),
             replay: RefCell::default(),
             wal_search: WalSearch::default(),
@@ -171,12 +178,14 @@ impl Follower {
         {
             self.settings_changed();
         }
-        if matches!(instance, Instance::Standby { .. }) {
+        if let Instance::Standby { streaming, .. } = instance {
+            let is_current = self.ctx.is_standby_cluster() || !is_before(instance, epoch);
+            self.receiver.maintain(&self.ctx, *streaming && is_current).await;
             let (current, chosen) =
                 (self.router.upstream(), self.router.choose(&leader, epoch, Some(instance)));
             let result = if chosen != current {
                 self.connect(&leader, chosen, probe_deadline()).await
-            } else if self.outdated.get() {
+            } else if self.outdated.get() || self.is_watched.get() != self.is_watching(&leader, &current) {
                 self.configure(&leader, &current, probe_deadline()).await
             } else {
                 Ok(())
@@ -234,6 +243,7 @@ impl Follower {
             _ => WalSources::streaming(self.ctx.upstream(leader)?),
         };
         sources.sparse_segments = self.sparse_until.get().is_some();
+        sources.is_watched = self.is_watching(leader, upstream);
         let history = self.archive_trust.history(&self.ctx);
         if self.ctx.is_standby_cluster() {
             // The store has no record of the upstream's timelines.
@@ -246,7 +256,12 @@ impl Follower {
         self.leader_check.restrict(&mut sources);
         self.ctx.postgres.follow_sources(&sources, &history, by).await.map_err(failure)?;
         self.outdated.set(false);
+        self.is_watched.set(sources.is_watched);
         Ok(())
+    }
+
+    fn is_watching(&self, leader: &Name, upstream: &Upstream) -> bool {
+        watches_streams(&self.ctx, if let Upstream::Member(name) = upstream { name } else { leader }.as_str())
     }
 
     /// A failure leaves the earlier limit in place, and streaming does not depend on it.
@@ -332,11 +347,18 @@ impl Follower {
                  restart PostgreSQL if its log reports insufficient parameter settings"
             );
         }
+        if self.ctx.postgres.has_recovery_conflict(probe_deadline()).await.unwrap_or(false) {
+            return tracing::warn!(
+                stalled_s,
+                "no WAL received from {member} because replay waits for a query; PostgreSQL reconnects when the query ends or \
+                 max_standby_streaming_delay has passed, and the agent ends it if commits need this standby"
+            );
+        }
         let (postgres_error, archive_error) = (self.ctx.postgres.last_failure(), self.wal_search.error());
         tracing::warn!(
             stalled_s,
             error = result.err().map(tracing::field::display),
-            postgres_error,
+            postgres_error = if self.receiver.was_unanswered.take() { Some("the connection timed out".to_owned()) } else { postgres_error },
             wal_search_error = archive_error,
             postgres_log = %self.ctx.postgres.log_path().display(),
             "no WAL received from {member}; retrying the replication connection"

@@ -8,6 +8,8 @@ mod leader_check;
 mod logical_transitions;
 mod logical_upkeep;
 pub mod member_addresses;
+mod receiver_watch;
+pub(super) mod reconnection;
 pub mod remote;
 pub(super) mod replay_check;
 mod replay_delay;

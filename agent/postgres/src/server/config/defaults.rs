@@ -76,25 +76,51 @@ impl Settings {
         required
     }
 
-    /// The end of `primary_conninfo`: short timeouts for this member's walsender alone, so that a dead connection soon
+    /// The parameters that the user has set in any place.
+    pub(crate) fn user_parameters(&self, desired: &DesiredConfig) -> BTreeMap<String, String> {
+        let mut parameters = parameters_in(&self.base_conf());
+        parameters.extend(desired.parameters.clone());
+        parameters.extend(parameters_in(&self.data_dir.join("postgresql.auto.conf")));
+        parameters
+    }
+
+    /// The `wal_receiver_status_interval` at which the upstream's agent can tell a lost standby from an idle one; `None` if
+    /// `ALTER SYSTEM` prevents that.
+    pub(crate) fn reply_interval(&self, desired: &DesiredConfig) -> Option<&'static str> {
+        let name = "wal_receiver_status_interval";
+        match self.user_parameters(desired).get(name).map(|value| value.trim_end_matches('s')) {
+            Some("1") => Some("1s"),
+            Some("2") | None => Some("2s"),
+            Some(_) => (!parameters_in(&self.data_dir.join("postgresql.auto.conf")).contains_key(name))
+                .then_some("2s"),
+        }
+    }
+
+    /// The end of `primary_conninfo`. Unless the connection `is_watched` by the agents, it has short timeouts, so that a dead one soon
     /// releases the member's slot. A parameter that the user has set is left alone.
-    pub(crate) fn walsender_options(&self, desired: &DesiredConfig) -> String {
-        let files =
-            [self.base_conf(), self.data_dir.join("postgresql.auto.conf")].map(|path| parameters_in(&path));
-        let on_primary = &desired.primary.as_deref().unwrap_or(desired).parameters;
-        let mut options: Vec<_> = WALSENDER_DEFAULTS
+    pub(crate) fn walsender_options(&self, desired: &DesiredConfig, is_watched: bool) -> String {
+        let on_primary = self.user_parameters(desired.primary.as_deref().unwrap_or(desired));
+        let (defaults, keywords) = if is_watched { WATCHED } else { (WALSENDER_DEFAULTS, "") };
+        let mut options: Vec<_> = defaults
             .iter()
-            .filter(|(name, _)| !files.iter().chain([on_primary]).any(|set| set.contains_key(*name)))
+            .filter(|(name, _)| !on_primary.contains_key(*name))
             .map(|(name, value)| format!("-c {name}={value}"))
             .collect();
         if self.has(Feature::SenderShutdownTimeout) {
             // A switchover needs all WAL of the stopped primary, whatever limit the user has set for other consumers.
             options.push("-c wal_sender_shutdown_timeout=-1".to_owned());
         }
-        format!(" options='{}'", options.join(" "))
+        format!("{keywords} options='{}'", options.join(" "))
     }
 }
 
-/// The defaults that a standby requests for its own replication connection.
+/// The defaults that a standby requests for its own replication connection, if no agent watches it.
 pub const WALSENDER_DEFAULTS: &[(&str, &str)] =
     &[("wal_sender_timeout", "5s"), ("tcp_keepalives_idle", "5"), ("tcp_keepalives_interval", "1")];
+
+/// The sender's parameters and libpq's keywords for a watched connection. Keepalives soon find a peer that has closed it, but TCP does not
+/// give up before PostgreSQL's timeouts do. The counts are the kernel's maximum.
+const WATCHED: (&[(&str, &str)], &str) = (
+    &[("tcp_keepalives_idle", "5"), ("tcp_keepalives_interval", "2"), ("tcp_keepalives_count", "127")],
+    " tcp_user_timeout=0 keepalives_count=127",
+);

@@ -22,6 +22,9 @@ use tokio::time::Instant;
 /// the size limit for arguments, and would not run at all.
 const TIMELINES_MAX: usize = 500;
 
+/// The last line of the file while a standby could not replace its WAL receiver. The value is PostgreSQL's default.
+pub(crate) const LONG_TIMEOUT: &str = "wal_receiver_timeout = '60s'\n";
+
 /// The states that the file can describe.
 pub(crate) enum Sources<'a> {
     /// No streaming, no archive restore and no archiving.
@@ -41,6 +44,8 @@ pub(crate) enum Sources<'a> {
         walsender_options: String,
         /// Whether `wal_init_zero` is turned off.
         sparse_segments: bool,
+        /// The `wal_receiver_status_interval`, if the upstream depends on it.
+        reply_interval: Option<&'static str>,
     },
 }
 
@@ -50,7 +55,15 @@ impl Setup {
         if self.has_sources(sources)? {
             return Ok(());
         }
-        files::write(self.data_dir.join(SOURCES_CONF), self.text(sources).into_bytes()).await
+        let mut text = self.text(sources);
+        if matches!(sources, Sources::Open { .. }) && self.has_long_timeout()? {
+            text += LONG_TIMEOUT;
+        }
+        files::write(self.data_dir.join(SOURCES_CONF), text.into_bytes()).await
+    }
+
+    pub(crate) fn has_long_timeout(&self) -> Result<bool, Error> {
+        Ok(files::read(&self.data_dir.join(SOURCES_CONF))?.is_some_and(|text| text.ends_with(LONG_TIMEOUT)))
     }
 
     /// Whether the file already describes this state.
@@ -85,6 +98,9 @@ impl Setup {
             .then_some(("wal_init_zero", "off"));
         for (name, value) in settings.into_iter().chain(suspended).chain(sparse) {
             writeln!(text, "{name} = {}", quoted(value)).expect("writing to a string");
+        }
+        if let Sources::Open { reply_interval: Some(interval), .. } = sources {
+            writeln!(text, "wal_receiver_status_interval = '{interval}'").expect("writing to a string");
         }
         text
     }
