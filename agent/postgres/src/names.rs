@@ -119,7 +119,7 @@ pub const REJECT_ALL_HBA: &str = "pg_hba.recovery";
 pub const PATHS_CONF: &str = "paths.conf";
 /// The parameters that logical slots need.
 pub const SLOTS_CONF: &str = "slots.conf";
-/// The parameters that stop writes. The file exists only while a volume is full.
+/// The parameters that stop writes. The file is empty unless a volume is full.
 pub(crate) const FULL_DISK_CONF: &str = "full-disk.conf";
 /// A configuration that is being validated before it is applied.
 pub const CANDIDATE_CONF: &str = "postgresql.candidate.conf";

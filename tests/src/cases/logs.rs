@@ -1,11 +1,14 @@
 //! Cases for the readability of the agents' plain-text logs.
 
+use std::thread::sleep;
+use std::time::Duration;
+
 use anyhow::{Context, Result, ensure};
 
 use super::harness::{Case, Cluster, Node};
 use crate::lab::logs::events;
 
-pub const CASES: &[Case] = &[Case::quick("failover-logs", failover_logs)];
+pub const CASES: &[Case] = &[Case::quick("failover-logs", failover_logs), Case::full("idle-logs", idle_logs)];
 
 /// Fragments that occur in JSON, escaped JSON or the output of Rust's `Debug`, but not in prose or log fields.
 const MACHINE_SYNTAX: [&str; 9] = ["{\"", "{\\\"", "\\\":", "[\"", " { ", "Some(", "=None", "Ok(", "Err("];
@@ -57,5 +60,20 @@ fn failover_logs(cluster: &Cluster) -> Result<()> {
             }
         }
     }
+    Ok(())
+}
+
+/// Neither the agents nor the servers of an idle cluster log anything, apart from PostgreSQL's checkpoints.
+fn idle_logs(cluster: &Cluster) -> Result<()> {
+    cluster.mode("on");
+    cluster.parameters(serde_json::json!({"log_checkpoints": "off"}));
+    let nodes = cluster.start::<2>()?;
+    nodes[1].wait_ok("/sync")?;
+    sleep(Duration::from_secs(6));
+    let logs = || nodes.iter().flat_map(|node| [node.log(), node.postgres_log()]).collect::<Vec<_>>();
+    let before = logs();
+    sleep(Duration::from_secs(22));
+    let added: String = logs().iter().zip(before).map(|(after, before)| &after[before.len()..]).collect();
+    ensure!(added.is_empty(), "the idle cluster has logged:\n{added}");
     Ok(())
 }

@@ -7,6 +7,7 @@ use super::write_limit::USES_SPACE;
 use crate::error::Error;
 use crate::handle::Postgres;
 use crate::sql::session::{Libraries, Repeat, Session, session_config};
+use crate::util::quoting::literal;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
@@ -24,17 +25,28 @@ const IS_OPERATOR: &str = "(client_port = -1 AND usename = session_user)";
 const BLOCKS_LOCK: &str = "state = 'idle in transaction' AND pid IN (\
     SELECT pid FROM pg_locks WHERE mode = 'RowExclusiveLock' AND relation >= 16384)";
 
+/// The rows ever written to a row of `pg_stat_database`, and of `pg_class`.
+const DATABASE_WRITES: &str = "tup_inserted + tup_updated + tup_deleted";
+const TABLE_WRITES: &str =
+    "pg_stat_get_tuples_inserted(oid) + pg_stat_get_tuples_updated(oid) + pg_stat_get_tuples_deleted(oid)";
+
+const TABLES: &str = "pg_class WHERE relkind IN ('r', 'p') AND relpersistence <> 't' AND oid >= 16384";
+
 /// The sessions that hold the locks, by database. Dropping this value releases the locks.
 #[derive(Debug, Default)]
 pub struct TableLocks {
     holders: BTreeMap<String, Holder>,
     locked_at: Option<Instant>,
+    /// The [`DATABASE_WRITES`] at the first round, as a JSON object by OID.
+    earlier_writes: String,
 }
 
 #[derive(Debug)]
 struct Holder {
     session: Session,
     pid: String,
+    /// The [`TABLE_WRITES`] when the session began, as a JSON object by OID.
+    earlier_writes: String,
 }
 
 impl Postgres {
@@ -62,13 +74,17 @@ impl Postgres {
             return Ok(());
         }
         locks.locked_at = Some(Instant::now());
-        let names = self.sql.value(WHAT, &databases_query(locks.holders.len(), &scope), deadline).await?;
+        if locks.earlier_writes.is_empty() {
+            let query = format!("SELECT json_object_agg(datid, {DATABASE_WRITES}) FROM pg_stat_database");
+            locks.earlier_writes = self.sql.value(WHAT, &query, deadline).await?;
+        }
+        let names = self.sql.value(WHAT, &databases_query(locks, &scope), deadline).await?;
         let names: Vec<String> = serde_json::from_str(&names).map_err(|why| Error::io(WHAT)(why.into()))?;
         locks.holders.retain(|name, _| names.contains(name));
         let (count, mut result) = (names.len(), Ok(()));
         for (index, name) in names.into_iter().enumerate() {
-            let script = lock_script(count - index - 1, count);
-            let lock = self.lock_tables(&name, locks.holders.remove(&name), &script, deadline);
+            let script = |earlier: &str| lock_script(count - index - 1, count, earlier);
+            let lock = self.lock_tables(&name, locks.holders.remove(&name), script, deadline);
             match timeout_at(deadline, lock).await.unwrap_or(Err(Error::TimedOut(WHAT))) {
                 Ok(holder) => drop(locks.holders.insert(name, holder)),
                 Err(error) => result = Err(error),
@@ -81,27 +97,31 @@ impl Postgres {
         &self,
         database: &str,
         holder: Option<Holder>,
-        script: &str,
+        script: impl Fn(&str) -> String,
         deadline: Instant,
     ) -> Result<Holder, Error> {
-        let (session, script) = match holder {
-            Some(holder) => (holder.session, script.to_owned()),
+        let (session, script, known) = match holder {
+            Some(Holder { session, pid, earlier_writes }) => {
+                (session, script(&earlier_writes), Some((pid, earlier_writes)))
+            }
             None => {
                 let config = session_config(&self.setup(), database, Libraries::Skip);
-                (
-                    Session::connect(&config).await.map_err(|error| error.during(WHAT))?,
-                    format!("BEGIN; {script}"),
-                )
+                let script = format!(
+                    "BEGIN; {}; SELECT pg_backend_pid(), coalesce(json_object_agg(oid, {TABLE_WRITES}), '{{}}') FROM {TABLES}",
+                    script("{}")
+                );
+                (Session::connect(&config).await.map_err(|error| error.during(WHAT))?, script, None)
             }
         };
         let messages = session.run(&script, Repeat::Harmless, deadline).await.transpose();
-        let messages = messages.map_err(|error| error.during(WHAT))?.unwrap_or_default();
-        let pid = messages.iter().find_map(|message| match message {
-            SimpleQueryMessage::Row(row) => row.get(0).map(str::to_owned),
+        let closed = || Error::Sql { what: WHAT, why: "the connection was closed".to_owned(), state: None };
+        let messages = messages.map_err(|error| error.during(WHAT))?.ok_or_else(closed)?;
+        let first = messages.iter().find_map(|message| match message {
+            SimpleQueryMessage::Row(row) => Some((row.get(0)?.to_owned(), row.get(1)?.to_owned())),
             _ => None,
         });
-        let closed = || Error::Sql { what: WHAT, why: "the connection was closed".to_owned(), state: None };
-        Ok(Holder { session, pid: pid.ok_or_else(closed)? })
+        let (pid, earlier_writes) = known.or(first).ok_or_else(closed)?;
+        Ok(Holder { session, pid, earlier_writes })
     }
 }
 
@@ -120,33 +140,40 @@ fn interrupt_query(holders: &str, scope: &str) -> String {
     )
 }
 
-/// Selects the eight databases with the most writes. Only the first holder may take a connection that is reserved for superusers.
-fn databases_query(holders: usize, scope: &str) -> String {
+/// Selects the eight databases with the most writes since the first round, and then before it.
+/// Only the first holder may take a connection that is reserved for superusers.
+fn databases_query(locks: &TableLocks, scope: &str) -> String {
+    let (holders, earlier) = (locks.holders.len(), literal(&locks.earlier_writes));
     format!(
         "SELECT coalesce(json_agg(datname), '[]') FROM (SELECT datname FROM pg_database JOIN pg_stat_database USING (datname) \
            WHERE datallowconn AND NOT datistemplate AND datconnlimit <> -2 AND {scope} \
-           ORDER BY tup_inserted + tup_updated + tup_deleted DESC, datname \
+           ORDER BY {DATABASE_WRITES} - coalesce(({earlier}::jsonb ->> datid::text)::bigint, 0) DESC, {DATABASE_WRITES} DESC, datname \
            LIMIT least(8, greatest(1, {holders} + current_setting('max_connections')::int \
              - current_setting('superuser_reserved_connections')::int \
              - (SELECT count(*) FROM pg_stat_activity WHERE backend_type = 'client backend')))) AS busiest"
     )
 }
 
-/// Locks the partitioned tables, which covers the rows routed to their partitions, and then the tables with the most writes. Returns
-/// the session's process. All holders together use about a quarter of the shared lock table, which readers need too. Each of the `later`
+/// Locks the partitioned tables, which covers the rows routed to their partitions, and then the tables with the most writes.
+/// All holders together use about a quarter of the shared lock table, which readers need too. Each of the `later`
 /// databases is left half of an equal share. A table that is in use is left for a later round, so that this one stays short.
-fn lock_script(later: usize, databases: usize) -> String {
+///
+/// Writes since the `earlier` counts rank first. Single locks cannot be released, so such tables may exceed that quarter by half.
+fn lock_script(later: usize, databases: usize, earlier: &str) -> String {
     format!(
         "SET lock_timeout = '20ms'; \
          DO $$ DECLARE name text; failures int := 0; \
            budget bigint := current_setting('max_locks_per_transaction')::bigint * current_setting('max_connections')::int / 4; \
+           others bigint := (SELECT count(*) FROM pg_locks WHERE mode = 'ShareLock' AND relation > 0 AND pid <> pg_backend_pid()); \
+           share bigint := greatest(budget / 2 / {databases}, budget - budget * {later} / 2 / {databases} - others); \
+           held oid[] := ARRAY(SELECT relation FROM pg_locks WHERE mode = 'ShareLock' AND relation > 0 AND pid = pg_backend_pid()); \
+           earlier jsonb := '{earlier}'; \
          BEGIN \
-           FOR name IN SELECT oid::regclass FROM pg_class \
-             WHERE relkind IN ('r', 'p') AND relpersistence <> 't' AND oid >= 16384 \
-             ORDER BY relkind, pg_stat_get_tuples_inserted(oid) + pg_stat_get_tuples_updated(oid) + pg_stat_get_tuples_deleted(oid) DESC, \
-               relpages DESC, oid \
-             LIMIT greatest(budget / 2 / {databases}, budget - budget * {later} / 2 / {databases} \
-               - (SELECT count(*) FROM pg_locks WHERE mode = 'ShareLock' AND relation > 0 AND pid <> pg_backend_pid())) \
+           PERFORM pg_stat_clear_snapshot(); \
+           FOR name IN SELECT oid::regclass FROM (SELECT oid FROM {TABLES} \
+               ORDER BY relkind, {TABLE_WRITES} - coalesce((earlier ->> oid::text)::bigint, 0) DESC, {TABLE_WRITES} DESC, \
+                 relpages DESC, oid LIMIT share) AS busiest \
+             WHERE oid <> ALL (held) LIMIT greatest(0, budget * 3 / 2 - others - cardinality(held)) \
            LOOP \
              BEGIN EXECUTE 'LOCK TABLE ONLY ' || name || ' IN SHARE MODE'; \
              EXCEPTION WHEN lock_not_available OR deadlock_detected OR undefined_table OR invalid_schema_name THEN \
@@ -154,7 +181,6 @@ fn lock_script(later: usize, databases: usize) -> String {
              END; \
              EXIT WHEN failures = 10; \
            END LOOP; \
-         END $$; \
-         SELECT pg_backend_pid()"
+         END $$"
     )
 }

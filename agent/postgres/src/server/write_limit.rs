@@ -7,7 +7,16 @@ use crate::util::files;
 use tokio::time::Instant;
 
 /// Autovacuum is off because it writes WAL for every page of a newly loaded table. Recycled WAL files would keep their space.
-const PARAMETERS: &str = "autovacuum = off\nwal_recycle = off\n";
+/// Statements are not logged, because clients repeat the canceled ones, and the log is usually on the same volume.
+const PARAMETERS: &str = "\
+autovacuum = off
+wal_recycle = off
+log_min_error_statement = panic
+log_parameter_max_length_on_error = 0
+log_min_duration_statement = -1
+log_min_duration_sample = -1
+log_transaction_sample_rate = 0
+";
 
 /// Selects the sessions that have written or have temporary files, which are named after their process.
 pub(super) const USES_SPACE: &str = "backend_xid IS NOT NULL OR pid::text IN (\
@@ -22,17 +31,21 @@ impl Postgres {
     pub async fn limit_writes(&self, is_limited: bool, rejects_clients: bool) -> Result<(), Error> {
         let path = self.setup().run_dir.join(FULL_DISK_CONF);
         self.hba.set_lacks_space(rejects_clients);
+        let mut text = String::new();
         if is_limited {
-            files::write(path, PARAMETERS.into()).await?;
-        } else {
-            files::off_thread(move || files::remove(&path)).await?;
+            text += PARAMETERS;
+            let level = self.setup().user_parameters(&self.requested.for_role()).remove("log_statement");
+            if level.is_some_and(|level| !level.eq_ignore_ascii_case("none")) {
+                text += "log_statement = ddl\n";
+            }
         }
+        files::write(path, text.into_bytes()).await?;
         if self.refresh_hba().await? { self.postmaster.reload() } else { Ok(()) }
     }
 
     /// Whether this or an earlier agent has limited the writes.
     pub fn has_write_limit(&self) -> bool {
-        self.setup().run_dir.join(FULL_DISK_CONF).exists()
+        self.setup().run_dir.join(FULL_DISK_CONF).metadata().is_ok_and(|file| file.len() > 0)
     }
 
     /// Ends the sessions that a new limit does not reach: those that are using space, or all if clients are rejected.

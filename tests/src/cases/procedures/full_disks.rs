@@ -390,3 +390,35 @@ pub fn tablespace(cluster: &Cluster) -> Result<()> {
         client.sql_in(&app, &["INSERT INTO t VALUES (1)"]).map(|_| true)
     })
 }
+
+/// With more databases and tables than can be locked, the writers of a quiet one are stopped too. Their statements are not logged.
+pub(super) fn new_writers(cluster: &Cluster) -> Result<()> {
+    let [node] = cluster.nodes();
+    tmpfs(&node)?;
+    cluster.parameters(json!({"max_locks_per_transaction": 10, "log_statement": "mod"}));
+    node.configure(json!({"postgresql": {"data_dir": node.home().join("volume/data")}, "primacy": {"disk_reserve_mb": 256}}));
+    node.start()?;
+    node.wait_ok("/primary")?;
+    let run = |database: &str, statement: &str| {
+        node.sql_in(&format!("host={} dbname={database}", node.host.address()), &[statement])
+    };
+    for database in (0..8).map(|number| format!("busy{number}")) {
+        run("postgres", &format!("CREATE DATABASE {database}"))?;
+        run(&database, "CREATE TABLE t AS SELECT generate_series(1, 50000)")?;
+    }
+    let tables: Vec<_> =
+        (0..300).map(|number| format!("CREATE TABLE t{number} AS SELECT generate_series(1, 100)")).collect();
+    run("postgres", &format!("{}; CREATE TABLE quiet (line text)", tables.join("; COMMIT; ")))?;
+    leave_free(&node, "volume", 44)?;
+    for (database, insert) in [
+        ("busy0", "INSERT INTO t VALUES (1)"),
+        ("postgres", "INSERT INTO t0 VALUES (1)"),
+        ("postgres", "INSERT INTO quiet VALUES ('long text')"),
+    ] {
+        wait_until(&format!("{insert} is canceled"), 20, || {
+            std::thread::sleep(Duration::from_millis(300));
+            Ok(run(database, insert).is_err_and(|error| format!("{error:#}").contains(CANCELED)))
+        })?;
+    }
+    node.sh("! grep 'long text' volume/data.run/postgres.log").map(drop)
+}

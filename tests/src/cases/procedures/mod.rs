@@ -79,6 +79,7 @@ pub const CASES: &[Case] = &[
     Case::full("full-disks-standby-down", full_disks::absent_standby),
     Case::full("full-disks-reclone", full_disks::recloning),
     Case::full("full-disks-clients", full_disks::clients),
+    Case::full("full-disks-new-writers", full_disks::new_writers),
     Case::full("full-disks-tablespace", full_disks::tablespace),
     // managed-etcd.md, members.md, and etcd in runbook.md
     Case::full("procedure-lost-quorum", lost_quorum::hosts_return),

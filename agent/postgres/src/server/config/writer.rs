@@ -95,6 +95,10 @@ impl Postgres {
         if !files::has_content(&path, &text) {
             files::write(path, text.into_bytes()).await?;
         }
+        // PostgreSQL logs a missing file whenever it reads its configuration, as for `pg_file_settings`.
+        if !files::exists(&self.setup().run_dir.join(FULL_DISK_CONF))? {
+            files::create_empty(self.setup().run_dir.clone(), vec![FULL_DISK_CONF.to_owned()]).await?;
+        }
         let main = self.setup().main_conf(config, &sockets, "", self.requested.is_primary());
         files::write(self.setup().data_dir.join("postgresql.conf"), main.into_bytes()).await
     }
