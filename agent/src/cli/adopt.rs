@@ -2,6 +2,7 @@
 //! [`primacy_core::policy::adopt`].
 
 mod access;
+mod dns;
 mod first;
 mod members;
 mod report;
@@ -18,7 +19,9 @@ use crate::host::service_user::become_owner_of;
 
 pub async fn run(cluster: &Cluster, args: &AdoptArgs) -> Result<(), Failure> {
     become_owner_of(&settings(cluster)?.postgres.data_dir)?;
-    if args.revert {
+    if args.hold_dns {
+        dns::hold(cluster).await
+    } else if args.revert {
         revert::run(cluster, args).await
     } else if args.running {
         running::run(cluster, args).await

@@ -18,6 +18,9 @@ pub struct AdoptArgs {
     /// Hand this member of a paused cluster back to Patroni, without stopping PostgreSQL
     #[arg(long, conflicts_with_all = ["running", "dry_run", "accept_loss"])]
     pub revert: bool,
+    /// Keep this member of a paused cluster in Consul's DNS until Patroni or the agent next starts; run it before stopping either
+    #[arg(long, conflicts_with_all = ["running", "dry_run", "accept_loss", "revert", "exclude"])]
+    pub hold_dns: bool,
     /// Confirm that all members are stopped, and that transactions the first adopted member lacks may be lost
     #[arg(long, conflicts_with = "running")]
     pub accept_loss: bool,

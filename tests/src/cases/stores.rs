@@ -16,6 +16,8 @@ pub const CASES: &[Case] = &[
     Case::full("consul-damaged-document", damaged_document).on(Store::Consul),
     Case::full("zookeeper-damaged-document", damaged_document).on(Store::ZooKeeper),
     Case::full("consul-services", services).on(Store::Consul),
+    Case::full("consul-noloadbalance", noloadbalance).on(Store::Consul),
+    Case::full("consul-revert", revert).on(Store::Consul),
 ];
 
 const DOCUMENT: &str = "/service/lab/primacy/document";
@@ -130,6 +132,52 @@ fn services(cluster: &Cluster) -> Result<()> {
     lists("lab", &[])?;
     b.stop()?;
     lists("lab-primary", &[])
+}
+
+fn wait_listed(cluster: &Cluster, name: &str, nodes: &[&Node]) -> Result<()> {
+    packages::install_for(&[Requirement { package: "bind9-dnsutils", program: "dig" }])?;
+    let expected = Vec::from_iter(nodes.iter().map(|node| node.host.address()));
+    wait_until(&format!("{name} lists {expected:?}"), TIMEOUT, || Ok(resolve(cluster, name)? == expected))
+}
+
+/// The tag takes effect without Consul's check, and does not hide a primary.
+fn noloadbalance(cluster: &Cluster) -> Result<()> {
+    cluster.configure(
+        json!({ "consul": { "service_check_interval": "24h" }, "tags": { "noloadbalance": true } }),
+    );
+    let [a, b] = cluster.nodes();
+    a.start()?;
+    wait_listed(cluster, "primary.lab", &[&a])?;
+    b.start()?;
+    b.wait_sql("SELECT status FROM pg_stat_wal_receiver", "streaming")?;
+    ensure!(resolve(cluster, "replica.lab")?.is_empty(), "the noloadbalance standby is listed");
+    for (tag, listed) in [(false, &[&b][..]), (true, &[])] {
+        b.configure(json!({ "tags": { "noloadbalance": tag } }));
+        b.cli(&["reload", "--force", "lab", "h2"])?.checked()?;
+        wait_listed(cluster, "replica.lab", listed)?;
+    }
+    Ok(())
+}
+
+/// A held name lasts while the agent is stopped, until its next start. The name that only Primacy updates is removed.
+fn revert(cluster: &Cluster) -> Result<()> {
+    cluster.configure(json!({ "consul": { "service_check_interval": "1s" } }));
+    let [a, b] = cluster.start()?;
+    wait_listed(cluster, "lab", &[&a, &b])?;
+    ensure!(!a.cli(&["adopt", "--hold-dns"])?.success, "a name was held without a pause");
+    a.cli(&["pause", "--wait"])?.checked()?;
+    for node in [&a, &b] {
+        node.cli(&["adopt", "--hold-dns"])?.checked()?;
+        node.stop()?;
+    }
+    b.start()?;
+    let checks = format!("curl -s http://{}:{}/v1/agent/checks", CLIENT.address(), PORTS[0]);
+    wait_until("h2 has a check again", TIMEOUT, || Ok(cluster.client().sh(&checks)?.contains("lab/h2")))?;
+    b.stop()?;
+    wait_listed(cluster, "lab", &[&a])?;
+    a.cli(&["adopt", "--revert"])?.checked()?;
+    wait_listed(cluster, "lab-primary", &[])?;
+    wait_listed(cluster, "primary.lab", &[&a])
 }
 
 /// The sorted IPv4 addresses of `NAME.service.consul`.

@@ -5,8 +5,9 @@ use super::errors::Errors;
 use super::etcd::endpoint;
 use super::raw::{self, OneOrMany};
 use super::store::{Consul, ConsulService, StoreKind, StoreSettings};
-use super::time::{DURATION_SYNTAX, parse_duration};
+use super::time::parse_duration;
 use primacy_tls::{Client, Files, Secret, ServerVerification};
+use std::time::Duration;
 
 const DEFAULT_PORT: u16 = 8500;
 
@@ -45,7 +46,10 @@ fn list(given: Option<OneOrMany>) -> Vec<String> {
 /// The agent's `host:port`, and whether it uses TLS. As in Patroni, `url` overrides the other keys, and `port` the port in `host`.
 fn address(given: &raw::Consul, errors: &mut Errors) -> (String, bool) {
     if let Some(url) = text(given.url.clone()) {
-        return (endpoint("consul.url", &url, DEFAULT_PORT, errors), url.starts_with("https://"));
+        // Patroni ignores a path. A password may contain a slash, and must not be mistaken for a port and quoted in the error.
+        let end =
+            url.match_indices('/').nth(2).filter(|_| !url.contains('@')).map_or(url.len(), |(at, _)| at);
+        return (endpoint("consul.url", &url[..end], DEFAULT_PORT, errors), url.starts_with("https://"));
     }
     if !["http", "https"].contains(&given.scheme()) {
         errors.push(format!("consul.scheme: expected http or https, found {:?}", given.scheme()));
@@ -64,9 +68,11 @@ fn address(given: &raw::Consul, errors: &mut Errors) -> (String, bool) {
 
 fn service(given: &raw::Consul, errors: &mut Errors) -> ConsulService {
     let interval = given.service_check_interval();
-    let check_interval = parse_duration(interval).filter(|interval| !interval.is_zero());
+    let as_in_consul = || Duration::try_from(interval.parse::<jiff::SignedDuration>().ok()?).ok();
+    let check_interval =
+        parse_duration(interval).or_else(as_in_consul).filter(|interval| interval.as_millis() > 0);
     if check_interval.is_none() {
-        errors.push(format!("consul.service_check_interval: expected {DURATION_SYNTAX}, found {interval:?}"));
+        errors.push(format!("consul.service_check_interval: expected a duration such as 5s, 500ms or 1m30s, found {interval:?}"));
     }
     ConsulService {
         tags: list(given.service_tags.clone()),

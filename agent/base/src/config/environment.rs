@@ -3,11 +3,13 @@
 use super::known::{self, Key};
 use super::programs::RENAMED;
 use super::raw::{Etcd, File, OneOrMany, Stores};
+use super::store_choice;
 use super::yaml::read;
 use serde_json::Value;
 use std::any::Any;
 use std::collections::BTreeMap;
 use std::ffi::OsString;
+use std::net::Ipv6Addr;
 use std::str::FromStr;
 
 /// In ascending order of precedence.
@@ -61,7 +63,34 @@ pub(super) fn apply(
             applied.used.push(name.clone());
         }
     }
+    consul_defaults(file, stores, &given);
     if errors.is_empty() { Ok(applied) } else { Err(errors) }
+}
+
+/// Takes the keys that the `consul` section lacks from Consul's own variables, as Patroni's library does. Hosts that use Consul for
+/// other purposes have them too, so they never select the store.
+fn consul_defaults(file: &File, stores: &mut Stores, variables: &[(String, String)]) {
+    let text = |key| {
+        Some(variables.iter().find(|(name, _)| name.strip_prefix("CONSUL_HTTP_") == Some(key))?.1.clone())
+    };
+    let switch = |key| {
+        let mut value = None;
+        flag(&mut value, &text(key)?).ok().and(value)
+    };
+    let consul = &mut stores.consul;
+    let has_section = [&consul.token, &consul.dc, &consul.scheme, &consul.cacert, &consul.cert]
+        .iter()
+        .any(|it| it.is_some())
+        || consul.register_service.or(consul.verify).is_some();
+    let has_other = store_choice::has_etcd(file)
+        || stores.zookeeper.hosts.is_some()
+        || !stores.kubernetes.labels.is_empty();
+    if has_section && !has_other && consul.host.is_none() && consul.port.is_none() {
+        consul.host = text("ADDR").filter(|address| !address.starts_with("unix:"));
+    }
+    consul.scheme = consul.scheme.take().or((switch("SSL") == Some(true)).then(|| "https".to_owned()));
+    consul.verify = consul.verify.or(switch("SSL_VERIFY"));
+    consul.token = consul.token.take().or(text("TOKEN"));
 }
 
 /// The key that `variable` overrides. What follows the name of a database role may have any case.
@@ -159,11 +188,17 @@ fn mapping(field: &mut BTreeMap<String, Option<String>>, text: &str) -> Result<(
     Ok(())
 }
 
-/// Converts a list of hosts, written as a YAML list or as quoted words, to a comma-separated string.
+/// Converts a list, written as a YAML list or as quoted words, to a comma-separated string.
 fn unquoted(text: &str) -> String {
-    let quotes = ['\'', '"'];
+    let is_quoted = text.contains(['\'', '"']) && text.trim().starts_with('[');
+    let text = text.trim().replace(['\'', '"'], "");
+    if text.starts_with("- ") {
+        return Vec::from_iter(text.lines().map(|line| line.trim().trim_start_matches("- "))).join(",");
+    }
     let listed = text.strip_prefix('[').and_then(|rest| rest.strip_suffix(']'));
-    listed.filter(|hosts| hosts.contains(quotes)).unwrap_or(text).replace(quotes, "")
+    let is_address =
+        |rest: &str| rest.split([']', '%']).next().is_some_and(|it| it.parse::<Ipv6Addr>().is_ok());
+    listed.filter(|rest| is_quoted || !is_address(rest)).unwrap_or(&text).to_owned()
 }
 
 #[cfg(test)]
@@ -278,9 +313,13 @@ postgresql: {listen: '127.0.0.1:5432', data_dir: /data}
 
     #[test]
     fn hosts_may_be_quoted() {
-        for text in ["a:1,b:2", "'a:1','b:2'", "['a:1','b:2']", "\"a:1\",\"b:2\""] {
+        for text in
+            ["a:1,b:2", "[a:1,b:2]", "- a:1\n- b:2", "'a:1','b:2'", "['a:1','b:2']", "\"a:1\",\"b:2\""]
+        {
             assert_eq!(unquoted(text), "a:1,b:2", "{text}");
         }
-        assert_eq!(unquoted("[::1]"), "[::1]");
+        for text in ["[::1]", "[::1]:1,[::2]"] {
+            assert_eq!(unquoted(text), text);
+        }
     }
 }

@@ -79,7 +79,9 @@ impl Source {
         }
         let text_in = |name| Some((name, env::var(name).ok().filter(|text| !text.trim().is_empty())?));
         if let Some((name, text)) = TEXT_VARIABLES.into_iter().find_map(text_in) {
-            return parse(&text, Vec::new())
+            let of_consul =
+                env::vars_os().filter(|(name, _)| name.as_encoded_bytes().starts_with(b"CONSUL_HTTP_"));
+            return parse(&text, of_consul.collect())
                 .map_err(|invalid| format!("invalid configuration in {name}:\n{invalid}"));
         }
         parse("", env::vars_os().collect()).map_err(|invalid| {

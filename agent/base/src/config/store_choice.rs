@@ -17,6 +17,11 @@ fn sections(stores: &raw::Stores, document: &Value) -> Vec<&'static str> {
     has_address.into_iter().filter(is_set).map(|(name, _)| name).collect()
 }
 
+pub(super) fn has_etcd(file: &raw::File) -> bool {
+    let is_set = |etcd: &raw::Etcd| !etcd.hosts().is_empty() || !etcd.srv.is_null();
+    is_set(&file.etcd3) || is_set(&file.etcd) || file.primacy.etcd.is_some()
+}
+
 fn two_stores(other: &str) -> String {
     format!("{other} is configured too; keep only the section of the store that holds this cluster")
 }
@@ -33,8 +38,7 @@ pub(super) fn other_than_etcd(
     errors: &mut Errors,
 ) -> Option<StoreSettings> {
     let sections = sections(&stores, document);
-    let is_set = |etcd: &raw::Etcd| !etcd.hosts().is_empty() || !etcd.srv.is_null();
-    if is_set(&file.etcd3) || is_set(&file.etcd) || file.primacy.etcd.is_some() {
+    if has_etcd(file) {
         unsupported
             .extend(sections.iter().map(|name| unsupported::prevents_joining(name, two_stores("etcd"))));
         return None;

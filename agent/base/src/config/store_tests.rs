@@ -19,6 +19,7 @@ fn consul_has_patronis_ways_to_name_its_agent() {
         ("host: a", "a:8500", false),
         ("host: 'a:1', port: 2", "a:2", false),
         ("host: a, url: 'https://b:3/', verify: false", "b:3", true),
+        ("url: 'http://b:3/v1/'", "b:3", false),
         ("host: a, scheme: https, verify: 'off'", "a:8500", true),
         ("register_service: true", "127.0.0.1:8500", false),
     ] {
@@ -31,13 +32,47 @@ fn consul_has_patronis_ways_to_name_its_agent() {
 }
 
 #[test]
+fn the_check_interval_has_consuls_syntax() {
+    for (text, expected) in [("500ms", 500), ("1.5s", 1_500), ("1m", 60_000), ("1m30s", 90_000), ("2", 2_000)]
+    {
+        let section = format!("consul: {{register_service: true, service_check_interval: {text}}}");
+        let StoreKind::Consul(consul) = read(&section, &[]).expect(text).store.kind else { panic!("{text}") };
+        assert_eq!(consul.service.expect("a service").check_interval.as_millis(), expected);
+    }
+}
+
+#[test]
+fn consuls_own_variables_supply_missing_keys() {
+    let variables = [
+        ("CONSUL_HTTP_ADDR", "b:1"),
+        ("CONSUL_HTTP_SSL", "true"),
+        ("CONSUL_HTTP_SSL_VERIFY", "false"),
+        ("CONSUL_HTTP_TOKEN", "t"),
+    ];
+    for (section, endpoint, has_tls) in [
+        ("consul: {dc: x}", "b:1", true),
+        ("consul: {host: a}", "a:8500", true),
+        ("consul: {url: 'http://a'}", "a:8500", false),
+        ("etcd3: {host: a}", "a:2379", false),
+    ] {
+        let Settings { store, unsupported, .. } = read(section, &variables).expect(section);
+        assert_eq!(
+            (store.endpoints.concat().as_str(), store.tls.is_some()),
+            (endpoint, has_tls),
+            "{section}"
+        );
+        assert!(unsupported.is_empty(), "{section}");
+    }
+}
+
+#[test]
 fn variables_alone_configure_a_store() {
     let variables = [
         ("PATRONI_CONSUL_HOST", "a"),
         ("PATRONI_CONSUL_PORT", "tcp://10.0.0.1:1"),
         ("PATRONI_CONSUL_TOKEN", "007"),
         ("PATRONI_CONSUL_REGISTER_SERVICE", "true"),
-        ("PATRONI_CONSUL_SERVICE_TAGS", "'x','y'"),
+        ("PATRONI_CONSUL_SERVICE_TAGS", "[x, y]"),
     ];
     let store = read("", &variables).expect("valid").store;
     let StoreKind::Consul(consul) = store.kind else { panic!("{store:?}") };

@@ -11,6 +11,7 @@ use crate::cli::terminal::{notify, print};
 use crate::instance::adoption::{self, Candidate, step_deadline};
 use crate::peer::contact::{Contact, Port};
 use crate::store::adoption::delete_records;
+use crate::store::remove_consul_primary;
 use anyhow::Context as _;
 use primacy_core::policy::adopt;
 use primacy_guard::client::{Client, Location};
@@ -45,6 +46,14 @@ pub async fn run(cluster: &Cluster, args: &AdoptArgs) -> Result<(), Failure> {
     release_guard(&local).await.context("could not release the guard")?;
     let released = local.postgres.release(local.server.as_ref(), step_deadline()).await;
     released.context("could not release PostgreSQL; it is safe to repeat the command")?;
+    let removed = remove_consul_primary(settings).await;
+    if let Some(name) = removed
+        .context("could not remove the primary's service from Consul; it is safe to repeat the command")?
+    {
+        notify(&format!(
+            "Removed the Consul service {name}, which Patroni would not update. Its clients must use the tag primary instead."
+        ));
+    }
     local.end()?;
     print(&format!(
         "{} no longer belongs to Primacy; once all members are reverted, start Patroni and run `patronictl resume`",

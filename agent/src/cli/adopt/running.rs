@@ -54,6 +54,7 @@ pub async fn run(cluster: &Cluster, args: &AdoptArgs) -> Result<(), Failure> {
     print_contacts(&settings, former::members(&settings, &checked.source.snapshot, &checked.source.keys))
         .await;
     if args.dry_run {
+        super::dns::advise(&settings);
         return checked.report.print(me);
     }
     checked.report.require_clear()?;

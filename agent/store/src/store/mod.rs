@@ -40,6 +40,7 @@ mod zookeeper;
 
 pub use backend::{StoreError, timeout_limit};
 pub use client::StoreClient;
+pub use consul::services::{hold_consul_dns, remove_consul_primary};
 #[doc(hidden)]
 pub use etcd::{saved_cluster_id, testing};
 pub use lease_watch::Sighting;

@@ -2,9 +2,12 @@
 
 use super::server::TestServer;
 use super::{LEASE, TIMEOUT, commit, get, put};
-use crate::store::StoreClient;
+use crate::config::live::LiveSettings;
 use crate::store::backend::Backend as _;
+use crate::store::consul::services;
+use crate::store::{Published, StoreClient};
 use primacy_verify::system::stores::Store;
+use serde_json::{Value, json};
 use std::time::Duration;
 
 /// Creates `ca.crt`, and `own.pem` with a key and a certificate for both ends. `encrypted.key` has the password `secret`.
@@ -41,7 +44,7 @@ async fn consul_needs_a_valid_token_with_rights() {
     acl("PUT", "policy", &format!(r#"{{"Name": "pg", "Rules": "{rules}"}}"#));
     let token = |policies: &str| {
         let created = acl("PUT", "token", &format!(r#"{{"Policies": [{policies}]}}"#));
-        let created: serde_json::Value = serde_json::from_str(&created).expect("JSON");
+        let created: Value = serde_json::from_str(&created).expect("JSON");
         ["AccessorID", "SecretID"].map(|field| created[field].as_str().expect(field).to_owned())
     };
     let keys = |token: &str| {
@@ -63,6 +66,47 @@ async fn consul_needs_a_valid_token_with_rights() {
     assert!(get(&client, LEASE).await.is_some());
 }
 
+/// Consul's agent removes an instance from the catalog with the token that has registered it.
+#[tokio::test]
+async fn consul_services_follow_a_new_token() {
+    let Some(mut server) = TestServer::new(Store::Consul) else { return };
+    let acl =
+        r#"acl { enabled = true, default_policy = "deny", tokens { master = "root", agent = "root" } }"#;
+    server.run(acl, "token: root").await;
+    let call = |method: &str, path: &str, body: &str| -> Value {
+        let url = format!("http://127.0.0.1:{}/v1/{path}", server.files.ports[0]);
+        let curl = format!(
+            "curl -sf --retry 9 --retry-all-errors -H 'X-Consul-Token: root' -X {method} -d '{body}' {url}"
+        );
+        server.shell(&curl).parse().expect("JSON")
+    };
+    let wait_listed = async |is_listed: bool| {
+        let poll = async {
+            while call("GET", "catalog/service/c", "")[0].is_null() == is_listed {
+                tokio::time::sleep(Duration::from_millis(200)).await;
+            }
+        };
+        tokio::time::timeout(Duration::from_secs(30), poll).await.expect("the catalog follows the member");
+    };
+    let old = call("PUT", "acl/token", r#"{"Policies": [{"Name": "global-management"}]}"#);
+    let keys = |token: &Value| format!("register_service: true, service_check_interval: 1h, token: {token}");
+    let live = LiveSettings::new(server.settings(&keys(&old["SecretID"])));
+    let client = server.client(&keys(&old["SecretID"]));
+    let StoreClient::Consul(client) = client else { panic!("not Consul") };
+    let member = json!({"role": "replica", "state": "running", "conn_url": "postgres://127.0.0.1:1/", "api_url": "http://127.0.0.1:1/patroni"});
+    let member = serde_json::from_value(member).expect("a member");
+    let (published, state) = tokio::sync::watch::channel(Published { member, ..Published::default() });
+    tokio::spawn(services::register(client, live.clone(), state));
+    wait_listed(true).await;
+
+    live.replace(server.settings(&keys(&"root".into())));
+    // The registrar starts an update for the token before it sees the next state.
+    tokio::time::sleep(Duration::from_secs(1)).await;
+    call("DELETE", &format!("acl/token/{}", old["AccessorID"].as_str().expect("an ID")), "");
+    published.send_modify(|published| published.member.state = "stopped".to_owned());
+    wait_listed(false).await;
+}
+
 #[tokio::test]
 async fn zookeeper_applies_acls_to_certificates_and_passwords() {
     let Some(mut server) = TestServer::new(Store::ZooKeeper) else { return };
@@ -80,6 +124,14 @@ async fn zookeeper_applies_acls_to_certificates_and_passwords() {
          set_acls: {{CN=pg: [ALL], 'digest:u:{digest}': [READ]}}"
     ));
     commit(&owner, &[(LEASE, 0)], &[put(LEASE, "a")]).await;
+
+    // A name takes another path than an address. The certificate has only the address.
+    let named = format!(
+        "{}, cert: {directory}/own.crt, key: {directory}/own.key",
+        tls.replace("127.0.0.1", "localhost")
+    );
+    assert_read_fails(&server.client(&named), "not valid for name").await;
+    assert!(get(&server.client(&format!("{named}, verify: false")), LEASE).await.is_some());
 
     let reader = server.client("auth_data: {digest: 'u:p'}");
     assert!(get(&reader, LEASE).await.is_some());

@@ -7,8 +7,9 @@
 use super::api::{Api, escape};
 use super::keys::{ConsulKeys, unchanged};
 use crate::config::live::LiveSettings;
-use crate::config::{Address, ConsulService, Settings, StoreKind};
+use crate::config::{Address, ConsulService, Endpoint, Settings, StoreKind, tags};
 use crate::host::clock::{duration, now};
+use crate::http;
 use crate::store::backend::StoreError;
 use crate::store::directory::Member;
 use crate::store::document::{self, DocumentClient};
@@ -18,12 +19,16 @@ use futures_util::future::OptionFuture;
 use hyper::Method;
 use primacy_core::Revision;
 use primacy_core::store::Key;
+use primacy_tls::Secret;
 use serde_json::{Value, json};
 use std::time::Duration;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The time limit for all requests of a command.
+const COMMAND_TIMEOUT: Duration = Duration::from_secs(10);
 
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
@@ -40,12 +45,17 @@ fn service_name(scope: &str) -> String {
     scope.to_lowercase().chars().map(replace).collect::<String>().chars().take(230).collect()
 }
 
+fn instance_id(settings: &Settings) -> String {
+    format!("{}/{}", settings.scope, settings.name)
+}
+
 /// What the catalog should have of this member.
-#[derive(Default, PartialEq)]
+#[derive(PartialEq)]
 struct Wanted {
     instance: Option<Value>,
     /// The address of its PostgreSQL and the revision of its lease record, while it is the primary.
     primary: Option<(Address, Revision)>,
+    token: Option<Secret>,
 }
 
 impl Wanted {
@@ -54,15 +64,18 @@ impl Wanted {
         let (StoreKind::Consul(consul), member) = (&settings.store.kind, &published.member) else {
             return None;
         };
-        let address = member.address()?;
+        let (address, token) = (member.address()?, consul.token.clone());
         let primary = match (member.state.as_str(), member.role.as_str()) {
             ("running", "primary") => Some((address.clone(), published.lease_revision?)),
             ("running", "replica" | "standby_leader") => None,
             ("running" | "unknown", _) => return None,
-            _ => return Some(Wanted::default()),
+            _ => return Some(Wanted { instance: None, primary: None, token }),
         };
-        let instance = consul.service.as_ref().map(|service| instance(settings, service, member, &address));
-        Some(Wanted { instance, primary })
+        let is_hidden =
+            member.role == "replica" && settings.tags.get("noloadbalance").is_some_and(tags::is_true);
+        let service = consul.service.as_ref().filter(|_| !is_hidden);
+        let instance = service.map(|service| instance(settings, service, member, &address));
+        Some(Wanted { instance, primary, token })
     }
 }
 
@@ -81,7 +94,7 @@ fn instance(settings: &Settings, service: &ConsulService, member: &Member, addre
         check["TLSServerName"] = name.as_str().into();
     }
     json!({
-        "ID": format!("{}/{}", settings.scope, settings.name),
+        "ID": instance_id(settings),
         "Name": service_name(&settings.scope),
         "Address": address.host,
         "Port": address.port,
@@ -94,6 +107,9 @@ fn instance(settings: &Settings, service: &ConsulService, member: &Member, addre
 struct Registrar {
     client: DocumentClient<ConsulKeys>,
     api: Api,
+    live: LiveSettings,
+    /// The token of the last update.
+    token: Option<Secret>,
     /// The name of the service with all members.
     service: String,
     instance_id: String,
@@ -104,6 +120,16 @@ struct Registrar {
 }
 
 impl Registrar {
+    /// Whether `instance` is a standby whose check fails now. Consul removes such an instance after a while, and registering it as
+    /// passing would send clients to it.
+    async fn is_refusing(&self, instance: &Value) -> bool {
+        let url = instance["Check"]["HTTP"].as_str().filter(|url| url.ends_with("/replica"));
+        let Some(endpoint) = url.and_then(Endpoint::from_url) else { return false };
+        let settings = self.live.get();
+        let response = timeout(REQUEST_TIMEOUT / 2, http::get(&settings.rest, &endpoint, "/replica")).await;
+        matches!(response, Ok(Ok(response)) if response.status() == 503)
+    }
+
     async fn update_instance(&mut self, wanted: Option<&Value>) -> Result<(), StoreError> {
         let rule = format!("service_prefix \"{}\"", self.service);
         if wanted.is_none() && self.registered.is_none() {
@@ -112,8 +138,12 @@ impl Registrar {
         // Consul 1.7 reports an unknown instance with status 500 in some requests, so the list is read instead.
         let all: Value = self.api.call(Method::GET, "agent/services", &Value::Null, &rule).await?;
         let exists = !all[&self.instance_id].is_null();
+        if exists && wanted.is_some() && wanted == self.registered.as_ref() {
+            return Ok(());
+        }
+        let is_refusing = OptionFuture::from(wanted.map(|it| self.is_refusing(it))).await == Some(true);
+        let wanted = wanted.filter(|_| !is_refusing);
         let path = match wanted {
-            Some(_) if exists && wanted == self.registered.as_ref() => return Ok(()),
             Some(_) => Some("agent/service/register".to_owned()),
             None => exists.then(|| format!("agent/service/deregister/{}", escape(&self.instance_id))),
         };
@@ -122,7 +152,12 @@ impl Registrar {
             let _: Value = self.api.call(Method::PUT, &path, wanted.unwrap_or(&Value::Null), &rule).await?;
         }
         self.registered = wanted.cloned();
-        Ok(())
+        // The error makes the caller try again soon.
+        if is_refusing {
+            Err(StoreError::new("this standby fails /replica".to_owned(), false))
+        } else {
+            Ok(())
+        }
     }
 
     /// The primary's instance is on a node of its own, because an agent would remove an instance that it does not know. A
@@ -169,6 +204,12 @@ impl Registrar {
     }
 
     async fn update(&mut self, wanted: &Wanted) -> Result<(), StoreError> {
+        if self.token != wanted.token {
+            // Consul's agent updates the catalog with the token of the registration, which may soon be deleted.
+            self.token.clone_from(&wanted.token);
+            self.api.set_token(wanted.token.clone());
+            self.registered = self.registered.as_ref().map(|_| Value::Null);
+        }
         let late = Err(StoreError::new(format!("{:?} did not answer in time", self.api), false));
         let instance = timeout(REQUEST_TIMEOUT, self.update_instance(wanted.instance.as_ref())).await;
         let primary = timeout(REQUEST_TIMEOUT, self.update_primary(wanted)).await;
@@ -187,8 +228,10 @@ pub async fn register(
     let mut registrar = Registrar {
         api: client.native.api.clone(),
         client,
+        live: live.clone(),
+        token: None,
         service: service_name(&initial.scope),
-        instance_id: format!("{}/{}", initial.scope, initial.name),
+        instance_id: instance_id(&initial),
         // An earlier agent may have left registrations.
         registered: is_enabled.then_some(Value::Null),
         listed_as_primary: is_enabled.then(|| initial.postgres.connect.clone()),
@@ -219,6 +262,60 @@ pub async fn register(
     if let Some(last) = last.filter(|last| Some(last) != applied.as_ref()) {
         let _ = registrar.update(&last).await;
     }
+}
+
+async fn limited<T>(
+    api: &Api,
+    requests: impl Future<Output = Result<T, StoreError>>,
+) -> Result<T, StoreError> {
+    let late = |_| StoreError::new(format!("{api:?} did not answer in time"), true);
+    timeout(COMMAND_TIMEOUT, requests).await.map_err(late)?
+}
+
+/// Removes the check of this member's instance, so that Consul's DNS lists it while no REST API answers. The next start of Patroni or
+/// the agent restores the check. Returns whether the member is listed.
+///
+/// # Errors
+/// If Consul is unreachable or denies the request.
+pub async fn hold_consul_dns(settings: &Settings) -> Result<bool, StoreError> {
+    let StoreKind::Consul(consul) = &settings.store.kind else { return Ok(false) };
+    let (api, id) = (Api::new(&settings.store, consul), instance_id(settings));
+    let (rule, check) =
+        (format!("service_prefix \"{}\"", service_name(&settings.scope)), format!("service:{id}"));
+    limited(&api, async {
+        let services: Value = api.call(Method::GET, "agent/services", &Value::Null, &rule).await?;
+        let checks: Value = api.call(Method::GET, "agent/checks", &Value::Null, &rule).await?;
+        match checks[&check]["Status"].as_str() {
+            None => Ok(!services[&id].is_null()),
+            Some("critical") => Ok(false),
+            Some(_) => {
+                let path = format!("agent/check/deregister/{}", escape(&check));
+                api.call(Method::PUT, &path, &Value::Null, &rule).await.map(|_: Value| true)
+            }
+        }
+    })
+    .await
+}
+
+/// Removes the service `SCOPE-primary`, which has no check and which only Primacy updates. Returns its name if it existed.
+///
+/// # Errors
+/// If Consul is unreachable or denies the request.
+pub async fn remove_consul_primary(settings: &Settings) -> Result<Option<String>, StoreError> {
+    let StoreKind::Consul(consul) = &settings.store.kind else { return Ok(None) };
+    let (api, name) =
+        (Api::new(&settings.store, consul), format!("{}-primary", service_name(&settings.scope)));
+    let rule = format!("node \"{name}\"");
+    limited(&api, async {
+        let node: Value =
+            api.call(Method::GET, &format!("catalog/node/{name}?consistent"), &Value::Null, &rule).await?;
+        if node["Services"][&name].is_null() {
+            return Ok(None);
+        }
+        let _: Value = api.call(Method::PUT, "catalog/deregister", &json!({"Node": name}), &rule).await?;
+        Ok(Some(name))
+    })
+    .await
 }
 
 #[cfg(test)]

@@ -133,8 +133,13 @@ impl ZooKeeperNodes {
     ) -> Result<bool, Error> {
         let options = |mode: CreateMode| mode.with_acls(Acls::new(&self.acl));
         let namespace = self.root.rsplit_once('/').map_or("", |(parent, _)| parent);
-        if !has_root && !namespace.is_empty() && session.client.check_stat(namespace).await?.is_none() {
-            session.client.mkdir(namespace, &options(CreateMode::Persistent)).await?;
+        if !has_root && !namespace.is_empty() {
+            match session.client.check_stat(namespace).await {
+                Ok(None) => session.client.mkdir(namespace, &options(CreateMode::Persistent)).await?,
+                // Newer servers require READ to see a node, which creating its children does not need.
+                Ok(Some(_)) | Err(Error::NoAuth) => {}
+                Err(error) => return Err(error),
+            }
         }
         let mut transaction = session.client.new_multi_writer();
         for operation in operations {

@@ -1,0 +1,45 @@
+//! `primacy adopt --hold-dns`: keeps a member in Consul's DNS while neither Patroni nor the agent answers its check.
+
+use super::report::Report;
+use super::source::Source;
+use crate::cli::args::Cluster;
+use crate::cli::failure::Failure;
+use crate::cli::terminal::{notify, print};
+use crate::config::{Settings, StoreKind};
+use crate::store::hold_consul_dns;
+
+fn is_registered(settings: &Settings) -> bool {
+    matches!(&settings.store.kind, StoreKind::Consul(consul) if consul.service.is_some())
+}
+
+/// Names the command in a dry run.
+pub fn advise(settings: &Settings) {
+    if is_registered(settings) {
+        notify(
+            "Consul's DNS drops a member whose Patroni is stopped. To prevent that, pause the cluster and run \
+             `primacy adopt --hold-dns` on every member before you stop Patroni.",
+        );
+    }
+}
+
+pub async fn hold(cluster: &Cluster) -> Result<(), Failure> {
+    let source = Source::read(cluster, &mut Report::default()).await?;
+    let (settings, me) = (&source.settings, &source.settings.name);
+    if !is_registered(settings) {
+        return print(&format!("{me} does not have consul.register_service; nothing was changed"));
+    }
+    if !source.is_paused() {
+        return Err(Failure::not_done(
+            "the cluster is not paused, so the members' roles may change; pause it first",
+        ));
+    }
+    print(&if hold_consul_dns(settings).await.map_err(Failure::write_failed)? {
+        format!(
+            "Consul's DNS lists {me} without a health check, until Patroni or the agent next starts on it"
+        )
+    } else {
+        format!(
+            "Consul's DNS does not list {me}, so nothing was changed; if it should, start Patroni or the agent and repeat this"
+        )
+    })
+}
