@@ -18,6 +18,7 @@ pub const CASES: &[Case] = &[
     Case::full("doctor-outages", outages),
     Case::full("doctor-etcd-disk", etcd_disk),
     Case::full("doctor-rest", rest),
+    Case::full("doctor-renewed-certificate", renewed_certificate),
 ];
 
 /// Skips the checks that depend on this machine: on its disk, and on its support for cgroups.
@@ -363,4 +364,29 @@ fn rest(cluster: &Cluster) -> Result<()> {
     ensure!((1..=2).contains(&log.matches("path=/failsafe").count()), "POST /failsafe is not limited");
     ensure!(!log.contains("hidden") && !log.contains("lab-rest"), "the log contains a secret");
     Ok(())
+}
+
+/// PostgreSQL serves a renewed certificate of another issuer. Until its key has arrived, doctor reports the one that is served.
+fn renewed_certificate(cluster: &Cluster) -> Result<()> {
+    let [node] = cluster.start()?;
+    let issue = |days: u32, key: &str| {
+        let data = node.data().display().to_string();
+        node.sh(&format!(
+            "cd {data}; openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=days{days} -days {days} -keyout {key} -out server.crt"
+        ))
+    };
+    let wait_served = |name: &str| {
+        let connect =
+            format!("openssl s_client -starttls postgres -connect {}:5432 </dev/null", node.host.address());
+        wait_until(&format!("PostgreSQL serves {name}"), 20, || Ok(node.sh(&connect)?.contains(name)))
+    };
+    issue(2, "server.key")?;
+    node.sql_in("postgres", &["ALTER SYSTEM SET ssl = on", "SELECT pg_reload_conf()"])?;
+    wait_served("days2")?;
+    issue(3, "server.key")?;
+    wait_served("days3")?;
+    issue(90, "late.key")?;
+    expect(&node, &[("critical host.certificates", "that PostgreSQL serves expires in 2 days")])?;
+    std::fs::rename(node.data().join("late.key"), node.data().join("server.key"))?;
+    wait_served("days90")
 }

@@ -19,5 +19,6 @@ pub(crate) mod start;
 pub(crate) mod status;
 pub(crate) mod stop;
 pub(crate) mod table_locks;
+pub(crate) mod tls_files;
 pub(crate) mod wal_switch;
 pub(crate) mod write_limit;

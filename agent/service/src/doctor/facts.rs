@@ -169,6 +169,10 @@ pub struct Scheduling {
     pub ttl_ms: u64,
 }
 
+/// The [`Certificate::path`] of the certificate that PostgreSQL presents, if no listed file has it. It completes the words "the certificate"
+/// in the messages of every release.
+pub(super) const SERVED_BY_POSTGRES: &str = "that PostgreSQL serves";
+
 /// A certificate file that the configuration names.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub struct Certificate {

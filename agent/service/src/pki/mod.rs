@@ -7,11 +7,13 @@ mod authority;
 mod certificate;
 mod renewal;
 pub mod revocation;
+mod server_files;
 mod token;
 
 pub use authority::Authority;
 pub use certificate::{Certificate, Pin};
-pub use renewal::{change_authority, issue_first, keep_renewed, reload_server, renew_at_start};
+pub use renewal::{change_authority, issue_first, keep_renewed, renew_at_start};
+pub use server_files::reload_server;
 pub use token::Token;
 
 /// The file of the CA's certificate in `primacy.tls.dir`.

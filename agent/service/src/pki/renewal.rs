@@ -5,6 +5,7 @@
 
 use super::authority::{Authority, BACKDATING, CA_VALIDITY, pin_of};
 use super::certificate::Certificate;
+use super::server_files::{self, reload_server};
 use super::{CA_CERTIFICATE, MEMBER_CERTIFICATE, MEMBER_KEY};
 use crate::config::live::LiveSettings;
 use crate::config::{Pki, Settings};
@@ -13,7 +14,7 @@ use anyhow::Context as _;
 use jiff::{SignedDuration, Timestamp};
 use primacy_postgres::Postgres;
 use rcgen::KeyPair;
-use rustix::process::{Pid, Signal, geteuid, kill_process};
+use rustix::process::geteuid;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::{Mutex, PoisonError};
@@ -43,14 +44,6 @@ pub fn change_authority(
     renew(pki, member, Timestamp::now())?;
     primacy_tls::reload_all();
     Ok(())
-}
-
-/// Makes PostgreSQL read the certificate. A server that is not running does so when it starts.
-///
-/// # Errors
-/// If the server cannot be signalled.
-pub fn reload_server(postgres: &Postgres) -> rustix::io::Result<()> {
-    postgres.postmaster_pid().and_then(Pid::from_raw).map_or(Ok(()), |pid| kill_process(pid, Signal::HUP))
 }
 
 /// Creates this member's key and certificate with the CA in `pki.dir`.
@@ -143,8 +136,11 @@ pub async fn renew_at_start(settings: &Settings) {
 }
 
 /// Renews the certificate whenever it is due, and makes the agent and `postgres` use it. etcd reads the file at each
-/// handshake. Never ends.
+/// handshake. `postgres` is also reloaded for the certificates of other issuers. Never ends.
 pub async fn keep_renewed(live: LiveSettings, postgres: Option<Postgres>) {
+    if let Some(postgres) = postgres.clone() {
+        tokio::spawn(server_files::watch(postgres));
+    }
     let mut changes = live.subscribe();
     // An earlier agent may have ended between a renewal and the reload.
     let mut needs_reload = live.get().pki.is_some();

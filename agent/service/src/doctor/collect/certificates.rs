@@ -1,12 +1,18 @@
 //! Reads the validity periods of the certificates that a member uses for REST, etcd and PostgreSQL.
 
-use super::limits::read_files;
+use super::limits::{HOST_TIMEOUT, read_files};
 use crate::config::Settings;
-use crate::doctor::facts::{Certificate, Fact};
+use crate::doctor::facts::{Certificate, Fact, SERVED_BY_POSTGRES};
 use futures_util::future::join_all;
+use primacy_tls::{Client, Files, ServerVerification};
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+use tokio::time::timeout;
 use x509_parser::pem::Pem;
+
+/// The message with which a client asks PostgreSQL for TLS.
+const SSL_REQUEST: [u8; 8] = [0, 0, 0, 8, 4, 210, 22, 47];
 
 /// The parts of a certificate that matter here.
 #[derive(Clone, Debug)]
@@ -23,7 +29,7 @@ pub(super) async fn inspect(settings: &Settings) -> Vec<Certificate> {
         let file = path.clone();
         (path.clone(), is_authority, read_files(move || parse(&file)).await)
     });
-    let files = join_all(reads).await;
+    let (files, served) = tokio::join!(join_all(reads), timeout(HOST_TIMEOUT, served_validity(settings)));
     let own = files.iter().filter(|(_, is_authority, _)| !is_authority);
     let issuers: BTreeSet<_> =
         own.flat_map(|file| file.2.iter().flatten()).map(|it| it.issuer.clone()).collect();
@@ -36,7 +42,33 @@ pub(super) async fn inspect(settings: &Settings) -> Vec<Certificate> {
         let renewed_for = pki.and_then(|pki| pki.validity.as_secs().try_into().ok());
         Certificate { path, is_authority, renewed_for, validity }
     };
-    files.into_iter().map(describe).collect()
+    let mut all: Vec<_> = files.into_iter().map(describe).collect();
+    if let Some(validity) =
+        served.ok().flatten().map(Ok).filter(|served| all.iter().all(|it| it.validity != *served))
+    {
+        all.push(Certificate {
+            path: SERVED_BY_POSTGRES.into(),
+            is_authority: false,
+            renewed_for: None,
+            validity,
+        });
+    }
+    all
+}
+
+/// The validity of the certificate that PostgreSQL presents; `None` if it is not running or has no TLS.
+async fn served_validity(settings: &Settings) -> Option<(i64, i64)> {
+    let address = (!settings.witness).then_some(&settings.postgres.connect)?;
+    let mut stream = primacy_net::connect(&address.host, address.port).await.ok()?;
+    stream.write_all(&SSL_REQUEST).await.ok()?;
+    stream.read_u8().await.ok().filter(|answer| *answer == b'S')?;
+    let client = Client::new(Files::default(), ServerVerification::Nothing, "postgresql").ok()?;
+    let mut stream = client.connect(&address.host, stream).await.ok()?;
+    // PostgreSQL logs a connection that is reset.
+    let _ = (stream.shutdown().await, tokio::io::copy(&mut stream, &mut tokio::io::sink()).await);
+    let (_, own) =
+        x509_parser::parse_x509_certificate(stream.get_ref().1.peer_certificates()?.first()?).ok()?;
+    Some((own.validity().not_before.timestamp(), own.validity().not_after.timestamp()))
 }
 
 /// The files with this member's own certificates, and those with the certificates that it trusts.

@@ -1,7 +1,7 @@
 //! Rules for each member's host.
 
 use super::subjects::{each_host, period};
-use crate::doctor::facts::{Certificate, Competitor, Conflict, Facts, Volume};
+use crate::doctor::facts::{Certificate, Competitor, Conflict, Facts, SERVED_BY_POSTGRES, Volume};
 use crate::doctor::outcome::Outcome;
 use primacy_postgres::Bytes;
 
@@ -54,6 +54,11 @@ fn certificate(certificate: &Certificate, now: i64) -> Outcome {
             AUTHORITY_WARNING,
             CERTIFICATE_CRITICAL,
             "add a new CA certificate to this file on all hosts, then reissue the members' certificates",
+        ),
+        None if certificate.path.as_os_str() == SERVED_BY_POSTGRES => (
+            CERTIFICATE_WARNING,
+            CERTIFICATE_CRITICAL,
+            "replace ssl_cert_file and ssl_key_file; if they are new, PostgreSQL's log says why it has not loaded them",
         ),
         None => (CERTIFICATE_WARNING, CERTIFICATE_CRITICAL, "replace the file, and run `primacy reload`"),
     };
