@@ -13,6 +13,7 @@ use crate::server::config::sources::{Sources, slot_name};
 use crate::server::observe::has_received;
 use crate::settings::Upstream;
 use crate::util::files;
+use crate::util::hostaddr;
 use crate::util::quoting::conninfo;
 use rustix::process::Signal;
 use std::time::Duration;
@@ -136,11 +137,14 @@ impl Postgres {
             (Some(_), SlotChoice::Named(name)) => name.clone(),
             (_, _) => String::new(),
         };
+        if let Some(source) = source {
+            hostaddr::locate(&source.host, source.port).await;
+        }
         let desired = self.desired_config();
         let reply_interval = sources.is_watched.then(|| self.setup().reply_interval(&desired)).flatten();
         let mut walsender_options = self.setup().walsender_options(&desired, reply_interval.is_some());
         if !sources.connection.is_empty() {
-            walsender_options += &format!(" {}", conninfo(&sources.connection));
+            walsender_options += &format!(" {}", conninfo(&hostaddr::added(sources.connection.clone())));
         }
         let sparse_segments = sources.sparse_segments;
         let open = Sources::Open { source, slot, restore, walsender_options, sparse_segments, reply_interval };

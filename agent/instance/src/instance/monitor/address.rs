@@ -10,7 +10,6 @@ use primacy_core::policy::topology::Upstream;
 use primacy_core::{Message, Name, Node, Span};
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
-use tokio::net::lookup_host;
 
 /// Runs until the agent exits.
 pub async fn watch(ctx: Context) {
@@ -74,7 +73,7 @@ async fn local_addresses(published: &Address) -> Vec<Watched> {
         Some(Watched { local, is_published: local == to.ip() })
     };
     loop {
-        let resolved = lookup_host((published.host.as_str(), published.port)).await;
+        let resolved = primacy_net::resolve(&published.host, published.port).await;
         let found: Vec<_> = resolved.into_iter().flatten().filter_map(watch).collect();
         if !found.is_empty() {
             return found;
