@@ -19,6 +19,7 @@ pub const CASES: &[Case] = &[
     Case::full("doctor-etcd-disk", etcd_disk),
     Case::full("doctor-rest", rest),
     Case::full("doctor-renewed-certificate", renewed_certificate),
+    Case::full("doctor-missing-software", missing_software),
 ];
 
 /// Skips the checks that depend on this machine: on its disk, and on its support for cgroups.
@@ -389,4 +390,33 @@ fn renewed_certificate(cluster: &Cluster) -> Result<()> {
     expect(&node, &[("critical host.certificates", "that PostgreSQL serves expires in 2 days")])?;
     std::fs::rename(node.data().join("late.key"), node.data().join("server.key"))?;
     wait_served("days90")
+}
+
+/// The lab's hosts share their software, so the catalogs are changed to name some that no host has.
+fn missing_software(cluster: &Cluster) -> Result<()> {
+    let [primary, standby] = cluster.start()?;
+    primary.sql_in(
+        "postgres",
+        &["CREATE DATABASE shop", "CREATE DATABASE app TEMPLATE template0 ENCODING 'UTF8'"],
+    )?;
+    let objects = "CREATE EXTENSION hstore; CREATE COLLATION own (locale = 'C.UTF-8'); \
+                   CREATE TABLE t (a text COLLATE own, b text COLLATE \"de-x-icu\")";
+    primary.sql_in("app", &[objects])?;
+    let found = expect(&primary, &[])?;
+    ensure!(!found.iter().any(|it| it.starts_with("warning postgres.software")), "{found:#?}");
+    let changes = [
+        "UPDATE pg_database SET datcollate = 'xx_XX' WHERE datname = 'shop'",
+        "UPDATE pg_collation SET collcollate = 'xx_XX' WHERE collname = 'own'",
+        "UPDATE pg_collation SET collversion = '1.0' WHERE collname = 'de-x-icu'",
+        "UPDATE pg_extension SET extname = 'absent' WHERE extname = 'hstore'",
+        "UPDATE pg_proc SET probin = '$libdir/absent' WHERE proname = 'akeys'",
+    ];
+    primary.sql_in("app", &changes)?;
+    let problems =
+        ["locale xx_XX", "collation own", "sorted with 1.0", "extension absent", "library $libdir/absent"];
+    expect(&primary, &problems.map(|problem| ("warning postgres.software h2", problem)))?;
+    cluster.wait_electable(&[&standby])?;
+    let output = primary.cli(&["switchover", "--force"])?;
+    ensure!(output.success && problems.iter().all(|it| output.text.contains(it)), "{}", output.text);
+    Ok(())
 }

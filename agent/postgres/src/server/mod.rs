@@ -15,6 +15,7 @@ pub(crate) mod process;
 pub(crate) mod reconfigure;
 pub(crate) mod roles;
 pub(crate) mod senders;
+pub(crate) mod software;
 pub(crate) mod start;
 pub(crate) mod status;
 pub(crate) mod stop;

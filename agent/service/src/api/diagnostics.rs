@@ -1,12 +1,25 @@
-//! `GET /diagnostics`: the report on this host from which `primacy doctor` checks it.
+//! `GET /diagnostics`: the report on this host from which `primacy doctor` checks it. With `?software`, the report on its
+//! locales and extensions, which needs a session in each database.
 
 use super::response::ApiResponse;
 use super::state::Api;
-use crate::doctor::collect::{host, routes};
+use crate::doctor::collect::{host, routes, software};
 use axum::extract::State;
-use axum::http::StatusCode;
+use axum::http::{StatusCode, Uri};
+use primacy_postgres::Instant;
 
-pub(super) async fn get(State(api): State<Api>) -> ApiResponse {
+pub(super) async fn get(State(api): State<Api>, uri: Uri) -> ApiResponse {
+    if let Some((postgres, runtime)) = api.rotator.postgres().filter(|_| uri.query() == Some("software")) {
+        let deadline = Instant::now() + software::EXAMINATION_TIME;
+        let check = runtime.spawn(async move {
+            // Concurrent requests must not use up the server's connections.
+            static TURNS: tokio::sync::Semaphore = tokio::sync::Semaphore::const_new(2);
+            let _turn = TURNS.acquire().await;
+            postgres.check_software(deadline).await.map_err(|error| error.to_string())
+        });
+        let report = check.await.unwrap_or_else(|error| Err(error.to_string()));
+        return ApiResponse::json(StatusCode::OK, &serde_json::json!(report));
+    }
     let settings = api.settings.get();
     let (mut report, routes) =
         tokio::join!(host::diagnostics(&settings), routes::inspect(&settings, &api.status, &api.directory));

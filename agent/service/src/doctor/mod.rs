@@ -8,3 +8,4 @@ pub mod facts;
 pub mod outcome;
 pub mod routes;
 pub mod rules;
+mod software;

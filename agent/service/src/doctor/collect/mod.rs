@@ -8,6 +8,7 @@ mod limits;
 mod members;
 pub mod routes;
 mod services;
+pub mod software;
 
 use self::limits::no_answer;
 use super::facts::{ClusterConfig, Etcd, Fact, Facts, Timing};
@@ -51,8 +52,10 @@ pub async fn facts(source: &Source, settings: &Settings) -> Facts {
             };
             members::query(settings, snapshot.as_ref().ok(), &removed, cached).await
         };
-        let (members, witnesses, latency) =
-            tokio::join!(members, members::witnesses(settings, snapshot.as_ref().ok()), latency);
+        let reports = software::query(&settings.rest, snapshot.iter().flat_map(|it| &it.contents.members));
+        let (mut members, witnesses, latency, reports) =
+            tokio::join!(members, members::witnesses(settings, snapshot.as_ref().ok()), latency, reports);
+        software::attach(&mut members.0, &reports);
         let split = split_members(settings, snapshot.as_ref().ok().map(|it| &it.contents.notes));
         let leader = snapshot.map(|snapshot| snapshot.contents.leader.map(|(name, _)| name));
         (leader, dynamic, members, split, witnesses, latency)

@@ -38,6 +38,7 @@ const CHECKS: &[(&str, Rule)] = &[
     ("postgres.checksums", postgres::checksums),
     ("postgres.restart", postgres::restart),
     ("postgres.versions", postgres::versions),
+    ("postgres.software", postgres::software),
     ("route.proxy", routes::proxy),
     ("route.pgbouncer", routes::pgbouncer),
     ("route.access", routes::access),

@@ -1,8 +1,10 @@
 //! Rules for each member's PostgreSQL.
 
-use super::subjects::{each_member, period, same_version};
-use crate::doctor::facts::{Facts, MemberStatus};
+use super::subjects::{answering, each_member, period, same_version};
+use crate::doctor::facts::{Fact, Facts, MemberStatus};
 use crate::doctor::outcome::Outcome;
+use crate::doctor::software::{FIELD, databases, problems};
+use primacy_postgres::SoftwareReport;
 
 const NOT_RUNNING: &str = "PostgreSQL is not running or does not answer";
 
@@ -155,4 +157,40 @@ pub(super) fn versions(facts: &Facts) -> Vec<Outcome> {
         (member.name.as_str(), number.map(|number| format!("{}.{}", number / 10_000, number % 10_000)))
     });
     same_version("PostgreSQL", versions, "install one minor version on all hosts, and run `primacy restart`")
+}
+
+pub(super) fn software(facts: &Facts) -> Vec<Outcome> {
+    let report = |status: &MemberStatus| {
+        serde_json::from_value::<Fact<SoftwareReport>>(status.primacy[FIELD].clone()).ok()
+    };
+    let primary = answering(facts)
+        .find(|(_, status)| super::cluster::is_primary(status))
+        .and_then(|(_, it)| report(it)?.ok());
+    each_member(facts, |_, status| {
+        let own = match report(status) {
+            Some(Ok(own)) => own,
+            Some(Err(reason)) => return if_running(status, Outcome::unknown(reason)),
+            None => {
+                return if_running(
+                    status,
+                    Outcome::skipped("its agent could not be asked, or is of an older release"),
+                );
+            }
+        };
+        let found = problems(&own, primary.as_ref());
+        if !found.is_empty() {
+            Outcome::warning(
+                found.join("; "),
+                "install the same packages on all hosts, and restart PostgreSQL for a new locale; if all hosts have a new \
+                 collation version, run REINDEX and refresh the version (docs/operations/doctor.md)",
+            )
+        } else if own.unchecked.is_empty() {
+            Outcome::ok("the host has the locales, collation versions and extensions of all databases")
+        } else {
+            Outcome::skipped(format!(
+                "could not examine {}; any others have no problem",
+                databases(&own.unchecked)
+            ))
+        }
+    })
 }

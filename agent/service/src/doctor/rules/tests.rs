@@ -460,3 +460,15 @@ fn another_store_replaces_the_checks_of_etcd() {
     assert_eq!(of_store(Vec::new(), leader()), [Verdict::Ok]);
     assert_eq!(of_store(vec![server("x", true)], missing()), [Verdict::Critical]);
 }
+
+#[test]
+fn a_version_that_differs_from_the_primarys_is_a_finding() {
+    let with_standby = |version: &str| {
+        findings(|facts| {
+            for (index, version) in ["2.36", version].into_iter().enumerate() {
+                status(facts, index).primacy["software"] = json!({"Ok": {"problems": {}, "versions": {"collation de_DE": version}, "unchecked": []}});
+            }
+        })
+    };
+    assert_eq!(["2.36", "2.27"].map(with_standby), ["", "WARNING postgres.software"]);
+}

@@ -1,0 +1,126 @@
+//! Checks that this host has the locales, extensions and libraries that the databases use. Replication needs none of them.
+
+use crate::error::Error;
+use crate::handle::Postgres;
+use crate::sql::Sessions;
+use crate::sql::session::{Libraries, Repeat, session_config};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use tokio::time::Instant;
+
+const WHAT: &str = "check the locales and extensions";
+
+/// One database of each locale comes first, because the time may not suffice for all. The columns depend on the version.
+const DATABASES: &str = "\
+SELECT coalesce(json_agg(json_build_array(datname, locale) ORDER BY place, datname), '[]')
+  FROM (SELECT datname, locale, row_number() OVER (PARTITION BY locale ORDER BY oid DESC) AS place
+          FROM pg_database, to_jsonb(pg_database) AS fields,
+               concat_ws(' / ', fields ->> 'datlocale', fields ->> 'daticulocale', datcollate, nullif(datctype, datcollate)) AS locale
+         WHERE datallowconn AND NOT datistemplate AND datconnlimit <> -2) AS ranked";
+
+/// Returns the problems and the versions of one database. PostgreSQL 14 has no version for the default collation, so that of the
+/// collation with the same locale is used.
+const EXAMINE: &str = r"
+DO $$ DECLARE item record; actual text; problems text[] := '{}'; versions jsonb := '{}'; BEGIN
+  FOR item IN
+    SELECT oid, collname::text AS name, collversion AS recorded FROM pg_collation
+     WHERE collprovider <> 'd' AND oid IN (SELECT refobjid FROM pg_depend WHERE refclassid = 'pg_collation'::regclass AND objid > 0)
+    UNION ALL
+    SELECT NULL, coalesce(fields ->> 'datlocale', fields ->> 'daticulocale', datcollate), fields ->> 'datcollversion'
+      FROM pg_database, to_jsonb(pg_database) AS fields WHERE datname = current_database()
+  LOOP
+    BEGIN
+      IF item.oid IS NOT NULL THEN
+        EXECUTE format('SELECT %L < %L COLLATE %s', 'a', 'b', item.oid::regcollation);
+        actual := pg_collation_actual_version(item.oid);
+      ELSIF to_regproc('pg_database_collation_actual_version') IS NOT NULL THEN
+        SELECT pg_database_collation_actual_version(oid) INTO actual FROM pg_database WHERE datname = current_database();
+      ELSE
+        SELECT pg_collation_actual_version(oid) INTO actual FROM pg_collation
+         WHERE collprovider = 'c' AND collname = split_part(item.name, '.', 1);
+      END IF;
+      IF actual <> item.recorded THEN
+        problems := problems || format('the collation %s has version %s, but the data was sorted with %s', item.name, actual, item.recorded);
+      ELSIF actual IS NOT NULL THEN
+        versions := versions || jsonb_build_object('collation ' || item.name, actual);
+      END IF;
+    EXCEPTION WHEN invalid_parameter_value OR feature_not_supported OR internal_error THEN
+      problems := problems || format('the locale of the collation %s is missing or unusable', item.name);
+    END;
+  END LOOP;
+  FOR item IN SELECT extname, name, default_version FROM pg_extension LEFT JOIN pg_available_extensions() ON name = extname LOOP
+    IF item.name IS NULL THEN
+      problems := problems || format('the extension %s is not installed', item.extname);
+    ELSIF item.default_version IS NOT NULL THEN
+      versions := versions || jsonb_build_object('extension ' || item.extname, item.default_version);
+    END IF;
+  END LOOP;
+  problems := problems || ARRAY(
+    SELECT format('the library %s is missing', probin)
+      FROM (SELECT DISTINCT probin FROM pg_proc WHERE oid >= 16384 AND probin <> '') AS used
+     WHERE NOT EXISTS (
+       SELECT FROM pg_config, unnest(ARRAY['', '.so']) AS suffix,
+                   unnest(ARRAY[probin] || ARRAY(SELECT directory || '/' || replace(probin, '$libdir/', '')
+                            FROM string_to_table(current_setting('dynamic_library_path'), ':') AS directory)) AS path
+        WHERE CASE WHEN name = 'PKGLIBDIR' THEN NOT (pg_stat_file(replace(path, '$libdir', setting) || suffix, true)).isdir END));
+  PERFORM set_config('primacy.software', json_build_array(problems, versions)::text, false);
+END $$;
+SELECT current_setting('primacy.software')";
+
+/// How well a host's software suits the databases. Agents of different releases exchange it.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct SoftwareReport {
+    /// Each problem, such as `the extension postgis is not installed`, with the databases that have it.
+    pub problems: BTreeMap<String, Vec<String>>,
+    /// The host's version of each object in use, such as `collation de-x-icu`.
+    pub versions: BTreeMap<String, String>,
+    /// The databases that could not be examined.
+    pub unchecked: Vec<String>,
+}
+
+impl Postgres {
+    /// Examines as many databases as the deadline allows, each in a session of its own.
+    ///
+    /// # Errors
+    /// If the databases cannot be listed.
+    pub async fn check_software(&self, deadline: Instant) -> Result<SoftwareReport, Error> {
+        let databases: Vec<(String, String)> = parse(&self.sql.value(WHAT, DATABASES, deadline).await?)?;
+        let mut report = SoftwareReport::default();
+        for (database, locale) in databases {
+            let (problems, versions) = match self.examine_software(&database, deadline).await {
+                Ok(found) => found,
+                // The connection fails with `database locale is incompatible with operating system`, in the server's language.
+                Err(Error::Sql { why, state, .. })
+                    if why.contains("locale") || state.as_deref() == Some("XX000") =>
+                {
+                    (vec![format!("the locale {locale} is missing or unusable")], BTreeMap::new())
+                }
+                Err(error) => {
+                    tracing::debug!(%error, database, "could not examine a database");
+                    report.unchecked.push(database);
+                    continue;
+                }
+            };
+            report.versions.extend(versions);
+            problems.into_iter().for_each(|it| report.problems.entry(it).or_default().push(database.clone()));
+        }
+        Ok(report)
+    }
+
+    async fn examine_software(
+        &self,
+        database: &str,
+        deadline: Instant,
+    ) -> Result<(Vec<String>, BTreeMap<String, String>), Error> {
+        if Instant::now() >= deadline {
+            return Err(Error::TimedOut(WHAT));
+        }
+        let config = session_config(&self.setup(), database, Libraries::Skip);
+        parse(&Sessions::value_in(&config, WHAT, EXAMINE, Repeat::Harmless, deadline).await?)
+    }
+}
+
+fn parse<T: serde::de::DeserializeOwned>(json: &str) -> Result<T, Error> {
+    serde_json::from_str(json).map_err(|why| Error::io(WHAT)(why.into()))
+}

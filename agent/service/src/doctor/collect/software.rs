@@ -1,0 +1,76 @@
+//! Asks the members whether their hosts have the software that the databases need.
+
+use super::limits::no_answer;
+use crate::config::{Rest, tags};
+use crate::doctor::facts::{Fact, Member};
+use crate::doctor::software::{FIELD, databases, problems};
+use crate::http::{self, Connection};
+use crate::store::directory::{self, Contents};
+use futures_util::future::join_all;
+use hyper::Method;
+use primacy_postgres::SoftwareReport;
+use serde_json::json;
+use std::collections::BTreeMap;
+use std::time::Duration;
+use tokio::time::timeout;
+
+/// The time that an agent spends on its databases.
+pub(crate) const EXAMINATION_TIME: Duration = Duration::from_secs(2);
+
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
+
+type Reports = BTreeMap<String, Fact<SoftwareReport>>;
+
+/// The reports of these members. One that refuses the request or is of an older release is left out.
+pub(super) async fn query<'a>(
+    rest: &Rest,
+    members: impl Iterator<Item = (&'a String, &'a directory::Member)>,
+) -> Reports {
+    let requests = members.map(|(name, key)| async move {
+        let report = timeout(REQUEST_TIMEOUT, ask(rest, key)).await;
+        Some((name.clone(), report.unwrap_or_else(|_| Some(Err(no_answer(REQUEST_TIMEOUT))))?))
+    });
+    join_all(requests).await.into_iter().flatten().collect()
+}
+
+async fn ask(rest: &Rest, member: &directory::Member) -> Option<Fact<SoftwareReport>> {
+    let endpoint = member.api_endpoint()?;
+    let tls = endpoint.tls.then(|| http::tls_client(rest)).transpose().ok()?;
+    let connection = Connection::open(tls.as_ref(), &endpoint).await.ok()?;
+    let response =
+        connection.fetch(Method::GET, "/diagnostics?software", rest.client_authorization.as_deref(), "");
+    serde_json::from_str(&response.await.ok()?.1).ok()
+}
+
+/// Adds each report to the status of its member.
+pub(super) fn attach(members: &mut [Member], reports: &Reports) {
+    for Member { name, status, .. } in members {
+        if let Some(fields) = status.as_mut().ok().and_then(|status| status.primacy.as_object_mut()) {
+            fields.insert(FIELD.to_owned(), json!(reports.get(name)));
+        }
+    }
+}
+
+/// The problems of the `candidate`, or else of every standby that can be promoted.
+pub async fn switchover_warnings(
+    contents: &Contents,
+    rest: &Rest,
+    leader: &str,
+    candidate: Option<&str>,
+) -> Vec<String> {
+    let asked = contents.members.iter().filter(|(name, key)| {
+        let is_promotable =
+            key.state == "running" && !key.more.get("tags").is_some_and(tags::forbids_failover);
+        *name == leader || candidate.map_or(is_promotable, |chosen| chosen == *name)
+    });
+    let mut reports = query(rest, asked).await;
+    let (primary, mut warnings) = (reports.remove(leader).and_then(Result::ok), Vec::new());
+    for (name, report) in reports {
+        let found = report.iter().flat_map(|report| problems(report, primary.as_ref()));
+        warnings.extend(found.map(|problem| format!("on {name}, {problem}")));
+        let gap = report.map_or_else(Some, |it| (!it.unchecked.is_empty()).then(|| databases(&it.unchecked)));
+        warnings
+            .extend(gap.map(|gap| format!("could not check the locales and extensions of {name} ({gap})")));
+    }
+    warnings
+}
