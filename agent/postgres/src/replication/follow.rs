@@ -147,9 +147,13 @@ impl Postgres {
             walsender_options += &format!(" {}", conninfo(&hostaddr::added(sources.connection.clone())));
         }
         let sparse_segments = sources.sparse_segments;
-        let open = Sources::Open { source, slot, restore, walsender_options, sparse_segments, reply_interval };
-        let outdated =
-            if self.setup().has_connection(&open)? { Vec::new() } else { self.postmaster.children().unwrap_or_default() };
+        let open =
+            Sources::Open { source, slot, restore, walsender_options, sparse_segments, reply_interval };
+        let outdated = if self.setup().has_connection(&open)? {
+            Vec::new()
+        } else {
+            self.postmaster.children().unwrap_or_default()
+        };
         let replaced = |kind| outdated.iter().find(|child| child.kind == kind).map(|child| child.process);
         self.setup().write_sources(&open).await?;
         self.postmaster.reload()?;
