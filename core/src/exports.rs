@@ -56,6 +56,7 @@ pub mod input {
 /// The questions that a node asks before a decision, and their answers.
 pub mod inquiry {
     pub use crate::protocol::inquiry::{Answer, Inquiry, Inventory, Question};
+    pub use crate::protocol::peer::{Release, StoreAccess};
 }
 
 /// The state of the local PostgreSQL instance, and the operations on it.

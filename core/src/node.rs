@@ -9,15 +9,15 @@ use crate::protocol::instance::{Instance, PersistentState};
 use crate::protocol::message::{Action, Message};
 use crate::protocol::obstacle::Obstacle;
 use crate::protocol::operation::{Op, Operation};
-use crate::protocol::peer::{Candidacy, FailsafeRequest, ProbeResult, ProbeTarget};
+use crate::protocol::peer::{Candidacy, FailsafeRequest, ProbeResult, ProbeTarget, StoreAccess};
 use crate::protocol::records::LeaseRecord;
 use crate::protocol::status::Status;
 use crate::protocol::timer::Timer;
 use crate::protocol::view::View;
 use crate::protocol::visitor::StateVisitor;
 use crate::query::{
-    early_failover, election, failsafe, lease, maintenance, operator, rejoin, rollback, routing, status,
-    successor,
+    cut_off, early_failover, election, failsafe, lease, maintenance, operator, rejoin, rollback, routing,
+    status, successor,
 };
 use crate::rules::address::Verdict;
 use crate::rules::offer::Offer;
@@ -318,6 +318,17 @@ impl Node {
     /// now.
     pub fn candidacy(&self, backlog: u64) -> Option<Candidacy> {
         successor::candidacy(&self.state, backlog)
+    }
+
+    /// This member's answer to a leader in failsafe mode; `None` unless it has just written to the store.
+    pub fn store_access(&self, now: Time) -> Option<StoreAccess> {
+        cut_off::store_access(&self.state, now)
+    }
+
+    /// The leader whose failsafe request this standby has granted, until that grant expires.
+    pub fn failsafe_leader(&self, now: Time) -> Option<&Name> {
+        let record = self.state.store.lease_record().filter(|_| cut_off::is_granting(&self.state, now));
+        record.map(|record| &record.holder)
     }
 
     /// The members to ask for their [`Candidacy`] now, given this member's replay backlog. Empty in normal operation.

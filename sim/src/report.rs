@@ -175,6 +175,7 @@ pub const FLOORS: [(&str, u64); 31] = [
 pub fn below_floor(counts: &Counts, seeds: u64) -> Vec<String> {
     let missed = FLOORS
         .iter()
+        .chain(&[("cut_off", 20), ("storage_failed", 20)])
         .chain(&[(crate::run::CRASH_FAILOVER, 150), (crate::conformance::LABELS[0], 250_000)])
         .filter_map(|(label, per_thousand)| {
             let (reached, mean) =

@@ -96,13 +96,21 @@ pub(crate) fn if_hung(state: &mut State, out: &mut Output) -> bool {
     if hung {
         if health::is_unreachable(state) {
             out.report(Notice::AddressLost);
+        } else if state.host.storage_fails() {
+            out.report(Notice::StorageFailed);
         } else {
             out.emit(Event::PrimaryHangs { unproved: out.now.since(state.health.last_healthy()) });
         }
         if state.requests.is_down_for_restart() {
             restart::on_start_result(state, out, Some(&Failure::TimedOut));
         }
-        begin(state, out, DemotionReason::GivenUp);
+        if state.host.storage_fails() && state.role.is_primary() && state.local.is_writable() {
+            // Open sessions can still commit. A shutdown ends them before the WAL senders, even if its checkpoint fails.
+            state.role.begin_demotion(DemotionReason::GivenUp, false);
+            operation::preempt(state, out, Op::Stop);
+        } else {
+            begin(state, out, DemotionReason::GivenUp);
+        }
     }
     hung
 }

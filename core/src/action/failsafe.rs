@@ -25,7 +25,7 @@ pub(crate) fn extend_lease(state: &mut State, out: &mut Output) {
     let was_active = failsafe::is_active(state);
     // An agent that was suspended can see a grant after its kill deadline, when another member may already lead.
     let valid = lease::kill_deadline(state).is_some_and(|deadline| out.now < deadline);
-    let allowed = state.config().failsafe && valid && state.role.is_primary();
+    let allowed = state.config().failsafe && valid && failsafe::accepts_grants(state);
     let Some(since) = failsafe::covered_since(state, out.now).filter(|_| allowed) else { return };
     if state.lease.extend_by_grants(since, state.settings.config().lease_duration()) {
         if !was_active {

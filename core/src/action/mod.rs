@@ -5,6 +5,7 @@
 pub(crate) mod command;
 pub(crate) mod copied;
 pub(crate) mod crash;
+pub(crate) mod cut_off;
 pub(crate) mod demote;
 pub(crate) mod exit;
 pub(crate) mod failsafe;

@@ -24,7 +24,8 @@ pub(crate) fn on_probe(state: &mut State, now: Time, observation: Observation) {
 fn apply(state: &mut State, now: Time, mut observation: Observation) {
     observation.full |= super::space::is_unfit(state, now);
     // On a standby, `full` only makes the member ineligible.
-    observation.full |= state.host.address_verdict() == Verdict::Unreachable && !state.lease.is_held();
+    let is_faulty = state.host.address_verdict() == Verdict::Unreachable || state.host.storage_fails();
+    observation.full |= is_faulty && !state.lease.is_held();
     // WAL of an unknown epoch means a stale view or a manual promotion. Only a new read can tell which.
     let is_remote =
         |data: &Data| state.store.is_standby_cluster() && lineage::is_known(state.local.persistent(), data);
@@ -48,7 +49,7 @@ fn apply(state: &mut State, now: Time, mut observation: Observation) {
         Instance::Standby { .. } => state.lease.is_standby(),
         _ => false,
     };
-    if works && !health::is_unreachable(state) {
+    if works && !health::cannot_serve(state) {
         state.health.note_healthy(now, state.settings.config());
     }
     state.local.observe(observation);

@@ -104,7 +104,10 @@ pub(crate) fn on_answer(state: &mut State, out: &mut Output, inquiry: Inquiry, a
             answer == Answer::Granted,
         ),
         Question::Candidacy(member) => on_candidacy(state, out, member, asked, answer),
-        Question::ReplayBytes(_) | Question::Inventory(..) => {}
+        Question::ReplayBytes(_)
+        | Question::Inventory(..)
+        | Question::StoreAccess(_)
+        | Question::Release(..) => {}
     }
 }
 

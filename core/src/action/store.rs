@@ -7,7 +7,7 @@ use crate::protocol::instance::Instance;
 use crate::protocol::records::{Key, LeaseRecord, Member, Record};
 use crate::protocol::transaction::{Request, Response, Txn, TxnResult};
 use crate::protocol::view::View;
-use crate::query::{lease, rollback, startup, timing};
+use crate::query::{cut_off, lease, rollback, startup, timing};
 use crate::rules::standby_cluster;
 use crate::state::State;
 use crate::state::election::GivenGrant;
@@ -75,6 +75,9 @@ pub(crate) fn on_response(state: &mut State, now: Time, id: OpId, response: Resp
             // A member that has become a candidate again is about to publish a new seal.
             if !state.role.is_candidate() && request.put.iter().any(withdraws) {
                 state.local.note_seal_withdrawn();
+            }
+            if state.options().cut_off_timeout.is_some() {
+                state.cut_off.note_write(now, cut_off::lifetime(state));
             }
             apply_records(state, now, request.put, revision);
         }

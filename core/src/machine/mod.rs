@@ -7,7 +7,8 @@ pub(crate) use visit::visit;
 
 use crate::action::output::Output;
 use crate::action::{
-    self, command, crash, failsafe, fencing, observe, operation, overdue, peers, reconfigure, restart, store,
+    self, command, crash, cut_off, failsafe, fencing, observe, operation, overdue, peers, reconfigure,
+    restart, store,
 };
 use crate::protocol::input::Input;
 use crate::protocol::inquiry::Answer;
@@ -44,6 +45,8 @@ pub(crate) fn step(state: &mut State, now: Time, message: Message) -> Vec<Action
         Message::Conditions(conditions) => state.host.set_conditions(conditions),
         Message::Address(address, standbys) => state.host.observe_address(now, address, standbys),
         Message::Reverted(data_dir) => state.rollback.set_reverted(Some(data_dir)),
+        Message::StorageFails(fails) => state.host.set_storage_fails(fails),
+        Message::Release(release) => state.cut_off.set_release(Some(release)),
         Message::RunningMembers(names) => state.requests.set_running_members(names),
         Message::Input(input) => apply(state, &mut out, input),
         Message::Configure(config, options) => {
@@ -98,6 +101,7 @@ fn on_answer(state: &mut State, out: &mut Output, id: OpId, answer: Answer) {
     let Some((purpose, inquiry)) = state.inquiries.close(id) else { return };
     match purpose {
         Purpose::Crash => crash::on_answer(state, out, inquiry.question, answer),
+        Purpose::CutOff => cut_off::on_answer(state, out, inquiry, &answer),
         Purpose::EarlyFailover | Purpose::Failsafe | Purpose::Successor => {
             peers::on_answer(state, out, inquiry, answer)
         }
@@ -141,6 +145,7 @@ fn advance(state: &mut State, out: &mut Output) {
     restart::expire(state, out);
     store::refresh(state, out);
     store::publish_member(state, out);
+    cut_off::send_due(state, out);
     peers::send_due(state, out);
     rollback::seen(state).into_iter().for_each(|seen| state.rollback.see(seen));
 }
@@ -162,6 +167,7 @@ pub(crate) fn deadline(state: &State, now: Time) -> Option<(Time, Timer)> {
         timers.add(lease::expiry(state, record), Timer::Election);
     }
     overdue::timers(state, &mut timers);
+    cut_off::timers(state, &mut timers);
     peers::timers(state, &mut timers);
     steps::timers(state, &mut timers);
     timers.earliest()

@@ -1,6 +1,6 @@
 //! The questions that a node asks before a decision, and their answers.
 
-use super::peer::Candidacy;
+use super::peer::{Candidacy, Release, StoreAccess};
 use super::quorum::Quorum;
 use crate::types::{Epoch, Lsn, Name, Nonce, OpId, Position, Span, Time};
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -38,6 +38,10 @@ pub enum Question {
     /// Does `member` give a failsafe grant? The other fields are those of [`Command::Promise`](crate::Command::Promise).
     #[allow(missing_docs, reason = "the variant describes its fields")]
     Grant { member: Name, epoch: Epoch, nonce: Nonce, ttl: Span, end: Lsn },
+    /// Can this member write to the store?
+    StoreAccess(Name),
+    /// Has this member received the release, as a [`Message::Release`](crate::Message::Release)?
+    Release(Name, Release),
 }
 
 impl Question {
@@ -46,6 +50,8 @@ impl Question {
         match self {
             Question::ReplayBytes(_) | Question::Inventory(..) => None,
             Question::Candidacy(name)
+            | Question::StoreAccess(name)
+            | Question::Release(name, _)
             | Question::Liveness(name, _)
             | Question::Grant { member: name, .. } => Some(name),
         }
@@ -69,8 +75,10 @@ pub enum Answer {
     Registered(Option<Candidacy>),
     /// Whether the leader has responded within the timeout.
     Liveness(bool),
-    /// The member has given the failsafe grant.
+    /// The member has given the failsafe grant, or has received the release.
     Granted,
+    /// The member's [`Node::store_access`](crate::Node::store_access).
+    StoreAccess(StoreAccess),
 }
 
 /// What the primary and its standbys are known to have. `None` and a missing standby mean "unknown", never "nothing".

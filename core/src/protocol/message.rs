@@ -5,6 +5,7 @@ use super::effect::Effect;
 use super::input::Input;
 use super::inquiry::{Answer, Inquiry};
 use super::notice::Notice;
+use super::peer::Release;
 use crate::types::{Config, DataDirId, Name, OpId, Options, Span};
 use alloc::string::{String, ToString};
 use alloc::sync::Arc;
@@ -46,6 +47,11 @@ pub enum Message {
     /// PostgreSQL runs on an older copy of this data directory. The caller reports that before the result of every probe, and refuses
     /// to start such a copy itself. A primary is killed. A standby takes no part in elections, and is stopped when maintenance mode ends.
     Reverted(DataDirId),
+    /// Whether a volume of PostgreSQL is read-only or returns I/O errors. A primary then shows no sign of working, and a standby is
+    /// not promoted.
+    StorageFails(bool),
+    /// A leader that cannot reach the store asks this standby to release its lease.
+    Release(Release),
 }
 
 impl From<Input> for Message {

@@ -31,6 +31,10 @@ pub enum Notice {
     AddressLost,
     /// The primary is stopped, because it was started manually on an older copy of its data directory.
     RevertedPrimary,
+    /// The leader gives up its lease, because a volume is read-only or returns I/O errors.
+    StorageFailed,
+    /// The primary hands over `to` a standby, because it cannot reach the store while the standbys can.
+    CutOff { to: Name },
 }
 
 /// The reason why a failover cannot replace crash recovery.
@@ -70,6 +74,8 @@ impl Notice {
             Notice::AwaitsStandby { .. } => "awaits_standby",
             Notice::AddressLost => "address_lost",
             Notice::RevertedPrimary => "reverted_primary",
+            Notice::StorageFailed => "storage_failed",
+            Notice::CutOff { .. } => "cut_off",
         }
     }
 }
@@ -108,6 +114,15 @@ impl fmt::Display for Notice {
                 "PostgreSQL was started manually on an older copy of the data directory, such as a restored snapshot; \
                  stopping it, because it overwrites WAL that the standbys and the archive have. After `primacy resume`, a \
                  standby takes over; see \"Data directory is an older copy\" in docs/operations/runbook.md",
+            ),
+            Notice::StorageFailed => f.write_str(
+                "a volume of PostgreSQL is read-only or returns I/O errors; stopping PostgreSQL and releasing the leader \
+                 lease for a failover",
+            ),
+            Notice::CutOff { to } => write!(
+                f,
+                "this member cannot reach the store, but the standbys can; switching over to {to}. This member rejoins when \
+                 its access to the store is restored"
             ),
             Notice::LeftSync => f.write_str("handed the synchronous role over for the restart"),
             Notice::SlotRestart { postponed: false } => {

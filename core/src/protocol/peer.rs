@@ -1,6 +1,7 @@
 //! Requests that members send directly to each other, and their results.
 
-use crate::types::{Epoch, Lsn, Name, Nonce, Span, Time};
+use super::records::Released;
+use crate::types::{Epoch, Lsn, Name, Nonce, Revision, Span, Time};
 use alloc::vec::Vec;
 
 /// A leader to probe directly because its heartbeats are missing.
@@ -69,6 +70,36 @@ impl Candidacy {
     pub fn new(end: Lsn) -> Candidacy {
         Candidacy { end, backlog: 0, loss_accepted: false }
     }
+}
+
+/// The status of a running standby that can write to the store while the leader cannot.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+#[non_exhaustive]
+pub struct StoreAccess {
+    /// For how long its test writes have succeeded since the last heartbeat.
+    pub duration: Span,
+    /// It can take part in an election.
+    pub votes: bool,
+    /// It can be promoted.
+    pub may_lead: bool,
+    /// The store has a request for a switchover to this member, or to any.
+    pub is_requested: bool,
+}
+
+/// The release of a lease, which a standby writes for a leader that cannot reach the store. That leader's PostgreSQL has stopped.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+#[non_exhaustive]
+pub struct Release {
+    /// The leader's epoch.
+    pub epoch: Epoch,
+    /// The nonce of that epoch.
+    pub nonce: Nonce,
+    /// The revision of the lease record. It changes if the leader resumes the epoch.
+    pub revision: Revision,
+    /// The value to write.
+    pub released: Released,
 }
 
 /// How long a leader relies on a successor's answer, counted from the query.

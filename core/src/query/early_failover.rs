@@ -116,7 +116,7 @@ pub(crate) fn grant_timing(state: &State) -> Option<(Time, Span)> {
 /// The failsafe request to send while heartbeats are unconfirmed. It goes to all members, not only the needed ones, because
 /// a member that knows the leader to be alive also refuses a manual failover.
 pub(crate) fn failsafe_request(state: &State, now: Time) -> Option<FailsafeRequest> {
-    let lease = state.lease.get().filter(|_| state.role.is_primary())?;
+    let lease = state.lease.get().filter(|_| failsafe::accepts_grants(state))?;
     let (overdue, interval) = grant_timing(state)?;
     if !failsafe::is_active(state) && now < overdue {
         return None;

@@ -8,8 +8,10 @@
 //! Grants are not persisted. A restarted agent behaves as if it had just given one.
 
 use super::{lease, replication};
+use crate::protocol::operation::Op;
 use crate::protocol::quorum::Quorum;
 use crate::state::State;
+use crate::state::cut_off::Stage;
 use crate::types::{DataDirId, Epoch, NEVER, Name, Nonce, Span, Time};
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
@@ -21,6 +23,13 @@ const HEARTBEAT_OVERDUE: Span = Span::secs(2);
 pub(crate) fn is_active(state: &State) -> bool {
     let granted_since = state.lease.get().and_then(|lease| lease.granted_since());
     granted_since.is_some() && lease::confirmed_at(state) == granted_since
+}
+
+/// Whether grants may extend the lease. The shutdown of a leader that is [cut off](super::cut_off) can take longer than one TTL.
+pub(crate) fn accepts_grants(state: &State) -> bool {
+    let shuts_down =
+        state.cut_off.stage() == Stage::Shutdown && state.operations.running() == Some(&Op::Stop);
+    state.role.is_primary() || shuts_down
 }
 
 /// The members whose unexpired grants keep this leader in failsafe mode.

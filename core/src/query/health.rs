@@ -13,7 +13,7 @@ pub(crate) fn hang_deadline(state: &State) -> Option<Time> {
     let config = state.config();
     let may_run = match state.instance() {
         Instance::Primary { .. } | Instance::Unknown => true,
-        Instance::Standby { .. } => is_unreachable(state),
+        Instance::Standby { .. } => cannot_serve(state),
         _ => false,
     };
     let timeout = match state.operations.running() {
@@ -25,7 +25,12 @@ pub(crate) fn hang_deadline(state: &State) -> Option<Time> {
     (config.health_age > Span::ZERO).then(|| state.health.last_healthy() + timeout)
 }
 
-/// Whether this leader has lost its address. Its server then shows no sign of working, even if it answers the agent.
+/// Whether this leader's server shows no sign of working, even if it answers the agent.
+pub(crate) fn cannot_serve(state: &State) -> bool {
+    is_unreachable(state) || (state.lease.is_held() && state.host.storage_fails())
+}
+
+/// Whether this leader has lost its address.
 pub(crate) fn is_unreachable(state: &State) -> bool {
     state.lease.is_held() && state.host.address_verdict() == Verdict::HandOver
 }

@@ -127,7 +127,7 @@ fn refused_switchover(state: &State) -> Option<Record> {
 }
 
 /// The record that releases the lease, once no PostgreSQL process is left.
-fn release(state: &State, reason: &DemotionReason) -> Option<LeaseRecord> {
+pub(crate) fn release(state: &State, reason: &DemotionReason) -> Option<LeaseRecord> {
     let record = state.store.lease_record().filter(|record| record.released.is_none())?;
     let end = match (state.instance(), state.operations.running()) {
         (Instance::Stopped { data, clean, .. }, None) => clean.then_some(data.position.lsn),

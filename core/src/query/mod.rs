@@ -3,6 +3,7 @@
 //! Every function is pure: it takes the node's [`State`](crate::state::State) by shared reference, and sometimes the time.
 
 pub(crate) mod crash;
+pub(crate) mod cut_off;
 pub(crate) mod early_failover;
 pub(crate) mod election;
 pub(crate) mod failsafe;

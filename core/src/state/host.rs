@@ -13,6 +13,8 @@ pub(crate) struct Host {
     /// Set while the address at which PostgreSQL is reached is missing.
     #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "Option::is_none"))]
     missing_address: Option<MissingAddress>,
+    #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "core::ops::Not::not"))]
+    storage_fails: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -30,6 +32,14 @@ impl Host {
 
     pub fn set_conditions(&mut self, conditions: Conditions) {
         self.conditions = conditions;
+    }
+
+    pub fn storage_fails(&self) -> bool {
+        self.storage_fails
+    }
+
+    pub fn set_storage_fails(&mut self, fails: bool) {
+        self.storage_fails = fails;
     }
 
     pub fn observe_address(&mut self, now: Time, address: LocalAddress, standbys: Standbys) {

@@ -11,6 +11,7 @@ use alloc::vec::Vec;
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub(crate) enum Purpose {
     Crash,
+    CutOff,
     EarlyFailover,
     Failsafe,
     Successor,
@@ -61,7 +62,11 @@ impl Inquiries {
             match &mut inquiry.question {
                 Question::Inventory(quorum, _) => quorum.members.values_mut().for_each(|id| visitor.copy(id)),
                 Question::Grant { nonce, .. } => visitor.nonce(nonce),
-                Question::ReplayBytes(_) | Question::Liveness(..) | Question::Candidacy(_) => {}
+                Question::ReplayBytes(_)
+                | Question::Liveness(..)
+                | Question::Candidacy(_)
+                | Question::StoreAccess(_) => {}
+                Question::Release(_, release) => visitor.nonce(&mut release.nonce),
             }
         }
     }

@@ -5,6 +5,7 @@
 
 mod backoff;
 pub(crate) mod crash;
+pub(crate) mod cut_off;
 pub(crate) mod election;
 pub(crate) mod fencing;
 pub(crate) mod health;
@@ -68,6 +69,8 @@ pub(crate) struct State {
     pub host: host::Host,
     #[cfg_attr(feature = "serde", serde(default))]
     pub rollback: rollback::Rollback,
+    #[cfg_attr(feature = "serde", serde(default))]
+    pub cut_off: cut_off::CutOff,
 }
 
 impl State {
@@ -91,6 +94,7 @@ impl State {
             crash: crash::CrashState::default(),
             host: host::Host::default(),
             rollback: rollback::Rollback::default(),
+            cut_off: cut_off::CutOff::default(),
         }
     }
 

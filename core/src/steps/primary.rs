@@ -2,7 +2,7 @@
 
 use super::claiming;
 use crate::action::output::Output;
-use crate::action::{crash, demote, exit, fencing, operation, restart, switchover};
+use crate::action::{crash, cut_off, demote, exit, fencing, operation, restart, switchover};
 use crate::protocol::event::Event;
 use crate::protocol::instance::Instance;
 use crate::protocol::operation::Op;
@@ -146,6 +146,7 @@ fn serve(state: &mut State, out: &mut Output) {
     {
         operation::start(state, out, Op::Settle);
     }
+    cut_off::hand_over_if_due(state, out);
 }
 
 /// The watch can report the activation before its response arrives. Clients are admitted only after that response, and must not

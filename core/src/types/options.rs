@@ -65,6 +65,11 @@ pub struct Options {
     #[cfg_attr(feature = "serde", serde(skip_serializing_if = "Option::is_none"))]
     pub last_seen: Option<LastSeen>,
 
+    /// A primary in failsafe mode hands over once its standbys have been able to write to the store for this long. The caller must
+    /// answer [inquiries](crate::inquiry).
+    #[cfg_attr(feature = "serde", serde(skip_serializing_if = "Option::is_none"))]
+    pub cut_off_timeout: Option<Span>,
+
     /// For a model in which time advances in steps of this length. It replaces the fixed delays, pauses and timeouts of leader probes
     /// and failsafe requests, as the model replaces the durations in [`Config`](super::Config).
     #[cfg_attr(feature = "serde", serde(skip_serializing_if = "Option::is_none"))]

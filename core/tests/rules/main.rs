@@ -10,6 +10,7 @@ mod host;
 
 mod agent_restart;
 mod bootstrap;
+mod cannot_serve;
 mod claims;
 mod crash;
 mod data_dir;

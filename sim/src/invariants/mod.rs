@@ -41,6 +41,7 @@
 //! | I49 | `policies` | No writer stays on a former primary, and a reader is disconnected at most once. |
 //! | I50 | `run` | After a restore of the store within one epoch, no commit is discarded without consent. |
 //! | I51 | `run` | A reverted data directory neither leads nor is electable, and rewritten WAL never passes for the original. |
+//! | I52 | `run` | A primary that alone is cut off from the store, or whose storage fails, hands over without loss. |
 
 pub(crate) mod adjusted_lease;
 pub(crate) mod crash_failover;

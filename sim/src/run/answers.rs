@@ -8,7 +8,7 @@ use crate::rng::Rng;
 use crate::world::event::{Event, HostId, Site};
 use primacy_core::inquiry::{Answer, Inquiry, Question};
 use primacy_core::instance::Instance;
-use primacy_core::{Message, Node};
+use primacy_core::{Message, Node, Span};
 
 /// The label under which failovers in place of crash recovery are counted.
 pub(crate) const CRASH_FAILOVER: &str = "crash_failover";
@@ -29,6 +29,8 @@ impl Run {
             messages: Vec::new(),
             address_loss: None,
             rollback: Default::default(),
+            cut_off_timeout: Span::secs(if seed.is_multiple_of(3) { 25 } else { 1 }),
+            handover: Default::default(),
         };
         Run { inquiries: Some(inquiries), ..self }
     }
@@ -36,12 +38,13 @@ impl Run {
     /// Starts the inquiries that the last step has opened, and checks its decision about a crash.
     pub(super) fn serve_inquiries(&mut self) {
         let Some(mut inquiries) = self.inquiries.take() else { return };
-        self.check_crash(&inquiries);
+        self.check_notices(&inquiries);
         self.add_crash(&mut inquiries);
         self.add_slow_period(&mut inquiries);
         for (host, asker) in (0..).zip(&mut inquiries.hosts) {
             self.world.set_options(host, |options| {
                 options.crash_failover = true;
+                options.cut_off_timeout = Some(inquiries.cut_off_timeout);
                 options.asks_peers = true;
                 options.awaits_late_answers = true;
                 if !std::mem::replace(&mut options.detects_restore, true) {
@@ -69,8 +72,19 @@ impl Run {
         if answer == Answer::Liveness(true) && is_erratic && rng.permille(400) {
             answer = Answer::Liveness(false);
         }
-        let is_routine = matches!(inquiry.question, Question::Grant { .. } | Question::Liveness(..));
-        if !is_routine && machine.node().is_some_and(has_crashed) {
+        if let (Question::Release(to, release), Answer::Granted) = (&inquiry.question, &answer)
+            && let Some(to) = self.world.setup.host(to)
+        {
+            let is_late = !self.schedule.calm && rng.permille(300);
+            let at = self.world.now + if is_late { rng.between(0, 10_000_000) } else { takes / 2 };
+            asker.releases.push((at, to, release.clone()));
+            self.schedule.at(at, Event::Contact(host, true));
+        }
+        let examines = matches!(
+            inquiry.question,
+            Question::ReplayBytes(_) | Question::Inventory(..) | Question::Candidacy(_)
+        );
+        if examines && machine.node().is_some_and(has_crashed) {
             asker.crash.complete(&self.world, host, rng, &inquiry.question, &mut answer);
             asker.examined_at = self.world.now;
             if !self.schedule.calm && rng.permille(50) {
@@ -140,6 +154,14 @@ impl Run {
     pub(super) fn deliver_answers(&mut self, host: HostId) {
         let now = self.world.now;
         while let Some(inquiries) = &mut self.inquiries {
+            let releases = &mut inquiries.hosts[usize::from(host)].releases;
+            if let Some(next) = releases.iter().position(|(at, ..)| *at <= now) {
+                let (_, to, release) = releases.remove(next);
+                if self.world.hosts[usize::from(to)].listens() {
+                    self.send_message(to, Message::Release(release));
+                }
+                continue;
+            }
             let machine = &self.world.hosts[usize::from(host)];
             let answers = &mut inquiries.hosts[usize::from(host)].answers;
             let is_open = |id| machine.node().is_some_and(|node| node.inquiries().any(|open| open.id == id));
@@ -189,8 +211,9 @@ impl Run {
         }
     }
 
-    fn check_crash(&mut self, inquiries: &Inquiries) {
-        let is_decision = |label: &&str| [CRASH_FAILOVER, CRASH_RECOVERY].contains(label);
+    fn check_notices(&mut self, inquiries: &Inquiries) {
+        let is_decision =
+            |label: &&str| [CRASH_FAILOVER, CRASH_RECOVERY, "cut_off", "storage_failed"].contains(label);
         let Some(decision) = self.output.effects.iter().copied().find(is_decision) else { return };
         // A step of a node that the world owns ends with the update of that node's timer.
         let Some(host) = self.output.possible.iter().find_map(|event| match event {

@@ -6,10 +6,10 @@ use crate::invariants::crash_failover::Crash;
 use crate::invariants::full_standby::Space;
 use crate::rng::Rng;
 use crate::world::event::{Fault, HostId};
-use primacy_core::inquiry::Answer;
+use primacy_core::inquiry::{Answer, Release};
 use primacy_core::policy::address::LocalAddress;
 use primacy_core::rebuild::LastSeen;
-use primacy_core::{Incarnation, Message, OpId};
+use primacy_core::{Epoch, Incarnation, Message, OpId, Span};
 use std::collections::VecDeque;
 
 #[derive(Clone)]
@@ -26,6 +26,20 @@ pub(super) struct Inquiries {
     pub address_loss: Option<AddressLoss>,
     /// The remaining steps of the rollback phase, each with the time until the next one in microseconds.
     pub rollback: VecDeque<(RollbackStep, u64)>,
+    /// The agents' [`cut_off_timeout`](primacy_core::Options::cut_off_timeout). A short one lets handovers coincide with other faults.
+    pub cut_off_timeout: Span,
+    /// The remaining steps of the handover phase, each with the time until the next one in microseconds.
+    pub handover: VecDeque<(HandoverStep, u64)>,
+}
+
+/// A step of the handover phase.
+#[derive(Clone)]
+pub(super) enum HandoverStep {
+    Fault(Fault),
+    /// The agent's test writes begin to fail, or succeed again.
+    StorageFails(HostId, bool),
+    /// The cluster must have a primary with all commits of this epoch. The flag says whether the epoch must have ended.
+    Require(Epoch, Option<bool>),
 }
 
 /// A step of the rollback phase.
@@ -49,6 +63,8 @@ pub(super) struct Asker {
     pub last: Option<(Incarnation, OpId)>,
     /// The answers on their way, each with its arrival time and the agent that has asked.
     pub answers: Vec<(u64, Incarnation, OpId, Answer)>,
+    /// The releases that this host has sent, each with its arrival time and its receiver.
+    pub releases: Vec<(u64, HostId, Release)>,
     /// The replay backlog that was last reported, and the agent that has received it.
     pub backlog: Option<(Incarnation, u64)>,
     /// The state of the store that the agent has saved in the data directory.

@@ -10,6 +10,7 @@ mod biased_fault;
 mod cascade;
 mod excuses;
 mod external;
+mod handover_phase;
 mod inquiries;
 mod labels;
 mod left_out;

@@ -181,6 +181,10 @@ impl Run {
             }
             Phase::Rollback => match self.advance_rollback() {
                 Some(length_us) => self.enter(Phase::Rollback, length_us),
+                None => self.enter(Phase::Handover, SETTLE_US),
+            },
+            Phase::Handover => match self.advance_handover() {
+                Some(length_us) => self.enter(Phase::Handover, length_us),
                 None => self.phase = Phase::Over,
             },
             Phase::Over => {}

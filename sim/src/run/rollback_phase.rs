@@ -1,4 +1,4 @@
-//! The last phase of a run, in which an operator restores the store within one epoch, or reverts a data directory in maintenance mode.
+//! The phase of a run in which an operator restores the store within one epoch, or reverts a data directory in maintenance mode.
 //!
 //! I50: no acknowledged commit disappears before the operator has accepted that, in whichever order the members return.
 

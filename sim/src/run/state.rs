@@ -104,6 +104,8 @@ pub(super) enum Phase {
     Address,
     /// The store is restored, or a data directory is reverted.
     Rollback,
+    /// The leader is cut off from the store, or its storage fails.
+    Handover,
     /// The run has ended.
     Over,
 }

@@ -71,6 +71,13 @@ impl World {
             (Question::Candidacy(_), Some(peer)) => self
                 .live_standby(peer, host)
                 .map_or(Answer::Unknown, |node| Answer::Candidacy(node.candidacy(self.backlog(peer)))),
+            (Question::StoreAccess(_), Some(peer)) => self
+                .live_standby(peer, host)
+                .and_then(|node| node.store_access(self.local(peer)))
+                .map_or(Answer::Unknown, Answer::StoreAccess),
+            (Question::Release(..), Some(peer)) => {
+                self.live_standby(peer, host).map_or(Answer::Unknown, |_| Answer::Granted)
+            }
             (Question::Liveness(..), Some(peer)) => Answer::Liveness(self.answers_probe(peer, host)),
             _ if self.hosts[usize::from(host)].postgres.stuck => Answer::Unknown,
             (Question::ReplayBytes(_), _) => Answer::ReplayBytes(BACKLOG_MARGIN),
