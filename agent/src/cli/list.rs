@@ -67,6 +67,11 @@ async fn render(args: &ListArgs, order: Order) -> Result<String, Failure> {
                 true => format!(
                     "\n {STORE} is unreachable: each row is the member's own answer, and members may be missing"
                 ),
+                false if survey::is_leader_cut_off(&snapshot.contents) => {
+                    format!(
+                        "\n The leader cannot reach {STORE} and runs in failsafe mode; its row is its own answer"
+                    )
+                }
                 false => String::new(),
             };
             let split = split_footer(&settings, Some(&snapshot));

@@ -7,7 +7,7 @@ use crate::config::{Endpoint, Rest, Settings};
 use crate::http;
 use crate::peer::contact::Contacts;
 use crate::store::addresses::{self, Addresses};
-use crate::store::directory::Member;
+use crate::store::directory::{Contents, Member};
 use crate::store::snapshot::Snapshot;
 use futures_util::future::join_all;
 use http_body_util::BodyExt as _;
@@ -21,6 +21,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 const AGENT_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The longest that a lost leader delays a command.
+const LEADER_TIMEOUT: Duration = Duration::from_secs(1);
 
 /// The state of a member whose agent did not answer.
 pub const NO_ANSWER: &str = "no answer";
@@ -43,7 +46,8 @@ struct Cache {
 /// at the cached endpoints.
 pub async fn read(settings: &Settings, given: &[Endpoint]) -> Result<Survey, Failure> {
     let why = match read_cluster(settings).await {
-        Ok(snapshot) => {
+        Ok(mut snapshot) => {
+            add_cut_off_leader(settings, &mut snapshot).await;
             remember(settings, &snapshot);
             return Ok(Survey { snapshot, from_agents: false });
         }
@@ -63,6 +67,30 @@ pub async fn read(settings: &Settings, given: &[Endpoint]) -> Result<Survey, Fai
     }
     notify(&format!("primacy: {why}; asking the agents instead"));
     Ok(Survey { snapshot, from_agents: true })
+}
+
+/// Adds a leader whose keys have expired, if it answers as the leader at its saved address. Failsafe mode keeps such a leader.
+pub(super) async fn add_cut_off_leader(settings: &Settings, stored: &mut Snapshot) {
+    let Some(lease) = stored.view.reign.as_ref().filter(|lease| lease.released.is_none()) else { return };
+    let name = lease.holder.to_string();
+    if stored.contents.leader.is_some() && stored.contents.members.contains_key(&name) {
+        return;
+    }
+    let Some(Some(urls)) = addresses::in_store(&stored.contents, &stored.view).remove(&name) else { return };
+    let member = Member { conn_url: urls.conn_url, api_url: urls.api_url, ..Member::default() };
+    let Some(endpoint) = member.api_endpoint() else { return };
+    let answer = tokio::time::timeout(LEADER_TIMEOUT, get(&settings.rest, &endpoint, "/leader")).await;
+    let found = snapshot(&settings.scope, vec![(name, member, answer.ok().flatten())]);
+    if found.contents.leader.is_some() {
+        (stored.contents.leader, stored.wal_end) = (found.contents.leader, found.wal_end);
+        stored.contents.members.extend(found.contents.members);
+    }
+}
+
+/// Whether the leader has answered that it runs in failsafe mode.
+pub(super) fn is_leader_cut_off(contents: &Contents) -> bool {
+    let leader = contents.leader_name().and_then(|name| contents.members.get(name));
+    leader.is_some_and(|it| it.more.get("failsafe_mode_is_active").is_some_and(|active| *active == true))
 }
 
 /// Contacts the agent and PostgreSQL of every member that `snapshot` or this host knows, apart from `except`, and prints

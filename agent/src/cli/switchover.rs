@@ -3,9 +3,11 @@
 use super::args::SwitchoverArgs;
 use super::cluster::{read_cluster, settings, store_client};
 use super::failure::{Code, Failure};
+use super::survey;
 use super::terminal::{confirm, notify, print_line, printable};
 use crate::config::{Endpoint, Rest, Settings};
 use crate::control::unreplicated;
+use crate::doctor::collect::software::switchover_warnings;
 use crate::http::{self, Answer, Outcome};
 use crate::store::directory::Contents;
 use crate::store::switchover;
@@ -20,7 +22,10 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 pub async fn run(args: &SwitchoverArgs) -> Result<(), Failure> {
     let settings = settings(&args.cluster)?;
     let contents = match read_cluster(&settings).await {
-        Ok(snapshot) => snapshot.contents,
+        Ok(mut snapshot) => {
+            survey::add_cut_off_leader(&settings, &mut snapshot).await;
+            snapshot.contents
+        }
         Err(failure) if args.leader.is_none() || settings.client_only => return Err(failure),
         // The store is unreachable from here, but `--leader` was given. Send the request to the member of the
         // configuration file, whose agent may still reach the store.
@@ -34,7 +39,13 @@ pub async fn run(args: &SwitchoverArgs) -> Result<(), Failure> {
     })?;
     let to = args.candidate.as_deref().unwrap_or("the best standby");
     let when = args.scheduled.map(|at| format!(" at {at}")).unwrap_or_default();
-    warn_of_losses(&contents, &settings.rest, &leader, args.candidate.as_deref()).await;
+    let ((), warnings) = tokio::join!(
+        warn_of_losses(&contents, &settings.rest, &leader, args.candidate.as_deref()),
+        switchover_warnings(&contents, &settings.rest, &leader, args.candidate.as_deref())
+    );
+    for warning in warnings {
+        notify(&printable(&format!("warning: {warning}")));
+    }
     confirm(args.force, &format!("Switch the primary from {leader} to {to}{when}?"))?;
     let at = args.scheduled.map(|at| at.to_string());
     let body = json!({"leader": leader, "candidate": args.candidate, "scheduled_at": at}).to_string();
@@ -86,10 +97,11 @@ pub async fn flush(settings: &Settings) -> Result<(), Failure> {
     print_line(&format!("cancelled {scheduled}"))
 }
 
-/// The members' REST endpoints. The leader comes first, because it can act without waiting for the store's watch.
+/// The members' REST endpoints. The leader comes first, because it can act without waiting for the store's watch. It comes last if
+/// it cannot write the request to the store.
 fn members(contents: &Contents, leader: &str) -> Vec<Endpoint> {
     let mut members: Vec<_> = contents.members.iter().collect();
-    members.sort_by_key(|(name, _)| *name != leader);
+    members.sort_by_key(|(name, _)| (*name == leader) == survey::is_leader_cut_off(contents));
     members.iter().filter_map(|(_, member)| member.api_endpoint()).collect()
 }
 

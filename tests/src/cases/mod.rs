@@ -15,6 +15,7 @@ mod failover_settings;
 pub mod fence;
 mod formats;
 mod guard;
+mod handover;
 pub mod harness;
 mod health;
 mod keys;
@@ -26,6 +27,7 @@ mod managed_etcd_members;
 mod member_name;
 mod migrate;
 mod monitoring;
+mod names;
 pub(crate) mod pgbouncer;
 mod procedures;
 mod proxy;
@@ -74,6 +76,7 @@ pub const AREAS: &[(&str, &[Case])] = &[
     ("managed-etcd-hosts", managed_etcd_hosts::CASES),
     ("managed-etcd-members", managed_etcd_members::CASES),
     ("guard", guard::CASES),
+    ("handover", handover::CASES),
     ("rejoin", rejoin::CASES),
     ("topology", topology::CASES),
     ("slots", slots::CASES),
@@ -83,6 +86,7 @@ pub const AREAS: &[(&str, &[Case])] = &[
     ("standby-cluster", standby_cluster::CASES),
     ("standby-queries", standby_queries::CASES),
     ("storage", storage::CASES),
+    ("names", names::CASES),
     ("stores", stores::CASES),
     ("setup", setup::CASES),
     ("sql", sql::CASES),

@@ -129,6 +129,8 @@ impl Settings {
         options.asks_peers = true;
         options.awaits_late_answers = true;
         options.detects_restore = true;
+        // The leader's keys expire after `ttl`, and only then are routes empty.
+        options.cut_off_timeout = Some(self.core.ttl + primacy_core::Span::secs(20));
         options.crash_failover = self.crash_failover;
         options.retry_timeout = self.retry_timeout;
         options.bootstrap_from_backup = self.methods.bootstrap.is_some();

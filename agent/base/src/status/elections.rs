@@ -52,8 +52,8 @@ struct Seen {
 impl Elections {
     /// Remembers the reason that `notice` gives for the end of this member's lease, if any.
     pub fn observe_notice(&self, notice: &Notice, status: &StatusHandle) {
-        if *notice == Notice::AddressLost {
-            self.0.borrow_mut().ending = status.node().map(|node| (node.view().epoch(), "address_lost"));
+        if matches!(notice, Notice::AddressLost | Notice::StorageFailed | Notice::CutOff { .. }) {
+            self.0.borrow_mut().ending = status.node().map(|node| (node.view().epoch(), notice.name()));
         }
     }
 
@@ -151,7 +151,7 @@ pub fn in_standby_cluster(notes: &Notes) -> impl Iterator<Item = Epoch> {
 }
 
 /// Why the leader of `epoch` gave up its lease: `requested`, `disk_full`, `postgres_hung`, `postgres_failed`,
-/// `address_lost` or `lease_not_renewed`.
+/// `address_lost`, `storage_failed`, `cut_off` or `lease_not_renewed`.
 pub fn end_reason(notes: &Notes, epoch: Epoch) -> Option<&str> {
     notes.get(&end_key(epoch))?["reason"].as_str()
 }

@@ -3,17 +3,17 @@
 use super::request::RequiredBody;
 use super::response::{ApiResponse, ApiResult};
 use super::state::Api;
-use crate::peer::failsafe::Request;
+use crate::peer::failsafe::Body;
 use axum::extract::State;
 use axum::http::StatusCode;
-use primacy_core::Name;
 use primacy_core::effect::Reply;
 use primacy_core::policy::standby_cluster::is_standby_cluster;
 use primacy_core::store::View;
+use primacy_core::{Message, Name};
 use primacy_postgres::format;
 use serde_json::Value;
 
-pub(super) fn parse(body: &[u8]) -> Result<Request, ApiResponse> {
+pub(super) fn parse(body: &[u8]) -> Result<Body, ApiResponse> {
     format::check(body).map_err(|newer| ApiResponse::bad_request(newer.to_string()))?;
     format::decode(body).map_err(|_| {
         let expected =
@@ -42,12 +42,16 @@ fn is_listed(view: &View, name: &Name) -> bool {
 }
 
 /// Handles the request of a leader that cannot reach etcd for a failsafe grant: this member's promise not to
-/// become a candidate for one `ttl`.
+/// become a candidate for one `ttl`. After its shutdown, the leader can ask for the release of its lease instead.
 pub(super) async fn post(State(api): State<Api>, RequiredBody(body): RequiredBody) -> ApiResult {
-    let (request, settings) = (parse(&body)?, api.settings.get());
+    let (Body { request, release, .. }, settings) = (parse(&body)?, api.settings.get());
     if (&request.scope, &request.member) != (&settings.scope, &settings.name) {
         let text = format!("wrong recipient: this is member {} of cluster {}", settings.name, settings.scope);
         return Err(ApiResponse::text(StatusCode::CONFLICT, text));
+    }
+    if let Some(release) = release {
+        api.status.tell(Message::Release(release));
+        return Ok(ApiResponse::text(StatusCode::OK, request.accepted()));
     }
     match api.status.command(request.command()).await.ok_or_else(ApiResponse::exiting)? {
         Reply::Promises(true) => Ok(ApiResponse::text(StatusCode::OK, request.accepted())),

@@ -4,7 +4,7 @@ use super::request::{Fields, OptionalBody, RequiredBody, parse_schedule};
 use super::response::{ApiResponse, ApiResult};
 use super::state::Api;
 use crate::config::STORE;
-use crate::control::switchover::{Requested, execute};
+use crate::control::switchover::{Requested, current_leader, execute};
 use crate::http::{Answer, Outcome};
 use crate::store::directory::Directory;
 use crate::store::switchover;
@@ -41,7 +41,7 @@ pub(super) async fn post(State(api): State<Api>, RequiredBody(body): RequiredBod
 /// Schedules the switchover, or runs it and responds with its outcome.
 pub(super) async fn run(api: &Api, body: &[u8]) -> ApiResult {
     let request = parse(body)?;
-    check_members(&request, &api.directory)?;
+    check_members(&request, current_leader(&api.status, &api.directory).as_deref(), &api.directory)?;
     if let Some(text) =
         request.rejection_while_paused().filter(|_| api.status.node_is(primacy_core::Node::is_paused))
     {
@@ -107,9 +107,13 @@ pub(super) fn parse(body: &[u8]) -> Result<SwitchoverRequest, ApiResponse> {
 }
 
 /// Rejects a request that the cached member keys already show to be impossible. The messages are Patroni's.
-fn check_members(request: &SwitchoverRequest, directory: &Directory) -> Result<(), ApiResponse> {
+fn check_members(
+    request: &SwitchoverRequest,
+    leader: Option<&str>,
+    directory: &Directory,
+) -> Result<(), ApiResponse> {
     let contents = directory.get();
-    let text = if contents.leader.as_ref().map(|(name, _)| name) != Some(&request.leader) {
+    let text = if leader != Some(&request.leader) {
         "leader name does not match"
     } else if request.candidate.as_ref().is_some_and(|name| !contents.members.contains_key(name)) {
         "candidate does not exists"

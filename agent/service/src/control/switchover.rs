@@ -40,6 +40,12 @@ impl Requested {
     }
 }
 
+/// The leader's name. Its key has expired if it is cut off from the store and runs in failsafe mode.
+pub(crate) fn current_leader(status: &StatusHandle, directory: &Directory) -> Option<String> {
+    let keyed = directory.get().leader_name().map(str::to_owned);
+    keyed.or_else(|| status.node()?.failsafe_leader(now()).map(Name::to_string))
+}
+
 /// Runs a switchover now. `leader` is the leader that the request names, if any.
 pub async fn execute(
     settings: &Settings,
@@ -49,14 +55,14 @@ pub async fn execute(
     candidate: Option<&str>,
     requested: Requested,
 ) -> Answer {
-    let before = directory.get().leader.clone().map(|(name, _)| name);
+    let before = current_leader(status, directory);
     if before.as_ref().is_some_and(|leader| lacks_space(directory, leader, candidate)) {
         return requested.impossible("the new primary's volume would be full; see `primacy list`");
     }
     if let Err(reason) = pooled_clients::check(settings, status, directory, candidate).await {
         return requested.impossible(&reason);
     }
-    if directory.get().leader.clone().map(|(name, _)| name) != before {
+    if current_leader(status, directory) != before {
         return Answer::new(StatusCode::PRECONDITION_FAILED, "leader name does not match");
     }
     match status.command(Command::Switchover { to: candidate.map(Name::from) }).await {

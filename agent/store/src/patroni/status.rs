@@ -190,6 +190,7 @@ fn extensions(snapshot: &Overview, settings: &Settings, is_idle: bool) -> Value 
     json!({
         "version": env!("CARGO_PKG_VERSION"),
         "candidacy": candidacy::encode(snapshot),
+        "store_access": snapshot.node.as_deref().and_then(|node| node.store_access(crate::host::clock::now())),
         "restartable": snapshot.pending_restart().is_some() && is_idle,
         "config_revision": snapshot.pending.as_ref().map_or(0, |pending| pending.revision),
         "losses_unknown": may_be_primary && !(knows_slots && snapshot.unreplicated.is_some()),

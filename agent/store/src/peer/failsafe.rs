@@ -8,6 +8,7 @@ use crate::config::Endpoint;
 use crate::host::clock::duration;
 use futures_util::stream::{FuturesUnordered, StreamExt as _};
 use hyper::Method;
+use primacy_core::inquiry::Release;
 use primacy_core::policy::retry::FAILSAFE_OFFSETS;
 use primacy_core::{Command, Epoch, Lsn, Name, Nonce, Span};
 use primacy_postgres::format;
@@ -44,11 +45,23 @@ impl Request {
     }
 }
 
+/// A [`Request`] with the optional fields of `POST /failsafe`.
+#[derive(Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Body {
+    /// The fields that all releases know.
+    #[serde(flatten)]
+    pub request: Request,
+    /// The leader has stopped PostgreSQL, and asks the receiver to release its lease. The grant's duration is then zero.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub release: Option<Release>,
+}
+
 /// Asks for a grant. The error says why the member has given none within `limit`.
 pub(super) async fn ask(
     client: &PeerClient,
     endpoint: &Endpoint,
-    request: &Request,
+    request: &Body,
     limit: Span,
 ) -> Result<(), String> {
     let result = timeout(duration(limit), send(client, endpoint, request)).await;
@@ -58,7 +71,7 @@ pub(super) async fn ask(
 }
 
 /// Sends the request to every address of `endpoint`. Succeeds as soon as one attempt does.
-async fn send(client: &PeerClient, endpoint: &Endpoint, request: &Request) -> Result<(), String> {
+async fn send(client: &PeerClient, endpoint: &Endpoint, request: &Body) -> Result<(), String> {
     let addresses = client.resolve(endpoint).await;
     let mut attempts: FuturesUnordered<_> =
         addresses.iter().map(|address| attempt(client, endpoint, *address, request)).collect();
@@ -76,12 +89,12 @@ async fn attempt(
     client: &PeerClient,
     endpoint: &Endpoint,
     address: SocketAddr,
-    request: &Request,
+    request: &Body,
 ) -> Result<(), String> {
     let connection = client.connect(endpoint, address, &FAILSAFE_OFFSETS).await?;
     let body = serde_json::to_string(&format::versioned(request)).unwrap_or_default();
     match connection.fetch(Method::POST, "/failsafe", client.authorization().as_deref(), &body).await {
-        Ok((200, reply)) if reply == request.accepted() => Ok(()),
+        Ok((200, reply)) if reply == request.request.accepted() => Ok(()),
         Ok((code, reply)) => Err(format!("HTTP {code}: {reply}")),
         Err(error) => Err(error.to_string()),
     }
@@ -137,7 +150,7 @@ mod tests {
         let credentials = Credentials::load(&Settings::parse(file).expect("a valid file").rest);
         let client = PeerClient::new("x", tokio::sync::watch::channel(credentials).1);
         let endpoint = address.parse().expect("an endpoint");
-        let request = request("b");
+        let request = Body { request: request("b"), release: None };
         let connections = Cell::new(0);
         let grant = tokio::select! {
             () = fake_member(&listener, delay, code, body, &connections) => unreachable!(),

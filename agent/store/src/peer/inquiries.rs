@@ -6,8 +6,8 @@ use crate::config::STORE;
 use crate::host::clock::now;
 use crate::store::directory::Directory;
 use crate::telemetry::rate_limit::LogRateLimiter;
-use primacy_core::Name;
 use primacy_core::inquiry::{Answer, Inquiry, Question};
+use primacy_core::{Name, Span};
 use std::cell::RefCell;
 use std::collections::BTreeMap;
 
@@ -31,23 +31,26 @@ impl Peers {
         let Some(member) = self.directory.get().last_seen.get(name.as_str()).cloned() else {
             return Answer::Unknown;
         };
+        let post = async |epoch, nonce, ttl, end, release| {
+            let Some(endpoint) = member.api_endpoint() else { return Answer::Unknown };
+            let scope = self.client.scope.clone();
+            let request = failsafe::Request { scope, member: name.clone(), epoch, nonce, ttl, end };
+            let body = failsafe::Body { request, release };
+            self.log_grant(name, failsafe::ask(&self.client, &endpoint, &body, inquiry.timeout).await)
+        };
         match inquiry.question {
             Question::Liveness(..) => leader_probe::probe(&self.client.dns, &member, inquiry.timeout).await,
             Question::Candidacy(_) => successor::query(&self.client, name, &member, inquiry.timeout)
                 .await
                 .or_else(|| self.directory.get().members.get(name.as_str()).map(successor::registered))
                 .unwrap_or(Answer::Unknown),
-            Question::Grant { epoch, nonce, ttl, end, .. } => {
-                let Some(endpoint) = member.api_endpoint() else { return Answer::Unknown };
-                let request = failsafe::Request {
-                    scope: self.client.scope.clone(),
-                    member: name.clone(),
-                    epoch,
-                    nonce,
-                    ttl,
-                    end,
-                };
-                self.log_grant(name, failsafe::ask(&self.client, &endpoint, &request, inquiry.timeout).await)
+            Question::StoreAccess(_) => successor::store_access(&self.client, name, &member, inquiry.timeout)
+                .await
+                .map_or(Answer::Unknown, Answer::StoreAccess),
+            Question::Grant { epoch, nonce, ttl, end, .. } => post(epoch, nonce, ttl, end, None).await,
+            Question::Release(_, ref it) => {
+                post(it.epoch, it.nonce, Span::ZERO, it.released.end.unwrap_or_default(), Some(it.clone()))
+                    .await
             }
             _ => Answer::Unknown,
         }

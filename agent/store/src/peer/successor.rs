@@ -8,7 +8,7 @@ use crate::store::directory::Member;
 use futures_util::future::{join, select_ok};
 use http_body_util::{BodyExt as _, Limited};
 use hyper::Method;
-use primacy_core::inquiry::Answer;
+use primacy_core::inquiry::{Answer, StoreAccess};
 use primacy_core::successor::Candidacy;
 use primacy_core::{Lsn, Name, Span};
 use serde_json::Value;
@@ -24,6 +24,17 @@ pub(super) async fn query(client: &PeerClient, name: &Name, member: &Member, lim
     let (document, postgres) =
         join(timeout(limit, fetch_status(client, name, member)), timeout(limit, postgres)).await;
     Some(Answer::Candidacy(candidacy::decode(&document.ok()??).filter(|_| postgres == Ok(true))))
+}
+
+/// The member's access to the store, if it reports any.
+pub(super) async fn store_access(
+    client: &PeerClient,
+    name: &Name,
+    member: &Member,
+    limit: Span,
+) -> Option<StoreAccess> {
+    let document = timeout(duration(limit), fetch_status(client, name, member)).await.ok()??;
+    serde_json::from_value(document["primacy"]["store_access"].clone()).ok()
 }
 
 /// Returns the member's `GET /patroni` document, unless another member or cluster answers at its address.

@@ -4,12 +4,13 @@ use super::storage::StorageCheck;
 use crate::host::clock::{deadline, now, sleep};
 use crate::instance::context::Context;
 use crate::instance::timing::FAST_PROBE_INTERVAL;
+use crate::telemetry::standing;
 use primacy_core::instance::{Instance, Op};
 use primacy_core::policy::supervision::{CrashRecovery, RecoveryActivity, hang_timeout, write_timeout};
 use primacy_core::signals::Signals;
-use primacy_core::{Span, Time};
+use primacy_core::{Message, Span, Time};
 use primacy_postgres::{Activity, Error, Instant, Position, ServerStatus, names};
-use std::cell::RefCell;
+use std::cell::{Cell, RefCell};
 
 /// The interval between test connections while the sessions answer and the postmaster looks normal.
 const PING_INTERVAL: Span = Span::secs(60);
@@ -37,21 +38,39 @@ struct History {
 pub struct HealthCheck {
     ctx: Context,
     storage: StorageCheck,
+    volumes: StorageCheck,
+    /// Whether the node has been told that the storage fails.
+    has_fault: Cell<bool>,
     history: RefCell<History>,
 }
 
 impl HealthCheck {
-    /// Starts the storage check's thread.
+    /// Starts the storage checks' threads.
     pub fn new(ctx: Context) -> HealthCheck {
         let storage = StorageCheck::start(ctx.data_dir.clone());
-        HealthCheck { ctx, storage, history: RefCell::default() }
+        let volumes = StorageCheck::of_volumes(ctx.data_dir.clone());
+        HealthCheck { ctx, storage, volumes, has_fault: Cell::default(), history: RefCell::default() }
     }
 
-    /// Requests a test write on a primary with hang detection.
+    /// Requests test writes if hang detection is on, and tells the node whether the last ones have failed.
     pub fn check_storage(&self, instance: &Instance) {
-        if matches!(instance, Instance::Primary { .. }) && self.ctx.settings().core.health_age > Span::ZERO {
-            self.storage.request_round();
+        let is_enabled = self.ctx.settings().core.health_age > Span::ZERO;
+        if is_enabled && instance.is_running() {
+            self.volumes.request_round();
+            if matches!(instance, Instance::Primary { .. }) || self.storage.fault().is_some() {
+                self.storage.request_round();
+            }
         }
+        let fault = self.storage.fault().or_else(|| self.volumes.fault()).filter(|_| is_enabled);
+        if self.has_fault.replace(fault.is_some()) == fault.is_some() {
+            return;
+        }
+        self.ctx.status.tell(Message::StorageFails(fault.is_some()));
+        let Some(fault) = fault else { return standing::resolve("storage") };
+        tracing::error!(
+            standing = "storage",
+            "could not write to {fault}; check the kernel's log, repair the file system and mount it again"
+        );
     }
 
     /// Fails if a server that has answered the probe is nevertheless not working.

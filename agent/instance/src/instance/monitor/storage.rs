@@ -1,14 +1,19 @@
-//! Detects hung storage. A SQL probe does not show it: it is answered from memory even when no
+//! Detects hung or failing storage. A SQL probe does not show it: it is answered from memory even when no
 //! commit can complete.
 //!
 //! While PostgreSQL is a primary, a dedicated thread repeatedly writes and syncs one small file in the WAL
-//! directory, and one in the data directory if that is on another volume. Only a write that does not return counts as a hang; a write that
-//! fails does not.
+//! directory, and one in the data directory if that is on another volume. Only a write that does not return counts as a hang.
+//!
+//! On every running server, a second thread checks that the volumes accept new files. Those of tablespaces are included.
 
 use primacy_core::{Span, Time};
 use primacy_postgres::names::STORAGE_PROBES;
+use rustix::fs::{Mode, OFlags};
+use rustix::io::Errno;
 use std::cell::Cell;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
+use std::io;
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
@@ -20,11 +25,15 @@ use crate::host::clock::now;
 /// interval of idle probes, each of which requests a round.
 const INTERVAL: Span = Span::millis(900);
 
+/// The same for the check of the volumes.
+const VOLUME_INTERVAL: Span = Span::millis(1_900);
+
 const CONTENT: &[u8] = b"primacy\n";
 
 /// A handle on the thread that checks the storage.
 pub struct StorageCheck {
     began: Arc<Began>,
+    faults: Arc<Faults>,
     /// Requests another round.
     requests: SyncSender<()>,
     pause: Span,
@@ -34,8 +43,11 @@ pub struct StorageCheck {
 /// When the test write in progress began.
 type Began = Mutex<Option<Time>>;
 
-/// One test write.
-type Write = Box<dyn FnMut() + Send>;
+/// The faults that the last round has found, by the number of the write.
+type Faults = Mutex<BTreeMap<usize, String>>;
+
+/// One test write, which returns its [`fault`].
+type Write = Box<dyn FnMut() -> Option<String> + Send>;
 
 impl StorageCheck {
     /// Starts the thread for this data directory.
@@ -47,23 +59,39 @@ impl StorageCheck {
             Box::new(move || write(&in_wal_dir)),
             Box::new(move || {
                 let [wal, data] = dirs.each_ref().map(|dir| dir.metadata().ok().map(|dir| dir.dev()));
-                if wal != data {
-                    write(&in_data_dir);
-                }
+                if wal == data { None } else { write(&in_data_dir) }
             }),
         ];
         StorageCheck::spawn_thread(INTERVAL, writes)
     }
 
+    /// Starts the thread that creates an unnamed file on each volume. A tablespace that has never accepted one may be read-only on purpose.
+    pub fn of_volumes(data_dir: PathBuf) -> StorageCheck {
+        let own = [data_dir.clone(), data_dir.join("pg_wal")];
+        let mut writable = BTreeSet::from(own.clone());
+        let check = move || {
+            let tablespaces = data_dir.join("pg_tblspc").read_dir().into_iter().flatten().flatten();
+            own.iter().cloned().chain(tablespaces.map(|entry| entry.path())).find_map(|dir| {
+                let opened =
+                    rustix::fs::open(&dir, OFlags::TMPFILE | OFlags::WRONLY | OFlags::CLOEXEC, Mode::RUSR);
+                let found = opened.err().and_then(|error| fault(&dir, &error.into()));
+                writable.extend(found.is_none().then(|| dir.clone()));
+                found.filter(|_| writable.contains(&dir))
+            })
+        };
+        StorageCheck::spawn_thread(VOLUME_INTERVAL, vec![Box::new(check)])
+    }
+
     fn spawn_thread(pause: Span, writes: Vec<Write>) -> StorageCheck {
         let (requests, receiver) = sync_channel(0);
         let began = Arc::new(Began::default());
-        let shared = Arc::clone(&began);
+        let faults = Arc::new(Faults::default());
+        let shared = (Arc::clone(&began), Arc::clone(&faults));
         let named = std::thread::Builder::new().name("storage".to_owned());
-        if let Err(error) = named.spawn(move || serve(&receiver, &shared, writes)) {
+        if let Err(error) = named.spawn(move || serve(&receiver, &shared.0, &shared.1, writes)) {
             tracing::warn!(%error, "could not start the storage check; hung storage will go undetected");
         }
-        StorageCheck { began, requests, pause, next_round: Cell::default() }
+        StorageCheck { began, faults, requests, pause, next_round: Cell::default() }
     }
 
     /// Requests test writes. Call this only while PostgreSQL runs.
@@ -74,33 +102,47 @@ impl StorageCheck {
         }
     }
 
+    /// The path and the error of a test write that has failed in the last round.
+    pub fn fault(&self) -> Option<String> {
+        lock(&self.faults).values().next().cloned()
+    }
+
     /// The duration of the test write in progress, if it exceeds `longest`.
     pub fn stalled_write(&self, longest: Span) -> Option<Span> {
         lock(&self.began).map(|since| now().since(since)).filter(|elapsed| *elapsed > longest)
     }
 }
 
-fn serve(receiver: &Receiver<()>, began: &Began, mut writes: Vec<Write>) {
+fn serve(receiver: &Receiver<()>, began: &Began, faults: &Faults, mut writes: Vec<Write>) {
     while receiver.recv().is_ok() {
-        for write in &mut writes {
+        for (number, write) in writes.iter_mut().enumerate() {
             *lock(began) = Some(now());
-            write();
+            match write() {
+                Some(fault) => lock(faults).insert(number, fault),
+                None => lock(faults).remove(&number),
+            };
             *lock(began) = None;
         }
     }
 }
 
-fn lock(began: &Began) -> MutexGuard<'_, Option<Time>> {
-    began.lock().unwrap_or_else(PoisonError::into_inner)
+fn lock<T>(shared: &Mutex<T>) -> MutexGuard<'_, T> {
+    shared.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Overwrites the file in place and syncs the data, as a commit does with the WAL.
-fn write(path: &Path) {
+fn write(path: &Path) -> Option<String> {
     let written = File::options().create(true).truncate(false).write(true).open(path);
     let written = written.and_then(|file| file.write_all_at(CONTENT, 0).and_then(|()| file.sync_data()));
-    if let Err(error) = written.and_then(|()| primacy_postgres::permissions::apply(path)) {
-        tracing::debug!(%error, path = %path.display(), "test write failed");
-    }
+    let error = written.and_then(|()| primacy_postgres::permissions::apply(path)).err()?;
+    tracing::debug!(%error, path = %path.display(), "test write failed");
+    fault(path, &error)
+}
+
+/// Describes an error of the volume. Others, such as a lack of space or of file descriptors, are no reason for this failover.
+fn fault(path: &Path, error: &io::Error) -> Option<String> {
+    let faults = [Errno::ROFS, Errno::IO, Errno::UCLEAN, Errno::STALE, Errno::NOTCONN];
+    faults.contains(&Errno::from_io_error(error)?).then(|| format!("{}: {error}", path.display()))
 }
 
 #[cfg(test)]
@@ -116,6 +158,7 @@ mod tests {
         let write = move || {
             begins.send(()).expect("the test is waiting");
             ended.recv().expect("the test ends the write");
+            None
         };
         let storage = StorageCheck::spawn_thread(Span::ZERO, vec![Box::new(write)]);
         assert_eq!(storage.stalled_write(Span::ZERO), None);
@@ -148,6 +191,7 @@ mod tests {
             let write = move || {
                 begins.send(()).expect("the test is waiting");
                 ended.lock().expect("one at a time").recv().expect("the test ends the write");
+                None
             };
             Box::new(write) as Write
         };

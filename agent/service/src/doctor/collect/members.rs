@@ -5,8 +5,8 @@ use super::limits::no_answer;
 use crate::config::{Endpoint, Rest, STORE, Section, Settings};
 use crate::doctor::facts::{Fact, Host, HostReport, Member};
 use crate::http::{self, Connection};
-use crate::store::hosts;
 use crate::store::snapshot::Snapshot;
+use crate::store::{addresses, hosts};
 use futures_util::future::join_all;
 use hyper::Method;
 use primacy_core::Name;
@@ -49,7 +49,14 @@ pub(super) async fn query(
     let mut endpoints = snapshot.map_or(cached.endpoints, |snapshot| {
         let recorded = snapshot.view.members.keys().map(|name| (name.to_string(), None));
         let running = snapshot.contents.members.iter().map(|(name, key)| (name.clone(), key.api_endpoint()));
-        recorded.chain(running).collect()
+        // A leader in failsafe mode has no key.
+        let saved = addresses::in_store(&snapshot.contents, &snapshot.view);
+        let leader =
+            snapshot.view.reign.iter().filter(|lease| lease.released.is_none()).filter_map(|lease| {
+                let urls = saved.get(lease.holder.as_str())?.as_ref()?;
+                Some((lease.holder.to_string(), Endpoint::from_url(&urls.api_url)))
+            });
+        recorded.chain(leader).chain(running).collect()
     });
     endpoints.retain(|name, _| !removed.contains(name));
     let me = settings.name.as_str();

@@ -130,7 +130,9 @@ fn member(member: &Member) -> Outcome {
             .critical_if(status.role != "replica")
     } else if status.failsafe_mode_is_active {
         Outcome::warning(
-            "it runs in failsafe mode, in which no failover is possible",
+            format!(
+                "it cannot reach {STORE} and runs in failsafe mode; it hands over only if the standbys reach {STORE}"
+            ),
             format!("restore its access to {STORE}"),
         )
     } else if member.is_registered == Some(false) {

@@ -11,6 +11,8 @@ const REASONS = new Map([
   ["postgres_hung", (from) => `PostgreSQL on ${from} stopped responding.`],
   ["postgres_failed", (from) => `PostgreSQL failed on ${from}.`],
   ["address_lost", (from) => `${from} could not be reached at its address.`],
+  ["storage_failed", (from) => `A volume of ${from} was read-only or returned errors.`],
+  ["cut_off", (from) => `${from} could not reach the store.`],
   ["lease_not_renewed", (from) => `${from} could not renew its lease.`],
 ]);
 
