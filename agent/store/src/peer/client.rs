@@ -1,6 +1,6 @@
 //! Connections to other members that the event loop can open without blocking on storage or DNS.
 
-use super::dns::DnsCache;
+use super::dns;
 use crate::config::{Endpoint, Rest};
 use crate::host::clock::sleep;
 use crate::http::{self, Connection};
@@ -30,14 +30,13 @@ impl Credentials {
 pub struct PeerClient {
     /// The cluster's name. An address may have been reassigned to a member of another cluster.
     pub(super) scope: String,
-    pub(super) dns: DnsCache,
     credentials: watch::Receiver<Credentials>,
 }
 
 impl PeerClient {
     /// Creates a client that always uses the latest `credentials`.
     pub fn new(scope: &str, credentials: watch::Receiver<Credentials>) -> PeerClient {
-        PeerClient { scope: scope.to_owned(), dns: DnsCache::default(), credentials }
+        PeerClient { scope: scope.to_owned(), credentials }
     }
 
     pub(super) fn authorization(&self) -> Option<String> {
@@ -45,7 +44,7 @@ impl PeerClient {
     }
 
     pub(super) async fn resolve(&self, endpoint: &Endpoint) -> Vec<SocketAddr> {
-        self.dns.resolve(Some(endpoint.address.clone())).await
+        dns::resolve(Some(endpoint.address.clone())).await
     }
 
     /// Connects to `address`, which is one of the addresses of `endpoint`. An attempt starts at each of the `offsets`, until one succeeds.

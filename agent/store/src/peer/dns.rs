@@ -5,23 +5,12 @@ use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::time::timeout;
 
-/// How long to wait for the first lookup of a name.
+/// How long an inquiry waits for the first lookup of a name.
 const LOOKUP_TIMEOUT: Duration = Duration::from_millis(300);
 
-/// The last known addresses of each host and port.
-#[derive(Default)]
-pub struct DnsCache(());
-
-impl DnsCache {
-    /// Returns all addresses of a host and port; a server may listen on only one of them. The result is empty if the name
-    /// has never been resolved.
-    pub async fn resolve(&self, name: Option<Address>) -> Vec<SocketAddr> {
-        let Some(Address { host, port }) = name else { return Vec::new() };
-        timeout(LOOKUP_TIMEOUT, primacy_net::resolve(&host, port))
-            .await
-            .into_iter()
-            .flatten()
-            .flatten()
-            .collect()
-    }
+/// Returns all addresses of a host and port; a server may listen on only one of them. The result is empty if the name has never been
+/// resolved.
+pub(super) async fn resolve(name: Option<Address>) -> Vec<SocketAddr> {
+    let Some(Address { host, port }) = name else { return Vec::new() };
+    timeout(LOOKUP_TIMEOUT, primacy_net::resolve(&host, port)).await.into_iter().flatten().flatten().collect()
 }

@@ -39,7 +39,7 @@ impl Peers {
             self.log_grant(name, failsafe::ask(&self.client, &endpoint, &body, inquiry.timeout).await)
         };
         match inquiry.question {
-            Question::Liveness(..) => leader_probe::probe(&self.client.dns, &member, inquiry.timeout).await,
+            Question::Liveness(..) => leader_probe::probe(&member, inquiry.timeout).await,
             Question::Candidacy(_) => successor::query(&self.client, name, &member, inquiry.timeout)
                 .await
                 .or_else(|| self.directory.get().members.get(name.as_str()).map(successor::registered))

@@ -4,7 +4,7 @@
 //! The leader counts as responsive if its kernel accepts a connection to the agent or to PostgreSQL. The kernel does that however busy
 //! the host is, so a slow leader keeps its whole `ttl`. A hung server is replaced by its own agent, and a hung agent by lease expiry.
 
-use super::dns::DnsCache;
+use super::dns;
 use crate::host::clock::duration;
 use crate::store::directory::Member;
 use futures_util::StreamExt as _;
@@ -23,9 +23,9 @@ use tokio::time::{sleep, timeout};
 const SSL_REQUEST: &[u8] = &[0, 0, 0, 8, 4, 210, 22, 47];
 
 /// Probes the leader for at most `limit`, after resolving its name. A failed lookup says nothing about the leader.
-pub(super) async fn probe(dns: &DnsCache, leader: &Member, limit: Span) -> Answer {
+pub(super) async fn probe(leader: &Member, limit: Span) -> Answer {
     let agent = leader.api_endpoint().map(|endpoint| endpoint.address);
-    let (agent, postgres) = join(dns.resolve(agent), dns.resolve(leader.address())).await;
+    let (agent, postgres) = join(dns::resolve(agent), dns::resolve(leader.address())).await;
     if agent.is_empty() && postgres.is_empty() {
         return Answer::Unknown;
     }
@@ -80,9 +80,7 @@ mod tests {
             format!("http://127.0.0.1:{agent}/patroni"),
         );
         let member = Member { conn_url, api_url, ..Member::default() };
-        let Answer::Liveness(answered) = probe(&DnsCache::default(), &member, PROBE_TIMEOUT).await else {
-            panic!("no result")
-        };
+        let Answer::Liveness(answered) = probe(&member, PROBE_TIMEOUT).await else { panic!("no result") };
         answered
     }
 
@@ -110,7 +108,6 @@ mod tests {
     async fn unresolvable_name_gives_no_result() {
         let member =
             || Member { api_url: "http://unknown.invalid:8008/patroni".to_owned(), ..Member::default() };
-        let dns = DnsCache::default();
-        assert_eq!(probe(&dns, &member(), PROBE_TIMEOUT).await, Answer::Unknown);
+        assert_eq!(probe(&member(), PROBE_TIMEOUT).await, Answer::Unknown);
     }
 }

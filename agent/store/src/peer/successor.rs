@@ -1,6 +1,7 @@
 //! Asks another member whether it can take part in an election. [`primacy_core::successor`] evaluates the answers.
 
 use super::client::PeerClient;
+use super::dns;
 use super::leader_probe::postgres_responds;
 use crate::host::clock::duration;
 use crate::patroni::candidacy;
@@ -20,7 +21,7 @@ const STATUS_BYTES_MAX: usize = 1 << 20;
 /// The member's candidacy, if its agent answers. Its PostgreSQL is probed too, because the agent takes seconds to notice a freeze.
 pub(super) async fn query(client: &PeerClient, name: &Name, member: &Member, limit: Span) -> Option<Answer> {
     let limit = duration(limit);
-    let postgres = async { postgres_responds(client.dns.resolve(member.address()).await).await };
+    let postgres = async { postgres_responds(dns::resolve(member.address()).await).await };
     let (document, postgres) =
         join(timeout(limit, fetch_status(client, name, member)), timeout(limit, postgres)).await;
     Some(Answer::Candidacy(candidacy::decode(&document.ok()??).filter(|_| postgres == Ok(true))))
