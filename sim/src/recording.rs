@@ -184,10 +184,20 @@ fn members(world: &World) -> HostId {
 
 impl Lane {
     fn record_leases(&mut self, now: u64, machine: &Host, holds: bool) {
-        match machine.node().and_then(|node| node.lease()) {
-            Some(lease) => {
+        match machine.node().and_then(|node| Some((node, node.lease()?))) {
+            Some((node, lease)) => {
                 let state = ("authority", format!("lease of epoch {}", lease.epoch));
-                self.authority.record_until(now, Some(state), machine.clock.when(lease.authority));
+                // A lower TTL moves the node's deadline back, but the other members wait for the one in the lease record.
+                let is_lowered =
+                    node.view().reign.as_ref().is_some_and(|it| {
+                        it.ttl > node.config().ttl && it.ttl != primacy_core::pause::FOREVER
+                    });
+                let earlier = self.authority.0.last().filter(|_| is_lowered).map_or(0, |span| span.to);
+                self.authority.record_until(
+                    now,
+                    Some(state),
+                    machine.clock.when(lease.authority).max(earlier),
+                );
             }
             // A killed or restarted agent has forgotten its lease, but the lease stays valid until its
             // deadline.
