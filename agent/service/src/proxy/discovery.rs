@@ -197,6 +197,10 @@ impl Discovery {
         let Ok(Endpoint { address, .. }) = report.address.parse() else { return };
         self.agent(endpoint).name = Some(name.clone());
         self.router.observe_answer(&name, &report.answer, asked, now);
+        // DNS may fail together with the primary, before any client has been sent to this member.
+        if primacy_net::known(&address.host, address.port).is_empty() {
+            primacy_net::refresh(&address.host);
+        }
         self.addresses.insert(name, (address, true));
         for (name, urls) in &report.members {
             self.list(name, urls);
