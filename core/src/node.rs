@@ -325,6 +325,11 @@ impl Node {
         cut_off::store_access(&self.state, now)
     }
 
+    /// Whether this member has handed over without the store, and cannot follow its successor until it reaches the store again.
+    pub fn has_handed_over(&self) -> bool {
+        cut_off::has_handed_over(&self.state)
+    }
+
     /// The leader whose failsafe request this standby has granted, until that grant expires.
     pub fn failsafe_leader(&self, now: Time) -> Option<&Name> {
         let record = self.state.store.lease_record().filter(|_| cut_off::is_granting(&self.state, now));

@@ -39,7 +39,8 @@ pub async fn run(args: &SwitchoverArgs) -> Result<(), Failure> {
     })?;
     let to = args.candidate.as_deref().unwrap_or("the best standby");
     let when = args.scheduled.map(|at| format!(" at {at}")).unwrap_or_default();
-    let ((), warnings) = tokio::join!(
+    let (is_cut_off, (), warnings) = tokio::join!(
+        is_in_failsafe(&contents, &settings.rest, &leader),
         warn_of_losses(&contents, &settings.rest, &leader, args.candidate.as_deref()),
         switchover_warnings(&contents, &settings.rest, &leader, args.candidate.as_deref())
     );
@@ -49,18 +50,24 @@ pub async fn run(args: &SwitchoverArgs) -> Result<(), Failure> {
     confirm(args.force, &format!("Switch the primary from {leader} to {to}{when}?"))?;
     let at = args.scheduled.map(|at| at.to_string());
     let body = json!({"leader": leader, "candidate": args.candidate, "scheduled_at": at}).to_string();
-    let mut addresses = members(&contents, &leader);
+    let mut addresses = members(&contents, &leader, is_cut_off);
     addresses.extend(settings.own_endpoint());
     post(&addresses, &settings.rest, &body).await
 }
 
+async fn status_of(contents: &Contents, rest: &Rest, name: &str) -> Option<Value> {
+    let endpoint = contents.members.get(name)?.api_endpoint()?;
+    let status = timeout(STATUS_TIMEOUT, http::status(rest, &endpoint)).await.ok()?;
+    status.filter(|status| status["state"].is_string())
+}
+
+async fn is_in_failsafe(contents: &Contents, rest: &Rest, leader: &str) -> bool {
+    status_of(contents, rest, leader).await.is_some_and(|status| status["failsafe_mode_is_active"] == true)
+}
+
 /// Prints what the primary has and the candidate, or any standby that can be promoted, lacks.
 async fn warn_of_losses(contents: &Contents, rest: &Rest, leader: &str, candidate: Option<&str>) {
-    let status = async |name: &str| {
-        let endpoint = contents.members.get(name)?.api_endpoint()?;
-        let status = timeout(STATUS_TIMEOUT, http::status(rest, &endpoint)).await.ok()?;
-        status.filter(|status| status["state"].is_string())
-    };
+    let status = async |name: &str| status_of(contents, rest, name).await;
     let unchecked = |what: &str, name: &str| {
         notify(&printable(&format!(
             "warning: could not check which {what} the switchover loses, because the status of {name} is unavailable; \
@@ -99,9 +106,9 @@ pub async fn flush(settings: &Settings) -> Result<(), Failure> {
 
 /// The members' REST endpoints. The leader comes first, because it can act without waiting for the store's watch. It comes last if
 /// it cannot write the request to the store.
-fn members(contents: &Contents, leader: &str) -> Vec<Endpoint> {
+fn members(contents: &Contents, leader: &str, is_cut_off: bool) -> Vec<Endpoint> {
     let mut members: Vec<_> = contents.members.iter().collect();
-    members.sort_by_key(|(name, _)| (*name == leader) == survey::is_leader_cut_off(contents));
+    members.sort_by_key(|(name, _)| (*name == leader) == is_cut_off);
     members.iter().filter_map(|(_, member)| member.api_endpoint()).collect()
 }
 

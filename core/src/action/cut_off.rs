@@ -9,7 +9,7 @@ use crate::protocol::inquiry::{Answer, Inquiry, Question};
 use crate::protocol::notice::Notice;
 use crate::protocol::operation::Op;
 use crate::protocol::peer::Release;
-use crate::protocol::records::{Key, LeaseRecord, Member, Record};
+use crate::protocol::records::{Key, LeaseRecord, Member, Record, Refusal, Switchover};
 use crate::protocol::timer::{Timer, Timers};
 use crate::query::{cut_off, heartbeat};
 use crate::rules::retry::SUCCESSOR_TIMEOUT;
@@ -57,6 +57,7 @@ pub(crate) fn send_due(state: &mut State, out: &mut Output) {
         return test_write(state, out);
     } else if is_leaving {
         let Some(release) = due_release(state) else { return };
+        state.cut_off.note_handed_over(release.revision);
         let members = state.cut_off.answers(Time(0));
         members.map(|(name, _)| Question::Release(name.clone(), release.clone())).collect()
     } else {
@@ -92,12 +93,17 @@ pub(crate) fn on_answer(state: &mut State, out: &mut Output, inquiry: Inquiry, a
     }
 }
 
+/// This also withdraws an abandoned switchover, which the leader cannot refuse and would perform whenever it reaches the store again.
 fn test_write(state: &mut State, out: &mut Output) {
     let is_ready =
         cut_off::is_granting(state, out.now) && !state.store.is_stale() && state.store.can_send(out.now);
     if let Some(member) = state.store.member(state.me()).filter(|_| is_ready).map(|it| Member::clone(it)) {
         state.cut_off.schedule(out.now + cut_off::INTERVAL);
-        store::write(state, out, &[], vec![Record::Member(member)]);
+        let abandoned = state.cut_off.abandoned().filter(|_| state.requests.leader_change().is_none());
+        let request = state.store.view().switchover.as_ref().filter(|it| Some(it.revision) == abandoned);
+        let refusal =
+            request.map(|it| Switchover { refused: Some(Refusal::NoCandidate), ..Switchover::clone(it) });
+        store::write(state, out, &[], vec![refusal.map_or(Record::Member(member), Record::Switchover)]);
     }
 }
 

@@ -60,8 +60,8 @@ pub(crate) fn seeks_target(state: &State) -> bool {
         && state.store.quorum().is_some_and(|quorum| !quorum.members.is_empty())
 }
 
-/// The standby to hand over to now. Its lag is measured against an earlier position, because under heavy writes a healthy standby is
-/// always beyond the limit. The shutdown sends it the rest.
+/// The standby to hand over to now. It must have the WAL that existed at the previous query, which rules out a stalled stream
+/// but not heavy writes. The shutdown sends it the rest.
 pub(crate) fn target(state: &State, now: Time) -> Option<Name> {
     let timeout = state.options().cut_off_timeout.filter(|_| seeks_target(state))?;
     let Instance::Primary { followers, .. } = state.instance() else { return None };
@@ -77,11 +77,15 @@ pub(crate) fn target(state: &State, now: Time) -> Option<Name> {
         !config.strict || others.filter(|member| member.may_acknowledge()).count() >= config.acks
     };
     let ranks = answers().filter_map(|(name, access)| {
-        let flushed =
-            *followers.get(name).filter(|flushed| end.0.saturating_sub(flushed.0) <= config.lag_bytes_max)?;
+        let flushed = *followers.get(name).filter(|flushed| **flushed >= end)?;
         let is_due = access.is_requested || access.duration >= timeout;
         let rank = (access.is_requested, state.store.member(name)?.priority, is_due, flushed, Reverse(name));
         (access.may_lead && can_commit(name)).then_some(rank)
     });
     ranks.max().and_then(|(_, _, is_due, _, Reverse(name))| is_due.then(|| name.clone()))
+}
+
+/// Whether this member has handed over, and has not heard from the store since.
+pub(crate) fn has_handed_over(state: &State) -> bool {
+    state.store.lease_record().is_some_and(|record| state.cut_off.handed_over() == Some(record.revision))
 }

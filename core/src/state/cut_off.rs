@@ -1,7 +1,7 @@
 //! The progress of a handover by a leader that cannot reach the store, on that leader and on its standbys.
 
 use crate::protocol::peer::{Release, StoreAccess};
-use crate::types::{Lsn, Name, Span, Time};
+use crate::types::{Lsn, Name, Revision, Span, Time};
 use alloc::collections::BTreeMap;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
@@ -18,6 +18,10 @@ pub(crate) struct CutOff {
     /// The end of the leader's WAL at its previous query and at its last one.
     ends: [Option<Lsn>; 2],
     stage: Stage,
+    /// The revision of the lease record whose release this member has asked for.
+    handed_over: Option<Revision>,
+    /// The revision of a switchover request that this standby has written, and that has timed out.
+    abandoned: Option<Revision>,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -79,6 +83,22 @@ impl CutOff {
 
     pub fn set_stage(&mut self, stage: Stage) {
         self.stage = stage;
+    }
+
+    pub fn handed_over(&self) -> Option<Revision> {
+        self.handed_over
+    }
+
+    pub fn note_handed_over(&mut self, lease: Revision) {
+        self.handed_over = Some(lease);
+    }
+
+    pub fn abandoned(&self) -> Option<Revision> {
+        self.abandoned
+    }
+
+    pub fn abandon(&mut self, request: Revision) {
+        self.abandoned = Some(request);
     }
 
     /// Forgets the leader's progress.

@@ -124,3 +124,13 @@ fn maintenance_mode_that_only_the_standbys_know_permits_only_a_requested_switcho
     cut.run(secs(3));
     assert_eq!(cut.a.role(), "leaving");
 }
+
+#[test]
+fn stalled_standby_is_no_target_and_the_request_for_it_is_withdrawn() {
+    let mut cut = Cut::new();
+    cut.a.observe(writable(at(2, 201), &[("b", 200), ("c", 200)]));
+    cut.b.switchover(Some("b"));
+    cut.run(secs(60));
+    assert_eq!(cut.a.role(), "primary");
+    assert!(cut.b.store.switchover.is_some_and(|request| request.refused.is_some()));
+}

@@ -35,13 +35,17 @@ fn cut_off_leader(cluster: &Cluster) -> Result<()> {
     wait_until("history shows a switchover", TIMEOUT, || {
         Ok(standby.cli(&["history"])?.text.contains("switchover"))
     })?;
+    wait_until("the former primary runs", TIMEOUT, || Ok(primary.get("/health")?.code == 200))?;
+    assert_eq!(primary.get("/replica")?.code, 503);
+    let report = standby.cli(&["doctor"])?.text;
+    ensure!(!report.contains("it is down"), "{report}");
     cluster.lab().set_rules(Vec::new())?;
     cluster.wait_healthy()?;
     assert_eq!(cluster.wait_primary()?, standby);
     Ok(())
 }
 
-/// The commands know a leader whose keys have expired.
+/// The commands know a leader whose keys have expired. A switchover also works before they have.
 fn cut_off_switchover(cluster: &Cluster) -> Result<()> {
     cluster.mode("quorum");
     let [primary, second, third] = cluster.start()?;
@@ -54,7 +58,15 @@ fn cut_off_switchover(cluster: &Cluster) -> Result<()> {
     ensure!(report.contains("failsafe mode") && !report.contains("no member is the primary"), "{report}");
     second.cli(&["switchover", "--candidate", &third.name(), "--force"])?.checked()?;
     third.wait_ok("/primary")?;
-    third.sql("CREATE TABLE t ()").map(drop)
+    third.sql("CREATE TABLE t ()")?;
+    cluster.lab().set_rules(Vec::new())?;
+    cluster.wait_healthy()?;
+    cluster.wait_electable(&[&primary, &second])?;
+    cut_off_from_store(cluster, &third)?;
+    wait_until("failsafe mode begins", TIMEOUT, || {
+        Ok(third.get("/patroni")?.body["failsafe_mode_is_active"] == true)
+    })?;
+    second.cli(&["switchover", "--force"])?.checked().map(drop)
 }
 
 /// The standby with the higher priority has the same fault, so the other one takes over.

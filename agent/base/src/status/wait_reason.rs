@@ -12,6 +12,10 @@ pub fn wait_reason(node: &Node, now: Time, prefix: &str) -> Option<String> {
              streaming",
             if node.is_primary(now) { "commits" } else { "clients" }
         ),
+        _ if node.has_handed_over() => format!(
+            "this member has handed over, because it cannot reach {STORE}; restore the connection, so that it follows the new \
+             primary"
+        ),
         // The cached records are outdated, and no command can change them.
         _ if node.is_store_stale() => format!("this member cannot read from {STORE}, and no leader can be elected without it. Start \
              the {STORE} members that are down, or restore the connection; `primacy doctor` shows their state"),

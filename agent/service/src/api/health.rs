@@ -119,7 +119,9 @@ impl Facts {
             primary: status.is_primary && !snapshot.details.rejects_connections,
             standby_leader: status.is_standby_leader && status.is_standby,
             replica: status.is_standby && !status.is_standby_leader,
-            rejects_clients: snapshot.disk_limit.rejects_clients() || snapshot.unfit_standby().is_some(),
+            rejects_clients: snapshot.disk_limit.rejects_clients()
+                || snapshot.unfit_standby().is_some()
+                || snapshot.node.as_deref().is_some_and(primacy_core::Node::has_handed_over),
             streaming: status.is_streaming,
             sync_role: status.sync_role,
             lag_bytes: status.lag_bytes,

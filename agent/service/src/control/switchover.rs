@@ -70,7 +70,14 @@ pub async fn execute(
             if let Reply::SwitchedTo(name) = &reply {
                 directory.wait_for_archiver(name.as_str()).await;
             }
-            answer(&reply, leader, candidate, requested)
+            let mut answer = answer(&reply, leader, candidate, requested);
+            let is_cut_off = |node: &Node| node.is_in_failsafe() || node.failsafe_leader(now()).is_some();
+            if reply == Reply::Unknown && status.node_is(is_cut_off) {
+                answer.text += &format!(
+                    ". The leader cannot reach {STORE}; see \"When only the primary is cut off\" in docs/concepts/failsafe.md"
+                );
+            }
+            answer
         }
         None => Answer::unavailable(Outcome::Failed, "the agent is about to exit"),
     }

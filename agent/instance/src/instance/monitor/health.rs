@@ -69,7 +69,7 @@ impl HealthCheck {
         let Some(fault) = fault else { return standing::resolve("storage") };
         tracing::error!(
             standing = "storage",
-            "could not write to {fault}; check the kernel's log, repair the file system and mount it again"
+            "could not write to {fault}; check the kernel's log, stop the agent, and repair the file system"
         );
     }
 

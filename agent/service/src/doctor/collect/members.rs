@@ -21,6 +21,9 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 /// The time limit for the own agent's cache, which is needed only while etcd is unreachable.
 const CACHE_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// The longest that a lost host delays the command.
+const SEARCH_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// The cluster as the agent of this configuration last saw it.
 pub(super) struct Cached {
     pub(super) dynamic: Option<Section>,
@@ -49,23 +52,20 @@ pub(super) async fn query(
     let mut endpoints = snapshot.map_or(cached.endpoints, |snapshot| {
         let recorded = snapshot.view.members.keys().map(|name| (name.to_string(), None));
         let running = snapshot.contents.members.iter().map(|(name, key)| (name.clone(), key.api_endpoint()));
-        // A leader in failsafe mode has no key.
-        let saved = addresses::in_store(&snapshot.contents, &snapshot.view);
-        let leader =
-            snapshot.view.reign.iter().filter(|lease| lease.released.is_none()).filter_map(|lease| {
-                let urls = saved.get(lease.holder.as_str())?.as_ref()?;
-                Some((lease.holder.to_string(), Endpoint::from_url(&urls.api_url)))
-            });
-        recorded.chain(leader).chain(running).collect()
+        recorded.chain(running).collect()
     });
     endpoints.retain(|name, _| !removed.contains(name));
     let me = settings.name.as_str();
     if !settings.witness {
         endpoints.entry(me.to_owned()).or_default().get_or_insert_with(|| settings.rest.endpoint());
     }
-    let queries = endpoints.into_iter().map(|(name, endpoint)| {
+    let saved = snapshot.map(|it| addresses::in_store(&it.contents, &it.view)).unwrap_or_default();
+    let queries = endpoints.into_iter().map(async |(name, mut endpoint)| {
+        if endpoint.is_none() {
+            endpoint = find_unregistered(settings, &name, &saved).await;
+        }
         let is_registered = snapshot.map(|snapshot| snapshot.contents.members.contains_key(&name));
-        ask(&settings.rest, name, endpoint, is_registered)
+        ask(&settings.rest, name, endpoint, is_registered).await
     });
     let local =
         async { if host::is_this_host(settings).await { Some(host::inspect(settings).await) } else { None } };
@@ -78,6 +78,18 @@ pub(super) async fn query(
         hosts.push(Host { name: me.to_owned(), report: Err(reason.clone()), clock_offset_ms: Err(reason) });
     }
     (members, hosts)
+}
+
+/// The saved endpoint of a member that still answers there. An agent that is cut off from the store has no key, even as the leader.
+async fn find_unregistered(
+    settings: &Settings,
+    name: &str,
+    saved: &addresses::Addresses,
+) -> Option<Endpoint> {
+    let endpoint = Endpoint::from_url(&saved.get(name)?.as_ref()?.api_url)?;
+    let status: Value =
+        timeout(SEARCH_TIMEOUT, get(&settings.rest, &endpoint, "/patroni")).await.ok()?.ok()?;
+    (status["patroni"]["scope"] == *settings.scope && status["patroni"]["name"] == name).then_some(endpoint)
 }
 
 /// Asks the witnesses for the number of their standing errors. They are the hosts that have joined and run no PostgreSQL.

@@ -130,9 +130,7 @@ fn member(member: &Member) -> Outcome {
             .critical_if(status.role != "replica")
     } else if status.failsafe_mode_is_active {
         Outcome::warning(
-            format!(
-                "it cannot reach {STORE} and runs in failsafe mode; it hands over only if the standbys reach {STORE}"
-            ),
+            format!("it cannot reach {STORE} and runs in failsafe mode (docs/concepts/failsafe.md)"),
             format!("restore its access to {STORE}"),
         )
     } else if member.is_registered == Some(false) {
