@@ -93,7 +93,11 @@ pub(crate) fn send_heartbeat(state: &mut State, out: &mut Output) {
     let activating =
         records.iter().any(|record| matches!(record, Record::Rule(record) if record.epoch > active));
     let end = lease::wal_end_to_publish(state, epoch, activating);
-    let mut put = vec![Record::Beat(Heartbeat { epoch, end, mark: Nonce(state.ids.random()) })];
+    let mark = Nonce(state.ids.random());
+    if state.options().detects_restore {
+        state.rollback.note_heartbeat(mark, out.now, state.settings.config().ttl);
+    }
+    let mut put = vec![Record::Beat(Heartbeat { epoch, end, mark })];
     let rewrite = rollback::due_rewrite(state, out.now, &records, end);
     put.extend(records.into_iter().chain(rewrite));
     let id = state.ids.next_op();
@@ -155,7 +159,9 @@ fn on_refused(state: &mut State, out: &mut Output, floor: Revision, view: View) 
     if heartbeat::may_predate_rollback(state, out.now) {
         return demote::on_lease_lost(state, out, None);
     }
-    state.lease.resynchronize(state.store.view(), state.settings.config().lease_duration());
+    let sent = state.store.heartbeat().and_then(|heartbeat| state.rollback.heartbeat_sent(heartbeat.mark));
+    let sent_by = if state.options().detects_restore { sent } else { Some(out.now) };
+    state.lease.resynchronize(state.store.view(), sent_by, state.settings.config().lease_duration());
     state.lease.schedule_heartbeat(out.now);
     fencing::arm(state, out);
 }

@@ -304,14 +304,16 @@ impl LeaderLease {
     /// A newer heartbeat in the store is one of the unconfirmed ones. Which one is unknown, so the lease counts from
     /// the first. An unchanged heartbeat means that they may still be applied. An older one comes from a restored store
     /// and proves nothing. Nor does one of an earlier leader, whose request a restored store can apply because it reissues revisions.
-    pub fn resynchronize(&mut self, view: &View, duration: Span) {
+    /// Such a store can also apply an old heartbeat of this leader, so the lease counts at most from `sent_by`, when the stored one was sent.
+    pub fn resynchronize(&mut self, view: &View, sent_by: Option<Time>, duration: Span) {
         let Some(lease) = &mut self.lease else { return };
         let stored = view.revision(&Key::Beat);
         let is_own = view.beat.as_ref().is_some_and(|heartbeat| heartbeat.epoch == lease.epoch);
         if let Some(unconfirmed) =
             lease.unconfirmed.as_ref().filter(|_| stored > lease.heartbeat_revision && is_own)
+            && let Some(sent_by) = sent_by
         {
-            lease.authority = lease.authority.max(unconfirmed.sent + duration);
+            lease.authority = lease.authority.max(unconfirmed.sent.min(sent_by) + duration);
         }
         if stored != lease.heartbeat_revision {
             lease.unconfirmed = None;

@@ -1,6 +1,7 @@
 //! The evidence that the store or the data directory has gone back to an earlier state.
 
-use crate::types::{DataDirId, LastSeen, Lsn, Time};
+use crate::types::{DataDirId, LastSeen, Lsn, Nonce, Span, Time};
+use alloc::vec::Vec;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
@@ -12,11 +13,23 @@ pub(crate) struct Rollback {
     reverted: Option<DataDirId>,
     /// The lineage marks a rewritten timeline, and no operation has saved that yet.
     unsaved: bool,
+    /// The marks of this node's recent heartbeats, and when they were sent.
+    #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "Vec::is_empty"))]
+    heartbeats: Vec<(Nonce, Time)>,
 }
 
 impl Rollback {
     pub fn last_seen(&self) -> Option<LastSeen> {
         self.last_seen
+    }
+
+    pub fn note_heartbeat(&mut self, mark: Nonce, now: Time, ttl: Span) {
+        self.heartbeats.retain(|(_, sent)| now < *sent + ttl);
+        self.heartbeats.push((mark, now));
+    }
+
+    pub fn heartbeat_sent(&self, mark: Nonce) -> Option<Time> {
+        self.heartbeats.iter().find(|(other, _)| *other == mark).map(|(_, sent)| *sent)
     }
 
     /// Keeps the newer value, unless the data directory has changed.
