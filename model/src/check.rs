@@ -4,12 +4,15 @@ use crate::cli::CheckOptions;
 use crate::cluster::Description;
 use crate::counts;
 use crate::coverage::Coverage;
+use crate::gate;
 use crate::limits::{self, Limits};
 use crate::outcome::{Counterexample, Outcome, Search};
 use crate::report::{InvariantName, Report, Verdict, WorldReport};
 use crate::worlds::{WORLDS, WorldSpec};
 use anyhow::{Context, Result, ensure};
+use primacy_sim::cluster::Cluster;
 use primacy_sim::invariants::state_invariants;
+use primacy_sim::predict::printable;
 use primacy_sim::{bugs, junit};
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -34,7 +37,7 @@ const LARGE: usize = 300_000;
 pub struct Check {
     options: CheckOptions,
     worlds: Vec<&'static WorldSpec>,
-    cluster: Option<Description>,
+    cluster: Option<Cluster>,
     threads: usize,
     limits: Limits,
     /// The file in which the state counts are recorded instead of compared.
@@ -46,8 +49,27 @@ impl Check {
     ///
     /// # Errors
     /// A world is unknown, a cluster's file is invalid, or the results would have no place.
-    pub fn new(options: CheckOptions) -> Result<Check> {
+    pub fn new(mut options: CheckOptions) -> Result<Check> {
+        options.require.sort_unstable();
+        options.require.dedup();
+        if options.require.is_empty() {
+            return Check::prepare(options);
+        }
+        let (out, junit) = (options.out.clone(), options.junit.clone());
+        Check::prepare(options).inspect_err(|error| record_bad_input(error, out.as_deref(), junit.as_deref()))
+    }
+
+    fn prepare(options: CheckOptions) -> Result<Check> {
         let available = options.source.load()?;
+        if let Some(Cluster { mistakes, .. }) =
+            available.cluster.as_ref().filter(|_| !options.require.is_empty())
+        {
+            ensure!(
+                mistakes.is_empty(),
+                "{}\n--require checks no outage until this is corrected",
+                printable(&mistakes.join("\n"))
+            );
+        }
         let mut worlds =
             options.worlds.iter().map(|name| available.find(name)).collect::<Result<Vec<_>>>()?;
         if worlds.is_empty() {
@@ -93,7 +115,7 @@ impl Check {
             text.push_str(&part);
             if self.options.json { Ok(()) } else { stdout.write_all(part.as_bytes()) }
         };
-        print(self.cluster.as_ref().map(ToString::to_string).unwrap_or_default())?;
+        print(self.cluster.as_ref().map(|it| Description::of(it).to_string()).unwrap_or_default())?;
         let (end, coverage, mut worlds) = (after(self.options.within), Coverage::default(), Vec::new());
         for spec in self.worlds.iter().take_while(|_| end.is_none_or(|end| Instant::now() < end)) {
             let world = self.check(spec, &coverage)?;
@@ -145,12 +167,21 @@ impl Check {
             worlds.iter().any(|it| it.name == spec.name && it.limit.is_none() && it.counterexample.is_none())
         };
         let has_all = self.cluster.is_none() && WORLDS.iter().filter(|spec| !spec.long).all(is_exhausted);
+        let cluster = self.cluster.as_ref();
+        let invariants =
+            state_invariants().filter(|it| cluster.is_none_or(|cluster| gate::applies(it, cluster)));
+        let outages =
+            self.worlds.iter().zip(&worlds).filter_map(|(spec, world)| {
+                Some(gate::outages(cluster?, spec, world, &self.options.require))
+            });
         let mut report = Report {
             result: Verdict::Incomplete,
             checker: self.options.checker,
             threads: self.threads,
-            invariants: state_invariants().map(|it| InvariantName { id: it.id, name: it.name }).collect(),
-            cluster: self.cluster.clone(),
+            invariants: invariants.map(|it| InvariantName { id: it.id, name: it.name }).collect(),
+            cluster: cluster.map(Description::of),
+            required: self.options.require.clone(),
+            outages: outages.flatten().collect(),
             skipped: self.worlds[worlds.len()..].iter().map(|spec| spec.name).collect(),
             worlds,
             uncovered: has_all.then(|| coverage.missing()),
@@ -181,6 +212,18 @@ impl Check {
             }
         }
         Ok(verdict)
+    }
+}
+
+/// Keeps a CI system from showing the results of an earlier run. Failures are ignored, because the caller reports `error`.
+fn record_bad_input(error: &anyhow::Error, out: Option<&Path>, report: Option<&Path>) {
+    for path in out.iter().flat_map(|out| [out.join("model.txt"), out.join("model.json")]) {
+        let _ = std::fs::remove_file(path);
+    }
+    if let Some(path) = report {
+        let case =
+            junit::Case { name: "input".to_owned(), seconds: None, failure: Some(format!("{error:#}")) };
+        let _ = junit::prepare(path).and_then(|()| junit::write(path, "model check", &[case]));
     }
 }
 

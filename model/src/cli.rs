@@ -1,12 +1,14 @@
 //! The command line.
 
 use crate::checker::Checker;
-use crate::cluster::{self, Description};
+use crate::cluster;
 use crate::proof;
+use crate::report::Requirement;
 use crate::worlds::{WORLDS, WorldSpec};
 use anyhow::{Context, Result, bail};
 use clap::{Args, Parser, Subcommand};
 use primacy_sim::bugs;
+use primacy_sim::cluster::Cluster;
 use std::num::NonZeroU16;
 use std::path::PathBuf;
 
@@ -57,6 +59,10 @@ pub struct CheckOptions {
     pub worlds: Vec<String>,
     #[command(flatten)]
     pub source: Source,
+    /// Fail unless your cluster has these properties, separated by commas. Unknown keys in its files are then errors.
+    #[arg(long, value_name = "PROPERTY", value_delimiter = ',', requires = "cluster")]
+    #[arg(conflicts_with_all = ["first", "within", "write"])]
+    pub require: Vec<Requirement>,
     /// Include the long worlds.
     #[arg(long)]
     pub full: bool,
@@ -98,7 +104,7 @@ pub struct CheckOptions {
 pub struct Worlds {
     pub all: &'static [WorldSpec],
     /// The cluster from which they were derived.
-    pub cluster: Option<Description>,
+    pub cluster: Option<Cluster>,
 }
 
 impl Source {
@@ -118,17 +124,20 @@ impl Source {
             );
         }
         let loaded = primacy_sim::cluster::load(&self.cluster)?;
-        Ok(Worlds { all: cluster::worlds(&loaded).leak(), cluster: Some(Description::of(&loaded)) })
+        Ok(Worlds { all: cluster::worlds(&loaded).leak(), cluster: Some(loaded) })
     }
 }
 
 impl Worlds {
-    /// The world with this name or alias.
+    /// The world with this name or alias, or the one that stands for this outage.
     ///
     /// # Errors
     /// There is none.
     pub fn find(&self, name: &str) -> Result<&'static WorldSpec> {
-        self.all.iter().find(|spec| spec.is_named(name)).with_context(|| {
+        let covers = |spec: &WorldSpec| {
+            self.cluster.iter().flat_map(|it| cluster::outage_names(it, spec)).any(|outage| outage == name)
+        };
+        self.all.iter().find(|spec| spec.is_named(name) || covers(spec)).with_context(|| {
             let known: Vec<_> = self.all.iter().map(|spec| spec.name).collect();
             let is_file = std::path::Path::new(name).is_file();
             let hint = match (is_file, &self.cluster) {

@@ -9,6 +9,7 @@ mod cluster;
 mod counts;
 mod coverage;
 mod explore;
+mod gate;
 mod limits;
 mod liveness;
 mod outcome;

@@ -58,6 +58,13 @@ pub fn worlds(cluster: &Cluster) -> Vec<WorldSpec> {
     worlds
 }
 
+/// The names of the outages that this world stands for, beginning with its own.
+pub fn outage_names(cluster: &Cluster, world: &WorldSpec) -> Vec<String> {
+    let same = outages(cluster).into_iter().filter(|(_, outage)| outage.faults == world.outage);
+    let names: Vec<_> = same.map(|(name, _)| name).collect();
+    if names.iter().any(|name| name == world.name) { names } else { vec![world.name.to_owned()] }
+}
+
 /// Each outage with the name of its world. The names are those of the simulator's faults.
 fn outages(cluster: &Cluster) -> Vec<(String, Outage)> {
     let (primary, host) = (Part::host(cluster, cluster.primary), cluster.primary as HostId);
@@ -94,10 +101,10 @@ const SWITCHOVER: Goal = Goal {
     is_reached: |step| step.before.spent.commits > 0 && matches!(step.event, Event::Operate(..)),
 };
 
-const FAILOVER: Goal =
+pub const FAILOVER: Goal =
     Goal { name: "a new primary accepts writes", is_reached: |step| new_primary(step.after).is_some() };
 
-const LOSS: Goal = Goal {
+pub const LOSS: Goal = Goal {
     name: "the new primary lacks an acknowledged commit",
     is_reached: |step| {
         let data = new_primary(step.after)
@@ -107,7 +114,7 @@ const LOSS: Goal = Goal {
     },
 };
 
-const NO_COPY: Goal = Goal {
+pub const NO_COPY: Goal = Goal {
     name: "an acknowledged commit is on no remaining host",
     is_reached: |step| {
         let remaining =

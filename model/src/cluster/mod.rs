@@ -8,5 +8,5 @@ mod settings;
 #[cfg(test)]
 mod tests;
 
-pub use derive::worlds;
+pub use derive::{FAILOVER, LOSS, NO_COPY, outage_names, worlds};
 pub use description::Description;

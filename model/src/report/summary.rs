@@ -1,5 +1,6 @@
 //! The results of all worlds.
 
+use super::outage::{Finding, OutageReport, Requirement};
 use super::verdict::Verdict;
 use super::world::WorldReport;
 use crate::checker::Checker;
@@ -13,10 +14,14 @@ pub struct Report {
     pub result: Verdict,
     pub checker: Checker,
     pub threads: usize,
-    /// The invariants that were checked in every state.
+    /// The invariants that were checked in every state, except those that do not apply to the user's cluster.
     pub invariants: Vec<InvariantName>,
     /// The user's cluster, if the worlds were derived from one.
     pub cluster: Option<Description>,
+    /// The properties of `--require`.
+    pub required: Vec<Requirement>,
+    /// The outages of the user's cluster whose worlds were explored.
+    pub outages: Vec<OutageReport>,
     pub worlds: Vec<WorldReport>,
     /// The worlds that `--within` had no time to start.
     pub skipped: Vec<&'static str>,
@@ -37,7 +42,7 @@ impl Report {
         let skipped = (!self.skipped.is_empty()).then_some(Verdict::Partial);
         let uncovered = self.coverage_failure().map(|_| Verdict::Failed);
         let verdicts = self.worlds.iter().map(|world| world.result).chain(skipped).chain(uncovered);
-        verdicts.max().unwrap_or(Verdict::Partial)
+        verdicts.chain(self.findings().map(|(_, finding)| finding.result)).max().unwrap_or(Verdict::Partial)
     }
 
     /// The results as test cases. An incomplete world is a failure.
@@ -52,7 +57,17 @@ impl Report {
             seconds: None,
             failure: self.coverage_failure(),
         });
-        worlds.chain(coverage).collect()
+        let requirements = self.findings().map(|(outage, finding)| Case {
+            name: format!("{}: {outage}", finding.name.name()),
+            seconds: None,
+            failure: finding.failure.clone(),
+        });
+        worlds.chain(coverage).chain(requirements).collect()
+    }
+
+    /// The result of each requirement in each outage, with the name of the outage.
+    pub(super) fn findings(&self) -> impl Iterator<Item = (&str, &Finding)> {
+        self.outages.iter().flat_map(|outage| outage.requirements.iter().map(|it| (outage.name.as_str(), it)))
     }
 
     pub(super) fn coverage_failure(&self) -> Option<String> {

@@ -1,8 +1,10 @@
 //! Formats results for a terminal.
 
+use super::outage::Finding;
 use super::summary::Report;
 use super::verdict::Verdict;
 use super::world::{Liveness, Reachability, Violation, WorldReport};
+use primacy_sim::predict::printable;
 use std::fmt::{self, Display, Formatter};
 
 impl Display for WorldReport {
@@ -87,13 +89,22 @@ impl Display for Report {
             writeln!(f, "in every state of the proved worlds, these invariants hold:")?;
             invariants.chunks(4).try_for_each(|line| writeln!(f, "    {}", line.join(", ")))?;
         }
+        if !self.outages.is_empty() {
+            self.write_outages(f)?;
+            self.write_unmet_requirements(f)?;
+        }
         let verdict = match self.result {
             Verdict::Proved => "proved",
             Verdict::Partial => "partial",
             Verdict::Incomplete => "incomplete",
             Verdict::Failed => "failed",
         };
-        write!(f, "{verdict}: {proved} of {total} worlds hold within their bounds")?;
+        write!(f, "{verdict}: ")?;
+        for required in &self.required {
+            let met = self.findings().filter(|(_, it)| it.name == *required && it.result == Verdict::Proved);
+            write!(f, "{} holds in {} of {} outages; ", required.name(), met.count(), self.outages.len())?;
+        }
+        write!(f, "{proved} of {total} worlds hold within their bounds")?;
         for (label, names) in [("failed", named(Verdict::Failed)), ("incomplete", named(Verdict::Incomplete))]
         {
             if !names.is_empty() {
@@ -103,5 +114,50 @@ impl Display for Report {
         let cases = self.cases();
         let failed = cases.iter().filter(|case| case.failure.is_some()).count();
         writeln!(f, "\ntest result: {} passed; {failed} failed", cases.len() - failed)
+    }
+}
+
+impl Display for Finding {
+    fn fmt(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        let result = match self.result {
+            Verdict::Proved => "holds",
+            Verdict::Partial | Verdict::Incomplete => "UNDECIDED",
+            Verdict::Failed => "FAILED",
+        };
+        write!(f, "{} {result}", self.name.name())
+    }
+}
+
+impl Report {
+    fn write_outages(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        writeln!(f)?;
+        let width = self.outages.iter().map(|outage| outage.name.len()).max().unwrap_or_default();
+        let mut row = |name: &str, failover: &str, loss: &str, required: &str| {
+            writeln!(f, "{}", format!("{name:width$}  {failover:10}  {loss:10}  {required}").trim_end())
+        };
+        row("Outage", "Failover", "Loss", if self.required.is_empty() { "" } else { "Required" })?;
+        for outage in &self.outages {
+            let findings: Vec<_> = outage.requirements.iter().map(ToString::to_string).collect();
+            row(&outage.name, outage.failover.text(), outage.loss.text(), &findings.join(", "))?;
+        }
+        writeln!(f)
+    }
+
+    /// Prints each cause once, with all outages that it affects.
+    fn write_unmet_requirements(&self, f: &mut Formatter<'_>) -> fmt::Result {
+        if self.required.is_empty() {
+            return writeln!(f, "these answers fail the check only with --require no-loss,failover");
+        }
+        let mut causes: Vec<(&Finding, &str, Vec<&str>)> = Vec::new();
+        for (outage, finding) in self.findings() {
+            let Some(cause) = finding.failure.as_deref() else { continue };
+            match causes.iter_mut().find(|(first, text, _)| first.name == finding.name && *text == cause) {
+                Some((.., outages)) => outages.push(outage),
+                None => causes.push((finding, cause, vec![outage])),
+            }
+        }
+        causes.iter().try_for_each(|(finding, cause, outages)| {
+            writeln!(f, "{finding} for {}: {}", outages.join(", "), printable(cause))
+        })
     }
 }

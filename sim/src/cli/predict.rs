@@ -4,6 +4,7 @@ use anyhow::{Context, Result, bail};
 use clap::Args;
 use primacy_core::Span;
 use primacy_sim::cluster::{self, Cluster, parse_span};
+use primacy_sim::junit::{self, Case};
 use primacy_sim::predict::{self, Fault, Limits, Report, printable};
 use std::io::{ErrorKind, Write as _};
 use std::path::{Path, PathBuf};
@@ -23,7 +24,7 @@ pub struct Options {
     #[arg(long, default_value_t = 200, value_parser = clap::value_parser!(u64).range(1..=100_000))]
     runs: u64,
     /// Replay this run of --fault, and print its trace.
-    #[arg(long, requires = "fault", conflicts_with_all = ["compare", "runs", "max_outage", "max_loss", "json", "out"])]
+    #[arg(long, requires = "fault", conflicts_with_all = ["compare", "runs", "max_outage", "max_loss", "json", "out", "junit"])]
     seed: Option<u64>,
     /// Exit with 1 if any run has a longer outage, such as 10s, or needs an operator.
     #[arg(long, value_name = "DURATION", value_parser = parse_span)]
@@ -37,6 +38,9 @@ pub struct Options {
     /// Also write prediction.html and prediction.json to this directory.
     #[arg(long, value_name = "DIR")]
     out: Option<PathBuf>,
+    /// Also write the results to this file as JUnit XML, with one case for each fault.
+    #[arg(long, value_name = "FILE")]
+    junit: Option<PathBuf>,
 }
 
 /// Returns the exit code: 1 if a limit is exceeded or an invariant is violated, and 2 if the input is invalid.
@@ -44,13 +48,20 @@ pub fn command(options: &Options) -> i32 {
     match run(options) {
         Ok(passed) => i32::from(!passed),
         Err(error) => {
-            eprintln!("error: {}", printable(&format!("{error:#}")));
+            let message = printable(&format!("{error:#}"));
+            eprintln!("error: {message}");
+            if let Some(path) = &options.junit {
+                let case = Case { name: "input".to_owned(), seconds: None, failure: Some(message) };
+                // The error above may be that this file is not writable.
+                let _ = junit::write(path, "sim predict", &[case]);
+            }
             2
         }
     }
 }
 
 fn run(options: &Options) -> Result<bool> {
+    options.junit.as_deref().map(junit::prepare).transpose()?;
     let configurations = [&options.files, &options.compare].into_iter().filter(|files| !files.is_empty());
     let clusters = configurations.clone().map(|files| cluster::load(files)).collect::<Result<Vec<_>>>()?;
     let selected = select(&clusters, &options.fault)?;
@@ -77,6 +88,9 @@ fn run(options: &Options) -> Result<bool> {
     if let Some(directory) = &options.out {
         write(&directory.join("prediction.json"), &json)?;
         write(&directory.join("prediction.html"), &predict::html(&reports, limits))?;
+    }
+    if let Some(path) = &options.junit {
+        junit::write(path, "sim predict", &predict::cases(&reports, limits))?;
     }
     Ok(reports.iter().all(|report| report.failures(limits).is_empty()))
 }

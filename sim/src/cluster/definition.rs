@@ -30,6 +30,12 @@ pub struct Cluster {
     pub workload: Workload,
     /// Assumptions, approximations and suspicious settings, for the reader of a report.
     pub notes: Vec<String>,
+    /// Unknown keys, unusable tags, and failover settings on which the files disagree. The agent starts despite them.
+    pub mistakes: Vec<String>,
+    /// The settings of `synchronous_commit` and `fsync` that can lose acknowledged commits. They are not simulated.
+    pub lowered_durability: Vec<String>,
+    /// Whether the dynamic configuration turns on maintenance mode, which is not simulated.
+    pub paused: bool,
 }
 
 /// A member with a database.

@@ -3,6 +3,7 @@
 use super::definition::{Cluster, MEMBERS_MAX, Member, Witness};
 use super::etcd::Hosts;
 use super::member::MemberFile;
+use super::mistakes;
 use super::topology::{Entry, Topology};
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use primacy_config::errors::Errors;
@@ -10,6 +11,7 @@ use primacy_config::parsed::Parsed;
 use primacy_config::section::{Section, changed, patch};
 use primacy_config::{core_config, files, yaml};
 use serde_json::Value;
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 /// Reads one topology file, or the configuration files of the members of a single site.
@@ -63,6 +65,10 @@ fn build(topology: Topology, directory: &Path) -> Result<Cluster> {
         bail!("sites.{}: has no member and no etcd; add one, or remove the site", sites[site]);
     }
     let witnesses = files.iter().filter(|file| file.is_witness());
+    let lowered: BTreeSet<_> = databases.iter().flat_map(|file| file.lowered_durability(&dynamic)).collect();
+    notes.extend(
+        lowered.iter().map(|setting| format!("{setting}, which can lose commits and is not simulated")),
+    );
     Ok(Cluster {
         members,
         witnesses: witnesses.map(|file| Witness { name: file.name.clone(), site: file.site }).collect(),
@@ -74,6 +80,9 @@ fn build(topology: Topology, directory: &Path) -> Result<Cluster> {
         durations: topology.durations,
         workload: topology.workload,
         notes,
+        mistakes: mistakes::find(&files, &names, &topology.dcs, &dynamic),
+        lowered_durability: lowered.into_iter().collect(),
+        paused: is_paused(&dynamic),
     })
 }
 
@@ -143,10 +152,14 @@ fn dynamic_configuration(
         "bootstrap.dcs.standby_cluster: a standby cluster accepts no writes; to simulate it after its promotion, set \
          `dcs: {{standby_cluster: null}}` in a topology file"
     );
-    if dynamic.get("pause").is_some_and(primacy_config::tags::is_true) {
+    if is_paused(&dynamic) {
         notes.push("pause is ignored; in maintenance mode no failover happens".to_owned());
     }
     Ok(dynamic)
+}
+
+fn is_paused(dynamic: &Section) -> bool {
+    dynamic.get("pause").is_some_and(primacy_config::tags::is_true)
 }
 
 /// Validates a dynamic configuration, and returns its misspelled keys. Messages call the section `origin`.

@@ -1,6 +1,7 @@
 //! Reads one member's configuration file with the agent's parser.
 
 use super::definition::Member;
+use super::durability;
 use anyhow::{Result, anyhow, bail};
 use primacy_config::errors::Errors;
 use primacy_config::parsed::{Parsed, member_name};
@@ -85,6 +86,23 @@ impl MemberFile {
         let mut addresses =
             addresses.into_iter().filter_map(|(connect, listen)| connect.as_ref().or(listen.as_ref()));
         addresses.any(|address| host_of(address) == host)
+    }
+
+    /// The keys and tags that the agent would ignore with a warning. `names` are those of all database members.
+    pub(super) fn mistakes(&self, names: &[&str]) -> Vec<String> {
+        let given = &self.parsed.written["tags"];
+        let upstream = tags::member_name(&given["replicatefrom"]).filter(|it| !names.contains(&it.as_str()));
+        let upstream =
+            upstream.map(|_| format!("tags.replicatefrom: no such member; use one of {}", names.join(", ")));
+        let unknown = self.parsed.unknown_as_written.iter().map(ToString::to_string);
+        let all = unknown.chain(tags::problems(given)).chain(upstream);
+        all.map(|mistake| format!("{}: {mistake}", self.path.display())).collect()
+    }
+
+    /// The parameters with which this member can lose commits. One that is never promoted acknowledges none.
+    pub(super) fn lowered_durability(&self, dynamic: &Section) -> Vec<String> {
+        let parsed = Parsed::read(&self.text, Some(dynamic)).ok().filter(|_| self.priority() > 0);
+        parsed.map(|it| durability::lowered(&it.file, &self.path.to_string_lossy())).unwrap_or_default()
     }
 
     /// The member's settings under the cluster's dynamic configuration. `names` are the sorted names of all members.

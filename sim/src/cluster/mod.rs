@@ -4,10 +4,12 @@
 //! validated, so certificates, data directories and environment variables need not exist.
 
 mod definition;
+mod durability;
 mod etcd;
 mod hardware;
 mod load;
 mod member;
+mod mistakes;
 #[cfg(test)]
 pub(crate) mod tests;
 mod topology;

@@ -165,3 +165,63 @@ fn member_errors_name_the_file() {
         assert!(error.starts_with(place) && error.contains(remedy), "{text}\n{error}");
     }
 }
+
+/// The cluster of a with quorum commit, and of b with these lines.
+fn with_second_member(lines: &str) -> Cluster {
+    let first = "name: a\nbootstrap: {dcs: {synchronous_mode: quorum}}";
+    try_load(&["a.yml", "b.yml"], &[("a.yml", first), ("b.yml", &format!("name: b\n{lines}"))]).unwrap()
+}
+
+#[test]
+fn mistakes_are_found_at_every_level() {
+    for (lines, expected) in [
+        ("synchronous_mode: quorum", "synchronous_mode: unknown key; move it"),
+        ("bootstrap: {dcs: {synchronous_mode: quorum, strict: true}}", "bootstrap.dcs.strict: unknown"),
+        (
+            "bootstrap: {dcs: {synchronous_mode: off}}",
+            "bootstrap.dcs differs from another member's in synchronous_mode",
+        ),
+        ("tags: {nofailver: true}", "tags.nofailver"),
+        ("tags: {nostream: maybe}", "tags.nostream"),
+        ("tags: {replicatefrom: x}", "tags.replicatefrom"),
+        ("tags: {}\ntags: {}", "line 3"),
+        ("primacy: {early_failovr: false}", "primacy.early_failovr"),
+        ("primacy: {witness: true, etcd: {data_dir: /e, prot: 1}}", "primacy.etcd.prot"),
+    ] {
+        let mistakes = with_second_member(lines).mistakes;
+        assert!(mistakes.len() == 1 && mistakes[0].contains(&format!("b.yml: {expected}")), "{mistakes:?}");
+    }
+    let topology = format!("{TWO_SITES}etcd: [a]\ndcs: {{strict: true}}");
+    assert_eq!(try_load(&["t.yml"], &[("t.yml", &topology)]).unwrap().mistakes, ["dcs.strict: unknown key"]);
+}
+
+#[test]
+fn patroni_keys_parameters_and_custom_tags_are_no_mistakes() {
+    let lines = "tags: {zone: x, replicatefrom: b}\nbootstrap: {users: {admin: {}}, dcs: {synchronous_mode: quorum, \
+         synchronous_node_count: 1, check_timeline: true, postgresql: {parameters: {pg_cron.x: 1, work_mem: 1MB}}}}";
+    assert_eq!(with_second_member(lines).mistakes, [""; 0]);
+}
+
+#[test]
+fn durability_follows_the_precedence_of_parameters() {
+    let lowered = "parameters: {synchronous_commit: off}";
+    for (all, own, count) in [
+        (lowered, "", 1),
+        (lowered, "parameters: {synchronous_commit: on}", 0),
+        (lowered, "parameters: {synchronous_commit: null}", 0),
+        ("parameters_primary: {synchronous_commit: remote_apply}", lowered, 0),
+        ("", "parameters_primary: {Synchronous_Commit: remote_write}", 1),
+        ("", "parameters_replica: {synchronous_commit: local}", 0),
+        ("", "parameters: {fsync: false}", 1),
+    ] {
+        let text = format!("name: a\nbootstrap: {{dcs: {{postgresql: {{{all}}}}}}}\npostgresql: {{{own}}}");
+        assert_eq!(
+            try_load(&["a.yml"], &[("a.yml", &text)]).unwrap().lowered_durability.len(),
+            count,
+            "{text}"
+        );
+    }
+    let never_promoted =
+        with_second_member(&format!("tags: {{nofailover: true}}\npostgresql: {{{lowered}}}"));
+    assert_eq!(never_promoted.lowered_durability, [""; 0]);
+}

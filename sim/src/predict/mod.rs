@@ -2,6 +2,7 @@
 //!
 //! Each figure comes from seeded runs of the real core, with the invariants checked after every step.
 
+mod cases;
 mod fault;
 mod html;
 mod json;
@@ -13,6 +14,7 @@ mod tests;
 mod text;
 mod trial;
 
+pub use cases::cases;
 pub use fault::Fault;
 pub use html::html;
 pub use json::json;

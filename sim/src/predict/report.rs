@@ -98,35 +98,31 @@ impl Report {
 
     /// The violated invariants and exceeded limits, each with a command that replays it.
     pub fn failures(&self, limits: Limits) -> Vec<(String, String)> {
+        self.effects.iter().flat_map(|effect| self.failures_of(effect, limits)).collect()
+    }
+
+    pub(super) fn failures_of(&self, effect: &Effect, limits: Limits) -> Vec<(String, String)> {
         let mut failures = Vec::new();
-        for effect in &self.effects {
-            let mut add = |seed: u64, text: String| {
-                failures.push((format!("{}: {text}", effect.name), self.replay_command(&effect.name, seed)));
-            };
-            if let Some((seed, violation)) = effect.violations.first() {
-                add(
-                    *seed,
-                    format!(
-                        "{} runs violate an invariant, which is a bug: {violation}",
-                        effect.violations.len()
-                    ),
-                );
-            }
-            let exceeds = |point: Point, limit: u64| point.value.is_none_or(|value| value > limit);
-            let (outage, loss) = (effect.outage.worst(), effect.loss.worst());
-            if let Some(limit) = limits.outage.filter(|limit| exceeds(outage, limit.0)) {
-                let lasts = outage
-                    .value
-                    .map_or("until an operator acts".to_owned(), |us| format!("{} s", seconds(Some(us))));
-                let limit = limit.0 as f64 / 1e6;
-                add(outage.seed, format!("the outage lasts {lasts}, but --max-outage is {limit} s"));
-            }
-            if let Some(limit) = limits.loss.filter(|limit| exceeds(loss, *limit)) {
-                add(
-                    loss.seed,
-                    format!("{} commits are at risk, but --max-loss is {limit}", commits(loss.value)),
-                );
-            }
+        let mut add = |seed: u64, text: String| {
+            failures.push((format!("{}: {text}", effect.name), self.replay_command(&effect.name, seed)));
+        };
+        if let Some((seed, violation)) = effect.violations.first() {
+            add(
+                *seed,
+                format!("{} runs violate an invariant, which is a bug: {violation}", effect.violations.len()),
+            );
+        }
+        let exceeds = |point: Point, limit: u64| point.value.is_none_or(|value| value > limit);
+        let (outage, loss) = (effect.outage.worst(), effect.loss.worst());
+        if let Some(limit) = limits.outage.filter(|limit| exceeds(outage, limit.0)) {
+            let lasts = outage
+                .value
+                .map_or("until an operator acts".to_owned(), |us| format!("{} s", seconds(Some(us))));
+            let limit = limit.0 as f64 / 1e6;
+            add(outage.seed, format!("the outage lasts {lasts}, but --max-outage is {limit} s"));
+        }
+        if let Some(limit) = limits.loss.filter(|limit| exceeds(loss, *limit)) {
+            add(loss.seed, format!("{} commits are at risk, but --max-loss is {limit}", commits(loss.value)));
         }
         failures
     }

@@ -178,3 +178,15 @@ fn file_names_stay_text_in_every_format() {
     let replay = shlex::split(fault["needs_operator"][0]["replay"].as_str().unwrap()).unwrap();
     assert_eq!(replay, ["primacy-sim", "predict", file, "--fault", "site-loss:east", "--seed", "0"]);
 }
+
+#[test]
+fn junit_has_one_case_for_each_fault() {
+    let reports =
+        [report("a.yml", &[Fault::Switchover, Fault::SiteLoss(0)]), report("b.yml", &[Fault::Switchover])];
+    let limited = cases(&reports, Limits { outage: Some(Span::secs(60)), loss: None });
+    let results: Vec<_> = limited.iter().map(|case| (case.name.as_str(), case.failure.is_some())).collect();
+    assert_eq!(results, [("A: switchover", false), ("A: site-loss:east", true), ("B: switchover", false)]);
+    assert!(limited[1].failure.as_ref().unwrap().ends_with("a.yml --fault site-loss:east --seed 0"));
+    let unlimited = cases(&reports[..1], Limits::default());
+    assert_eq!((unlimited[1].name.as_str(), &unlimited[1].failure), ("site-loss:east", &None));
+}

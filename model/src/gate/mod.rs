@@ -1,0 +1,8 @@
+//! Judges a user's cluster by the results of its worlds: the table of outages, and `--require`.
+
+mod impact;
+mod judge;
+#[cfg(test)]
+mod tests;
+
+pub use judge::{applies, outages};

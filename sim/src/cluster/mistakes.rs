@@ -1,0 +1,51 @@
+//! Finds the places where a cluster's files may not say what their author meant.
+
+use super::durability;
+use super::member::MemberFile;
+use primacy_config::core_config;
+use primacy_config::errors::Errors;
+use primacy_config::parsed::Parsed;
+use primacy_config::section::{Section, changed, patch};
+use serde_json::Value;
+use std::collections::BTreeSet;
+
+/// Describes each mistake once. `changes` is the topology file's `dcs`, `dynamic` the resulting configuration, and `names` are
+/// those of the database members.
+pub(super) fn find(
+    files: &[MemberFile],
+    names: &[&str],
+    changes: &Section,
+    dynamic: &Section,
+) -> Vec<String> {
+    let mut mistakes: BTreeSet<_> = files.iter().flat_map(|file| file.mistakes(names)).collect();
+    let unknown = Parsed::read("", Some(changes)).into_iter().flat_map(|parsed| parsed.unknown);
+    mistakes.extend(unknown.map(|key| key.to_string().replacen("bootstrap.dcs", "dcs", 1)));
+    let databases = files.iter().filter(|file| !file.is_witness());
+    mistakes.extend(databases.filter_map(|file| disagreement(file, changes, dynamic)));
+    mistakes.into_iter().collect()
+}
+
+/// Reports a member that would create a cluster with other failover settings than `dynamic`.
+fn disagreement(file: &MemberFile, changes: &Section, dynamic: &Section) -> Option<String> {
+    let mut own = file.dynamic()?.clone();
+    patch(&mut own, changes.clone());
+    let effect = |section: &Section| {
+        let Parsed { file, document, .. } = Parsed::read("", Some(section)).ok()?;
+        let config = core_config::config("member", &file, &mut Errors::default());
+        let upstream = document["bootstrap"]["dcs"]["standby_cluster"].clone();
+        Some((
+            config,
+            core_config::retry_timeout(&file.bootstrap.dcs),
+            durability::lowered(&file, ""),
+            upstream,
+        ))
+    };
+    (effect(&own) != effect(dynamic)).then(|| {
+        format!(
+            "{}: bootstrap.dcs differs from another member's in {}, and either could create the cluster; make them \
+             equal, or give the values in use under dcs in a topology file",
+            file.path.display(),
+            changed(&Value::Object(own), &Value::Object(dynamic.clone())).join(", ")
+        )
+    })
+}
