@@ -74,7 +74,8 @@ impl Proof {
         } else if worst == Verdict::Proved {
             writeln!(
                 out,
-                "one_writer, fencing and durability hold for any number of members, epochs and faults"
+                "in the model, under its assumptions, one_writer, fencing and durability hold for any number of members, \
+                 epochs and faults; the model has no diverged timelines, rewinds or store writes in flight"
             )?;
         }
         writeln!(out, "test result: {passed} passed; {} failed", self.queries.len() - passed)?;
