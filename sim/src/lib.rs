@@ -42,4 +42,6 @@ pub mod shrink;
 #[doc(hidden)]
 pub mod spec;
 pub mod states;
+#[doc(hidden)]
+pub mod subject;
 pub mod world;

@@ -7,7 +7,9 @@ use clap::Parser;
 use cli::args::{Cli, Command};
 use cli::{bench, single, sweep};
 use primacy_sim::engine::Engine;
-use primacy_sim::{bugs, checkout, exhaust, journal, scenario, states};
+use primacy_sim::subject::Subject;
+use primacy_sim::{bugs, checkout, exhaust, journal, plan, scenario, states};
+use std::process::ExitCode;
 
 /// A run makes many small, short-lived allocations, for which mimalloc is faster than the system allocator.
 #[global_allocator]
@@ -20,39 +22,46 @@ const CHECKER: bugs::Checker = bugs::Checker {
     arguments: Some(&["sweep", "--first", "--seeds", "0..10000"]),
 };
 
-fn main() -> Result<()> {
+fn main() -> Result<ExitCode> {
     exit_on_closed_stdout();
     let command = Cli::parse().command;
-    if let Err(error) = command.prepare_files() {
-        eprintln!("error: {error:#}");
-        std::process::exit(2);
-    }
+    or_usage_error(command.prepare_files());
     match command {
-        Command::Run { seed, trace, seconds, reconfigure: true, .. } => {
-            single::run_with_config_changes(seed, trace, seconds * 1_000)
+        Command::Run { seed, trace, seconds, output, reconfigure: true, .. } => {
+            return Ok(single::run_with_config_changes(seed, trace, seconds * 1_000, &output).print());
         }
-        Command::Run { seed, trace, seconds, picture, output, reconfigure: false } => {
-            single::run_seed(Engine::World, seed, trace, seconds * 1_000, picture.as_deref(), &output)
+        Command::Run { seed, trace, seconds, picture, output, settings, reconfigure: false } => {
+            let subject = or_usage_error(Subject::load(&settings.cluster, seconds * 1_000));
+            let seed = if settings.uses_default_seeds() { plan::default_seed(seed) } else { seed };
+            return Ok(single::run_seed(&subject, seed, trace, picture.as_deref(), &output)?.print());
         }
         Command::Replay { file: Some(file), first: true, .. } => single::report_first(&file),
         Command::Replay { file: Some(file), picture, .. } => single::replay_saved(&file, picture.as_deref()),
         Command::Replay { file: None, .. } => single::replay_embedded(),
-        Command::Sweep { selection, seconds, first: true, unbiased, .. } => {
-            sweep::find_first(selection.resolve("sweep"), seconds * 1_000, !unbiased)
-        }
-        Command::Sweep { selection, seconds, junit, output, .. } => {
-            sweep::run(Engine::World, &selection, seconds * 1_000, junit.as_deref(), &output)
-        }
-        Command::Driver { seed: Some(seed), trace, seconds, picture, output, .. } => single::run_seed(
-            Engine::Driver.require()?,
-            seed,
-            trace,
+        Command::Sweep { selection, settings, seconds, first: true, unbiased, .. } => sweep::find_first(
+            selection.resolve("sweep", settings.uses_default_seeds()),
             seconds * 1_000,
-            picture.as_deref(),
-            &output,
+            !unbiased,
         ),
-        Command::Driver { selection, seconds, junit, output, .. } => {
-            sweep::run(Engine::Driver.require()?, &selection, seconds * 1_000, junit.as_deref(), &output)
+        Command::Sweep { selection, settings, seconds, coverage, junit, output, .. } => {
+            let subject = or_usage_error(Subject::load(&settings.cluster, seconds * 1_000));
+            let seeds =
+                selection.resolve(&format!("sweep{}", subject.arguments), settings.uses_default_seeds());
+            return Ok(sweep::run(&subject, &seeds, coverage, junit.as_deref(), &output)?.print());
+        }
+        Command::Driver { seed, trace, selection, seconds, coverage, picture, junit, output } => {
+            let subject = Subject::new(Engine::Driver.require()?, seconds * 1_000);
+            let verdict = match seed {
+                Some(seed) => single::run_seed(&subject, seed, trace, picture.as_deref(), &output),
+                None => sweep::run(
+                    &subject,
+                    &selection.resolve("driver", false),
+                    coverage,
+                    junit.as_deref(),
+                    &output,
+                ),
+            };
+            return Ok(verdict?.print());
         }
         Command::Scenario { names, write } => scenario::command(&names, write),
         Command::Predict(options) => std::process::exit(cli::predict::command(&options)),
@@ -71,7 +80,15 @@ fn main() -> Result<()> {
             bench::run(seeds);
             Ok(())
         }
-    }
+    }?;
+    Ok(ExitCode::SUCCESS)
+}
+
+fn or_usage_error<T>(result: Result<T>) -> T {
+    result.unwrap_or_else(|error| {
+        eprintln!("error: {error:#}");
+        std::process::exit(2)
+    })
 }
 
 /// `println!` panics once a reader such as `head` has closed the pipe. Exit like a process that SIGPIPE has ended instead.

@@ -17,6 +17,16 @@ const TRACE_LINES: usize = 40;
 /// Reports a failing run: the violation, the plan, the end of the trace, the hosts' state and the replay
 /// command.
 pub fn failure(engine: Engine, seed: u64, plan: &Plan, shrunk: Option<&Plan>, outcome: &Outcome) -> String {
+    failure_with_replay(&engine.replay_command(seed, plan), seed, plan, shrunk, outcome)
+}
+
+pub(crate) fn failure_with_replay(
+    replay: &str,
+    seed: u64,
+    plan: &Plan,
+    shrunk: Option<&Plan>,
+    outcome: &Outcome,
+) -> String {
     let mut text = String::new();
     let description = outcome.violation.as_ref().map_or(String::from("no violation"), ToString::to_string);
     let at = outcome.world.now as f64 / 1e6;
@@ -35,6 +45,9 @@ pub fn failure(engine: Engine, seed: u64, plan: &Plan, shrunk: Option<&Plan>, ou
     for fault in faults {
         line(format!("        {fault}"));
     }
+    if let Some(legend) = crate::plan::host_legend(seed) {
+        line(format!("        ({legend})"));
+    }
     if outcome.counts.told.contains_key(reconfiguration::LABEL) {
         line("        and the seed's configuration changes, which the trace shows".to_owned());
     }
@@ -47,7 +60,7 @@ pub fn failure(engine: Engine, seed: u64, plan: &Plan, shrunk: Option<&Plan>, ou
     for row in hosts(&outcome.world) {
         line(format!("last    {row}"));
     }
-    line(format!("replay  {}", engine.replay_command(seed, plan)));
+    line(format!("replay  {replay}"));
     text
 }
 
@@ -107,18 +120,37 @@ pub fn add(total: &mut Counts, part: &Counts) {
     }
 }
 
+/// The number of early failovers, and that of all takeovers.
+pub fn early_takeovers(counts: &Counts) -> [u64; 2] {
+    ["early failover", "takeover"].map(|label| counts.told.get(label).copied().unwrap_or(0))
+}
+
+/// The main figures of runs that have passed, in which every loss is therefore a permitted one.
+pub fn summary(counts: &Counts) -> String {
+    let [early, takeovers] = early_takeovers(counts);
+    let lost = match counts.lost {
+        0 => "none lost".to_owned(),
+        lost => format!(
+            "{lost} lost as permitted: not synchronously replicated, given up by an operator, or after a broken assumption"
+        ),
+    };
+    format!(
+        "virtual   {:.0} s, {} steps\ncommits   {}, {lost}\ntakeovers {takeovers}, of which {early} ({:.1} %) were early failovers\n",
+        counts.virtual_us as f64 / 1e6,
+        counts.steps,
+        counts.commits,
+        100.0 * early as f64 / takeovers.max(1) as f64,
+    )
+}
+
 /// Formats the statistics of a run or sweep.
 pub fn counts(counts: &Counts) -> String {
     let list = |map: &BTreeMap<&'static str, u64>| {
         map.iter().map(|(label, count)| format!("{label} {count}")).collect::<Vec<_>>().join(", ")
     };
     format!(
-        "virtual   {:.0} s, {} steps\ncommits   {} acknowledged, {} of them lost (not synchronously replicated)\n\
-             events    {}\nfaults    {}\nroles     {} (at the end of a run)\n",
-        counts.virtual_us as f64 / 1e6,
-        counts.steps,
-        counts.commits,
-        counts.lost,
+        "{}events    {}\nfaults    {}\nroles     {} (at the end of a run)\n",
+        summary(counts),
         list(&counts.told),
         list(&counts.troubles),
         list(&counts.roles)

@@ -121,7 +121,7 @@ fn check_deletion(world: &World, host: &Host, data: &Data) -> Result<(), String>
     // After a rewind or a manual promotion, the saved lineage is stale until the agent examines the
     // directory.
     let is_unexamined = host.saved.mending || data.timelines.iter().any(Timeline::is_by_hand);
-    if is_unexamined || !world.record.unwarned.is_empty() || end.epoch >= view.epoch() {
+    if is_unexamined || end.epoch >= view.epoch() {
         return Ok(());
     }
     let elected = world.record.promotions.get(&view.epoch());

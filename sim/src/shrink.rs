@@ -3,14 +3,23 @@
 use crate::engine::Engine;
 use crate::plan::{self, Plan};
 use crate::run::Outcome;
+use proptest::strategy::ValueTree;
 
 /// The maximum number of simpler plans to try.
 const TRIES: usize = 2_000;
 
 /// Returns the simplest plan found that violates the same invariant, and its outcome with a trace.
 pub fn shrink(engine: Engine, seed: u64, length_ms: u64) -> (Plan, Outcome) {
-    let mut tree = plan::tree(seed, length_ms);
-    let (mut best, outcome) = engine.run_seed(seed, length_ms, false);
+    let run = |plan: &Plan, with_trace| engine.run_as_seed(seed, plan, with_trace);
+    shrink_tree(plan::tree(seed, length_ms), engine.run_seed(seed, length_ms, false), run)
+}
+
+/// Like [`shrink`], for a plan from `tree`. The flag of `run` asks for a trace.
+pub(crate) fn shrink_tree(
+    mut tree: Box<dyn ValueTree<Value = Plan>>,
+    (mut best, outcome): (Plan, Outcome),
+    run: impl Fn(&Plan, bool) -> Outcome,
+) -> (Plan, Outcome) {
     let Some(id) = outcome.violation.as_ref().map(|violation| violation.id) else { return (best, outcome) };
     let mut tries = 0;
     // The tree lacks the faults that a biased run has added, and large clusters are too slow for so many tries.
@@ -18,7 +27,7 @@ pub fn shrink(engine: Engine, seed: u64, length_ms: u64) -> (Plan, Outcome) {
     while simpler && tries < TRIES {
         tries += 1;
         let candidate = tree.current();
-        let again = engine.run_as_seed(seed, &candidate, false);
+        let again = run(&candidate, false);
         simpler = if again.violation.as_ref().is_some_and(|violation| violation.id == id) {
             best = candidate;
             tree.simplify()
@@ -26,11 +35,9 @@ pub fn shrink(engine: Engine, seed: u64, length_ms: u64) -> (Plan, Outcome) {
             tree.complicate()
         };
     }
-    let fails = |plan: &Plan| {
-        engine.run_as_seed(seed, plan, false).violation.is_some_and(|violation| violation.id == id)
-    };
+    let fails = |plan: &Plan| run(plan, false).violation.is_some_and(|violation| violation.id == id);
     let best = remove_unneeded_faults(best, fails);
-    let outcome = engine.run_as_seed(seed, &best, true);
+    let outcome = run(&best, true);
     (best, outcome)
 }
 

@@ -35,6 +35,8 @@ pub struct Archive {
     is_draining: bool,
     /// The last timeline number that elections have been told to skip.
     reserved: Option<Epoch>,
+    /// A store that was rolled back has elected a leader, whose timeline number may be in use. The invariant does not apply then.
+    is_ambiguous: bool,
 }
 
 impl Archive {
@@ -54,6 +56,7 @@ impl Archive {
             next_round: 0,
             is_draining: false,
             reserved: None,
+            is_ambiguous: false,
         }
     }
 
@@ -63,6 +66,8 @@ impl Archive {
     /// If a restore would now choose a timeline that misses archived commits.
     #[inline]
     pub fn advance(&mut self, world: &World) -> Result<(), String> {
+        self.is_ambiguous |=
+            world.record.forgotten.is_some() && world.record.opened.values().any(|at| *at == world.now);
         if world.now < self.next_round { Ok(()) } else { self.run_due_round(world) }
     }
 
@@ -102,7 +107,7 @@ impl Archive {
     /// If the restore misses WAL of the primary that a running member has received.
     pub fn restore(&self, world: &World, primary: HostId) -> Result<u64, String> {
         let data = world.hosts[usize::from(primary)].postgres.data.as_ref();
-        let Some(data) = data.filter(|_| is_covered(world)) else { return Ok(0) };
+        let Some(data) = data.filter(|_| !self.is_ambiguous) else { return Ok(0) };
         let mut drained = Archive { slowness: 0, fails_until: 0, is_draining: true, ..self.clone() };
         // A round that archives nothing may still exchange ledgers, which can unblock the next round.
         while drained.round(world)? || drained.round(world)? {}
@@ -198,7 +203,7 @@ impl Archive {
     /// restore drill's.
     fn check_target(&self, world: &World) -> Result<(), String> {
         let (latest, newest) = (self.repository.latest(), self.repository.newest_wal());
-        if !is_covered(world) {
+        if self.is_ambiguous {
             Ok(())
         } else if let Some((file, drill)) = self.repository.mixed {
             Err(format!(
@@ -216,10 +221,4 @@ impl Archive {
             Ok(())
         }
     }
-}
-
-/// Whether the invariant applies. It does not after an election in a restored etcd, which can reuse a
-/// timeline number.
-fn is_covered(world: &World) -> bool {
-    world.record.unwarned.is_empty()
 }

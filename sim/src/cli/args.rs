@@ -3,7 +3,8 @@
 use super::seeds::Selection;
 use anyhow::{Context, Result};
 use clap::{ArgGroup, Parser, Subcommand};
-use primacy_sim::{bugs, exhaust, junit, scenario};
+use primacy_sim::run::Counts;
+use primacy_sim::{bugs, exhaust, junit, report, scenario};
 use std::path::PathBuf;
 
 /// Run deterministic, seeded simulations of Primacy clusters.
@@ -23,8 +24,10 @@ pub enum Command {
         seed: u64,
         /// Run with configuration changes and with nodes that are polled for their peer requests. Without this option, about one
         /// seed in four has such changes.
-        #[arg(long, conflicts_with = "picture")]
+        #[arg(long, conflicts_with_all = ["picture", "defaults", "cluster"])]
         reconfigure: bool,
+        #[command(flatten)]
+        settings: Settings,
         /// Print every fault and node event.
         #[arg(long, alias = "story")]
         trace: bool,
@@ -49,13 +52,18 @@ pub enum Command {
         #[arg(long, requires = "file", conflicts_with = "picture")]
         first: bool,
     },
-    /// Run many seeds. Fails on a violation, or if the runs cover too few events.
+    /// Run many seeds. Fails if one of them violates an invariant.
     #[command(group = ArgGroup::new("range").args(["seeds", "commit_seeds"]).required(true))]
     Sweep {
         #[command(flatten)]
         selection: Selection,
         #[command(flatten)]
         output: Output,
+        #[command(flatten)]
+        settings: Settings,
+        /// Also fail if the runs cover too few events. This tests the generator of plans.
+        #[arg(long, conflicts_with_all = ["first", "seconds", "defaults", "cluster"])]
+        coverage: bool,
         /// With --first, leave out the seeds that are biased toward rare transitions, to measure their effect.
         #[arg(long, requires = "first")]
         unbiased: bool,
@@ -63,7 +71,7 @@ pub enum Command {
         #[arg(long, default_value_t = 300, value_parser = seconds())]
         seconds: u64,
         /// Print only a one-line summary of the first violation; used to check injected bugs.
-        #[arg(long)]
+        #[arg(long, conflicts_with = "cluster")]
         first: bool,
         /// Also write the results to this file as JUnit XML.
         #[arg(long, value_name = "FILE", conflicts_with = "first")]
@@ -74,6 +82,9 @@ pub enum Command {
         /// Run only this seed. If it fails, shrink its plan, save it and print the command that replays it.
         #[arg(long, conflicts_with_all = ["seeds", "commit_seeds", "shard"])]
         seed: Option<u64>,
+        /// Also fail if the runs cover too few events. This tests the generator of plans.
+        #[arg(long, conflicts_with_all = ["seed", "seconds"])]
+        coverage: bool,
         /// Print every fault and node event of --seed.
         #[arg(long, alias = "story", requires = "seed")]
         trace: bool,
@@ -156,6 +167,32 @@ pub struct Output {
     /// Save the plan and the picture of a failing seed in this directory. Default: target/sim in a checkout, else nowhere.
     #[arg(long, value_name = "DIR")]
     pub out: Option<PathBuf>,
+    /// Also print the number of each kind of event and fault.
+    #[arg(long)]
+    pub counters: bool,
+}
+
+impl Output {
+    pub fn print_counts(&self, counts: &Counts) {
+        print!("{}", if self.counters { report::counts(counts) } else { report::summary(counts) });
+    }
+}
+
+/// Without these options, each seed draws the cluster's settings.
+#[derive(clap::Args)]
+pub struct Settings {
+    /// Simulate the cluster of `primacy init`, with faults that mostly strike the leader and with routine commands.
+    #[arg(long, conflicts_with = "cluster")]
+    defaults: bool,
+    /// Like --defaults, for your own cluster: one topology file, or each member's configuration file.
+    #[arg(long, value_name = "FILE", num_args = 1..)]
+    pub cluster: Vec<PathBuf>,
+}
+
+impl Settings {
+    pub fn uses_default_seeds(&self) -> bool {
+        self.defaults || !self.cluster.is_empty()
+    }
 }
 
 /// Faults begin after 5 s.

@@ -6,3 +6,4 @@ pub mod predict;
 pub mod seeds;
 pub mod single;
 pub mod sweep;
+pub mod verdict;

@@ -1,6 +1,6 @@
 //! The options that select the seeds of a sweep.
 
-use primacy_sim::{bugs, checkout};
+use primacy_sim::{bugs, checkout, plan};
 use std::ops::Range;
 
 /// The seeds that are derived from commits begin here, in this many blocks of this size.
@@ -13,7 +13,7 @@ pub struct Selection {
     seeds: Option<Range<u64>>,
     /// Instead of --seeds, run N seeds derived from the current Git commit, or from the date outside Git.
     #[arg(long, value_name = "N", conflicts_with = "seeds", value_parser = clap::value_parser!(u64).range(1..=COMMIT_SEEDS.2))]
-    pub commit_seeds: Option<u64>,
+    commit_seeds: Option<u64>,
     /// Run only the Ith of N equal parts of the seeds, counted from 1.
     #[arg(long, value_name = "I/N", value_parser = shard)]
     shard: Option<(u64, u64)>,
@@ -21,13 +21,17 @@ pub struct Selection {
 
 impl Selection {
     /// The seeds to run, by default 0..200. If they are not those on the command line, prints how `command` runs them again.
-    pub fn resolve(&self, command: &str) -> Range<u64> {
+    pub fn resolve(&self, command: &str, uses_default_seeds: bool) -> Range<u64> {
         let (first, blocks, size) = COMMIT_SEEDS;
         let derived = self.commit_seeds.map(|count| {
             let start = first + bugs::rotation() as u64 % blocks * size;
             start..start + count
         });
-        let all = derived.or(self.seeds.clone()).unwrap_or(0..200);
+        let mut all = derived.or(self.seeds.clone()).unwrap_or(0..200);
+        if uses_default_seeds {
+            let start = plan::default_seed(all.start);
+            all = start..start.saturating_add(all.end - all.start).min(plan::DEFAULT_SEEDS.end);
+        }
         let seeds = self.shard.map_or(all.clone(), |shard| part(&all, shard));
         if self.commit_seeds.is_some() {
             println!(
@@ -80,7 +84,8 @@ mod tests {
     fn commit_seeds_are_ordinary_seeds() {
         let (first, blocks, size) = COMMIT_SEEDS;
         assert!(first + blocks * size <= primacy_sim::plan::WIDE_SEEDS.start);
-        let seeds = Selection { seeds: None, commit_seeds: Some(10), shard: Some((2, 2)) }.resolve("sweep");
+        let seeds =
+            Selection { seeds: None, commit_seeds: Some(10), shard: Some((2, 2)) }.resolve("sweep", false);
         assert_eq!((seeds.start % size, seeds.end - seeds.start), (5, 5));
     }
 }

@@ -1,44 +1,49 @@
 //! Runs a single seed or saved plan, and reports a failure in detail.
 
 use super::args::Output;
+use super::verdict::Verdict;
 use anyhow::{Result, bail, ensure};
 use primacy_sim::engine::Engine;
 use primacy_sim::plan::Plan;
 use primacy_sim::regressions::{self, SavedPlan};
-use primacy_sim::{bugs, checkout, picture, report, shrink};
+use primacy_sim::run::Outcome;
+use primacy_sim::subject::Subject;
+use primacy_sim::{bugs, checkout, picture};
 use std::path::Path;
 
 /// `cargo sim run` and `cargo sim driver --seed`.
 pub fn run_seed(
-    engine: Engine,
+    subject: &Subject,
     seed: u64,
     trace: bool,
-    length_ms: u64,
     picture: Option<&Path>,
     output: &Output,
-) -> Result<()> {
-    let (plan, outcome) = engine.run_seed(seed, length_ms, trace);
-    println!("seed    {seed}\nplan    {}", plan.knobs);
-    print!("{}", outcome.story);
+) -> Result<Verdict> {
+    let (plan, outcome) = subject.run_seed(seed, trace);
+    print!("{}seed    {seed}\nplan    {}\n{}", subject.heading, plan.knobs, outcome.story);
     if outcome.violation.is_some() {
-        report_failure(engine, seed, length_ms, picture, output)?;
-        bail!("seed {seed} fails");
+        report_failure(subject, seed, picture, output)?;
+    } else if let Some(path) = picture {
+        draw(path, subject, seed, &plan)?;
     }
-    if let Some(path) = picture {
-        draw(path, engine, seed, &plan, &engine.replay_command(seed, &plan))?;
-    }
-    print!("{}", report::counts(&outcome.counts));
-    println!("fingerprint {:016x}", outcome.fingerprint);
-    Ok(())
+    Ok(conclude(seed, &outcome, output))
 }
 
 /// `cargo sim run --reconfigure`.
-pub fn run_with_config_changes(seed: u64, trace: bool, length_ms: u64) -> Result<()> {
+pub fn run_with_config_changes(seed: u64, trace: bool, length_ms: u64, output: &Output) -> Verdict {
     let (plan, _) = Engine::World.run_seed(seed, length_ms, false);
-    println!("seed    {seed}\nplan    {}", plan.knobs);
     let outcome = Engine::World.run_with_config_changes(seed, &plan, trace);
-    print!("{}{}", outcome.story, report::counts(&outcome.counts));
-    outcome.violation.map_or(Ok(()), |violation| bail!("seed {seed} fails: {violation}"))
+    print!("seed    {seed}\nplan    {}\n{}", plan.knobs, outcome.story);
+    conclude(seed, &outcome, output)
+}
+
+fn conclude(seed: u64, outcome: &Outcome, output: &Output) -> Verdict {
+    if let Some(violation) = &outcome.violation {
+        return Verdict::Failed(format!("seed {seed} violates {violation}"));
+    }
+    output.print_counts(&outcome.counts);
+    println!("fingerprint {:016x}", outcome.fingerprint);
+    Verdict::Passed(format!("seed {seed}"))
 }
 
 /// Reads a saved plan, or else finds the built-in one of that name.
@@ -65,7 +70,8 @@ pub fn replay_saved(file: &Path, picture: Option<&Path>) -> Result<()> {
     print!("{}", outcome.story);
     if let Some(path) = picture {
         let replay = format!("{} replay {}", checkout::program(), file.display());
-        draw(path, saved.engine, saved.seed, &saved.plan, &replay)?;
+        picture::write(path, saved.engine, saved.seed, &saved.plan, &replay)?;
+        println!("picture {}", path.display());
     }
     if let Some(violation) = outcome.violation {
         bail!("the plan still fails: {violation}");
@@ -96,35 +102,36 @@ pub fn replay_embedded() -> Result<()> {
 /// Shrinks a failing seed's plan, prints the report, and saves the plan and its picture. Returns the report, with the violation
 /// as its first line.
 pub fn report_failure(
-    engine: Engine,
+    subject: &Subject,
     seed: u64,
-    length_ms: u64,
     picture: Option<&Path>,
     output: &Output,
 ) -> Result<String> {
-    let (shrunk, outcome) = shrink::shrink(engine, seed, length_ms);
-    let (plan, _) = engine.run_seed(seed, length_ms, false);
-    let mut text = report::failure(engine, seed, &plan, Some(&shrunk), &outcome);
+    let (shrunk, outcome, mut text) = subject.shrink(seed);
     if let Some(commit) = checkout::root().and_then(|_| bugs::commit()) {
         text.push_str(&format!("commit  {commit}\n"));
     }
     print!("{text}");
     let Some(violation) = outcome.violation else { return Ok(text) };
-    let saved = SavedPlan { why: violation.to_string(), engine, seed, plan: shrunk };
-    let file =
-        checkout::output(output.out.as_deref()).map(|directory| saved.write(&directory)).transpose()?;
-    match &file {
-        Some(file) => println!("saved   {}", file.display()),
-        None => println!("saved   nothing; add --out DIR for the shrunk plan and its picture"),
-    }
+    let saved = SavedPlan { why: violation.to_string(), engine: subject.engine, seed, plan: shrunk };
+    let file = match checkout::output(output.out.as_deref()) {
+        Some(directory) if subject.is_self_contained() => {
+            Some(saved.write(&directory)?).inspect(|file| println!("saved   {}", file.display()))
+        }
+        Some(directory) => Some(directory.join(format!("seed-{seed}"))),
+        None => {
+            println!("saved   nothing; add --out DIR for the shrunk plan and its picture");
+            None
+        }
+    };
     if let Some(path) = picture.map(Path::to_owned).or(file.map(|file| file.with_extension("html"))) {
-        draw(&path, engine, seed, &saved.plan, &engine.replay_command(seed, &saved.plan))?;
+        draw(&path, subject, seed, &saved.plan)?;
     }
     Ok(format!("{violation}\n{text}"))
 }
 
-fn draw(path: &Path, engine: Engine, seed: u64, plan: &Plan, replay: &str) -> Result<()> {
-    picture::write(path, engine, seed, plan, replay)?;
+fn draw(path: &Path, subject: &Subject, seed: u64, plan: &Plan) -> Result<()> {
+    subject.draw(path, seed, plan)?;
     println!("picture {}", path.display());
     Ok(())
 }

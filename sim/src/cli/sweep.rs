@@ -1,8 +1,8 @@
 //! Runs a range of seeds on all cores.
 
 use super::args::Output;
-use super::seeds::Selection;
 use super::single::report_failure;
+use super::verdict::Verdict;
 use anyhow::{Result, bail};
 use primacy_sim::engine::Engine;
 use primacy_sim::invariants::Violation;
@@ -10,6 +10,7 @@ use primacy_sim::junit::{self, Case};
 use primacy_sim::plan::{self, Plan};
 use primacy_sim::report;
 use primacy_sim::run::{Counts, Outcome, restore_seed};
+use primacy_sim::subject::Subject;
 use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::path::Path;
@@ -32,7 +33,10 @@ const SAMPLED_SEEDS: u64 = 300;
 /// The results of some seeds.
 #[derive(Default)]
 struct Tally {
+    /// The counts of all seeds that have passed.
     counts: Counts,
+    /// Those of the default seeds.
+    defaults: Counts,
     /// The counts of ordinary seeds and of those with a second site, to which the coverage minimums apply.
     ordinary: Counts,
     /// The number of seeds, including added ones, by their number of hosts.
@@ -42,64 +46,82 @@ struct Tally {
 
 impl Tally {
     fn add(&mut self, seed: u64, plan: &Plan, outcome: Outcome) {
-        report::add(&mut self.counts, &outcome.counts);
-        if !(plan::WIDE_SEEDS.start..plan::STANDBY_SEEDS).contains(&seed) {
-            report::add(&mut self.ordinary, &outcome.counts);
-        }
         *self.sizes.entry(plan.knobs.hosts()).or_default() += 1;
         if let Some(violation) = outcome.violation {
             eprintln!("seed {seed} fails: {violation}");
-            self.failed.push(seed);
+            return self.failed.push(seed);
         }
+        report::add(&mut self.counts, &outcome.counts);
+        if plan::DEFAULT_SEEDS.contains(&seed) {
+            report::add(&mut self.defaults, &outcome.counts);
+        } else if !(plan::WIDE_SEEDS.start..plan::STANDBY_SEEDS).contains(&seed) {
+            report::add(&mut self.ordinary, &outcome.counts);
+        }
+    }
+
+    /// Describes the minimums that a sweep of `count` ordinary seeds has missed.
+    fn missed_coverage(&self, count: u64) -> Option<String> {
+        let mut missed = report::below_floor(&self.ordinary, count);
+        let [early, takeovers] = report::early_takeovers(&self.defaults);
+        if 3 * early < takeovers {
+            missed
+                .push(format!("early failovers of default seeds: {early} of {takeovers}, a third expected"));
+        }
+        (!missed.is_empty()).then(|| format!("the sweep's coverage is too low: {}", missed.join("; ")))
     }
 }
 
 /// `cargo sim sweep` and `cargo sim driver --seeds`.
 pub fn run(
-    engine: Engine,
-    selection: &Selection,
-    length_ms: u64,
+    subject: &Subject,
+    seeds: &Range<u64>,
+    coverage: bool,
     junit: Option<&Path>,
     output: &Output,
-) -> Result<()> {
-    let command = if engine == Engine::World { "sweep" } else { "driver" };
-    let (seeds, started) = (selection.resolve(command), Instant::now());
-    let Tally { counts, ordinary, sizes, mut failed } = run_all(engine, &seeds, length_ms);
-    failed.sort_unstable();
+) -> Result<Verdict> {
+    print!("{}", subject.heading);
+    let started = Instant::now();
+    let tally = run_all(subject, seeds);
     let (count, seconds) = (seeds.end - seeds.start, started.elapsed().as_secs_f64());
-    print!("{}", report::counts(&counts));
+    let missed = tally.missed_coverage(count).filter(|_| coverage);
+    let Tally { counts, sizes, mut failed, .. } = tally;
+    let total = sizes.values().sum::<u64>();
+    failed.sort_unstable();
+    if !failed.is_empty() {
+        println!("the following counts leave out the seeds that have failed");
+    }
+    output.print_counts(&counts);
     println!("{}", report::excused_share(&counts));
     let by_size: Vec<_> = sizes.iter().map(|(hosts, seeds)| format!("{hosts} in {seeds} seeds")).collect();
     println!("nodes     {}", by_size.join(", "));
-    println!("seeds     {count} in {seconds:.1} s, and {} added ones", sizes.values().sum::<u64>() - count);
+    println!("seeds     {count} in {seconds:.1} s, and {} added ones", total - count);
     if let Some(seed) = failed.first() {
         println!("first failing seed {seed}");
     }
     let mut cases = Vec::new();
     for (nth, seed) in failed.iter().enumerate() {
         let failure = if nth < FAILURES_REPORTED {
-            report_failure(engine, *seed, length_ms, None, output)?
+            report_failure(subject, *seed, None, output)?
         } else {
             "not shrunk; run this seed alone for details".to_owned()
         };
         cases.push(Case { name: format!("seed {seed}"), seconds: None, failure: Some(failure) });
     }
-    // Other kinds of seed have other faults. Seeds from a commit must not fail a build by chance.
-    let has_minimums = seeds.start < plan::WIDE_SEEDS.start && selection.commit_seeds.is_none();
-    let missed = if has_minimums { report::below_floor(&ordinary, count) } else { Vec::new() };
-    let missed = (count >= 100 && !missed.is_empty())
-        .then(|| format!("the sweep's coverage is too low: {}", missed.join("; ")));
     let name = format!("seeds {}..{}", seeds.start, seeds.end);
     cases.push(Case { name, seconds: Some(seconds), failure: missed.clone() });
     if let Some(path) = junit {
-        junit::write(path, &format!("sim {command}"), &cases)?;
+        junit::write(path, if subject.engine == Engine::World { "sim sweep" } else { "sim driver" }, &cases)?;
     }
     let failed: Vec<_> = failed.iter().map(u64::to_string).collect();
-    match missed {
-        _ if !failed.is_empty() => bail!("{} of {count} seeds fail: {}", failed.len(), failed.join(", ")),
-        Some(missed) => bail!(missed),
-        None => Ok(()),
-    }
+    Ok(match missed {
+        _ if !failed.is_empty() => Verdict::Failed(format!(
+            "{} of {total} seeds violate an invariant: {}",
+            failed.len(),
+            failed.join(", ")
+        )),
+        Some(missed) => Verdict::Failed(missed),
+        None => Verdict::Passed(format!("{total} {}", if total == 1 { "seed" } else { "seeds" })),
+    })
 }
 
 /// The seed of another kind that is run after `seed`, if any. No seed has two.
@@ -114,14 +136,17 @@ fn extra_seed(seed: u64, biased: bool) -> Option<u64> {
 }
 
 /// Runs the seeds on all cores, and prints the progress.
-fn run_all(engine: Engine, seeds: &Range<u64>, length_ms: u64) -> Tally {
+fn run_all(subject: &Subject, seeds: &Range<u64>) -> Tally {
     let (started, count) = (Instant::now(), seeds.end - seeds.start);
     let (remaining, shared) = (Mutex::new(seeds.clone()), Mutex::new((Tally::default(), started)));
     let next = || remaining.lock().expect("another worker panicked").next();
     on_all_cores(|| {
         while let Some(base) = next() {
-            for seed in [base].into_iter().chain(extra_seed(base, true).filter(|_| engine == Engine::World)) {
-                let (plan, outcome) = engine.run_seed(seed, length_ms, false);
+            let default =
+                (base < plan::WIDE_SEEDS.start && base % 4 == 3).then(|| plan::default_seed(base / 4));
+            let extra = extra_seed(base, true).filter(|_| subject.engine == Engine::World);
+            for seed in [base].into_iter().chain(extra).chain(default) {
+                let (plan, outcome) = subject.run_seed(seed, false);
                 let (tally, last_report) = &mut *shared.lock().expect("another worker panicked");
                 tally.add(seed, &plan, outcome);
                 if last_report.elapsed() > PROGRESS_INTERVAL {

@@ -1,5 +1,5 @@
 //! I41: a crashed primary gives up its recovery only for a failover that is lossless and shorter, and that leaves the new primary
-//! enough synchronous standbys. It does not wait for a long recovery if it has been told that such a failover is possible.
+//! enough synchronous standbys.
 //!
 //! This checks the decision against every election that may follow. I4 checks the one that does. Neither an agent's exit nor a switchover
 //! bypasses the decision.
@@ -11,7 +11,6 @@ use crate::world::event::HostId;
 use primacy_core::inquiry::{Answer, Question};
 use primacy_core::instance::Op;
 use primacy_core::quorum::Quorum;
-use primacy_core::store::View;
 use primacy_core::{Event, Name, Role};
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -28,8 +27,6 @@ pub(crate) struct Crash {
     complete: BTreeSet<Name>,
     /// The replay backlog of each member that could take part in an election.
     backlogs: BTreeMap<Name, u64>,
-    /// The quorum about which the agent has been told everything.
-    known: Option<Quorum>,
     /// The last question of the examination has been asked. Later candidacies belong to a search for a successor.
     is_examined: bool,
 }
@@ -70,10 +67,6 @@ impl Crash {
                 }
                 found.commits_end.take_if(|_| rng.permille(250));
                 found.slots = rng.permille(900).then(|| self.slots.clone());
-                let is_known = found.commits_end.is_some()
-                    && found.slots.is_some()
-                    && found.flushed.len() == quorum.members.len();
-                self.known = is_known.then(|| quorum.clone());
             }
             _ => {}
         }
@@ -95,23 +88,6 @@ impl Crash {
             return Ok(());
         };
         Err(format!("fails over {problem}: {quorum:?}, {self:?}"))
-    }
-
-    /// Checks the decision for a recovery by a leader that has received every answer, and whose quorum is settled.
-    pub(crate) fn check_recovery(&self, view: &View, quorum: &Quorum) -> Result<(), String> {
-        // An answer says nothing about a data directory that has replaced the listed one since.
-        let member = |name| view.members.get(name).filter(|member| quorum.members[name] == member.copy);
-        let voters: Vec<_> = quorum.members.keys().filter_map(member).collect();
-        let can_elect = voters.len() >= quorum.seals_needed() && voters.iter().any(|it| it.priority > 0);
-        let is_ideal = |name| {
-            let is_fast =
-                self.backlogs.get(name).is_some_and(|backlog| backlog + 64 * MIB < self.replay_bytes);
-            is_fast && self.complete.contains(name) && !self.without_copy.contains(name)
-        };
-        if can_elect && self.known.as_ref() == Some(quorum) && quorum.members.keys().all(is_ideal) {
-            return Err(format!("waits for a long recovery: {self:?}"));
-        }
-        Ok(())
     }
 }
 

@@ -1,16 +1,14 @@
 //! I3: no two nodes hold a lease for the same epoch, and no node holds one that the store never granted. A
-//! lease past its deadline is harmless and is ignored. So is, briefly, a lease that a store rollback
-//! reassigned.
+//! lease past its deadline is harmless and is ignored.
 
 use crate::world::World;
 
 /// Reports an epoch that has two owners or was never granted.
 pub fn check(world: &World) -> Option<String> {
-    let granted = world.history().epoch();
+    let granted = world.store.view.epoch();
     let owners = (0u8..).zip(&world.hosts).filter_map(|(host, machine)| {
         let lease = machine.node()?.lease().filter(|lease| world.local(host) < lease.authority)?;
-        let lost = world.is_unknowingly_replaced(world.setup.name(host), lease.epoch);
-        (!lost).then_some((host, lease.epoch, lease.nonce))
+        Some((host, lease.epoch, lease.nonce))
     });
     for (host, epoch, nonce) in owners.clone() {
         if epoch > granted {

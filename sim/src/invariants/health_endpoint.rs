@@ -13,7 +13,6 @@ pub(super) fn check_host(world: &World, host: HostId) -> Option<String> {
     let (node, me) = (world.hosts[usize::from(host)].running()?, world.setup.name(host));
     let is_backed = node.lease().is_some_and(|own| {
         world.lease_record().is_some_and(|lease| lease.holder == *me && lease.epoch == own.epoch)
-            || world.is_unknowingly_replaced(me, own.epoch)
     });
     (!is_backed && node.is_primary(world.local(host)))
         .then(|| format!("{me} reports itself as primary but does not hold the store's lease"))

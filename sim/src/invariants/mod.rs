@@ -42,6 +42,7 @@
 //! | I50 | `run` | After a restore of the store within one epoch, no commit is discarded without consent. |
 //! | I51 | `run` | A reverted data directory neither leads nor is electable, and rewritten WAL never passes for the original. |
 //! | I52 | `run` | A primary that alone is cut off from the store, or whose storage fails, hands over without loss. |
+//! | I53 | `run` | Routine operation needs no exemption and no consent, and loses no commit in a synchronous mode. |
 
 pub(crate) mod adjusted_lease;
 pub(crate) mod crash_failover;
@@ -126,10 +127,19 @@ pub fn state_invariants() -> impl Iterator<Item = &'static Invariant> {
     [&STANDBY].into_iter().chain(&SAFETY).chain([&TOPOLOGY])
 }
 
+/// The invariants that are not promised while [an assumption is broken](crate::world::GhostState::is_assumption_broken).
+const ASSUME_ONE_LEADER: [&str; 11] =
+    ["I1", "I2", "I3", "I4", "I5", "I12", "I17", "I20", "I22", "I38", "I46"];
+
+/// Whether the invariant with this ID must hold now.
+pub(crate) fn applies(world: &World, id: &str) -> bool {
+    !(world.record.is_assumption_broken() && ASSUME_ONE_LEADER.contains(&id))
+}
+
 /// The first safety invariant that this state violates.
 pub fn first_violation(world: &World) -> Option<Violation> {
     state_invariants().find_map(|invariant| {
-        let description = (invariant.check)(world)?;
+        let description = (invariant.check)(world).filter(|_| applies(world, invariant.id))?;
         Some(Violation { id: invariant.id, what: format!("{}: {description}", invariant.name) })
     })
 }

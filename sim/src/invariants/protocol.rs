@@ -9,9 +9,8 @@ use crate::world::event::{HostId, MessageId};
 use crate::world::host::{Envelope, Message};
 use primacy_core::event::Eligibility;
 use primacy_core::pause::{FOREVER, NEVER};
-use primacy_core::store::{Key, LeaseRecord, Record, Request, Txn, View};
-use primacy_core::{Command, Epoch, Event, FailsafeGrant, Node, OpId, Span, Time};
-use std::sync::Arc;
+use primacy_core::store::{Key, LeaseRecord, Record, Request, Txn};
+use primacy_core::{Command, Epoch, Event, FailsafeGrant, OpId, Span, Time};
 
 /// A failsafe grant that a member has sent.
 #[derive(Clone, Copy)]
@@ -33,10 +32,6 @@ pub(crate) struct Protocol {
     grants: Vec<Grant>,
     /// The grants that the caller has not taken yet.
     pub(crate) new_grants: Vec<Grant>,
-    /// The store's contents before each rollback from which the cluster has not recovered.
-    lost_views: Vec<Arc<View>>,
-    /// For each host, the contents of the rolled-back store when that host last held its lease.
-    last_held: [Option<Arc<View>>; HOSTS_MAX as usize],
     /// For each host, its last operation.
     operations: [Option<OpId>; HOSTS_MAX as usize],
     /// For each host, the true time of an operator's last consent to a failover, and the epoch that it may end.
@@ -57,20 +52,13 @@ impl Protocol {
         for (host, event) in told {
             self.check_consent(world, *host, event)?;
         }
-        if world.record.forgotten.is_none() {
-            self.lost_views.clear();
-            self.last_held.fill(None);
-        } else if may_differ
-            && let Some(lease) = world.store.view.reign.as_ref().filter(|lease| lease.released.is_none())
-            && let Some(holder) = world.setup.host(&lease.holder)
-        {
-            self.last_held[usize::from(holder)] = Some(Arc::clone(&world.store.view));
-        }
         let first = std::mem::replace(&mut self.next_message, world.next_flight);
         let sent = world.flights.iter().rev().take_while(|envelope| envelope.id >= first);
+        let mut result = Ok(());
         for envelope in sent {
-            self.check_message(world, envelope)?;
+            result = result.and(self.check_message(world, envelope));
         }
+        result?;
         self.shorten_forgotten_grants(world);
         let hasty = (0..world.hosts.len() as HostId)
             .filter(|_| may_differ)
@@ -81,7 +69,7 @@ impl Protocol {
                 world.setup.name(host)
             ));
         }
-        if !may_differ || world.record.forgotten.is_some() {
+        if !may_differ {
             return Ok(());
         }
         let is_released = world.lease_record().is_some_and(|lease| lease.released.is_some());
@@ -94,11 +82,6 @@ impl Protocol {
             let problem = self.check_pending(world, host, txn);
             problem.map_or(Ok(()), |problem| Err(format!("a write of {} {problem}", world.setup.name(host))))
         })
-    }
-
-    /// Called before a fault that may roll the store back.
-    pub(crate) fn note_rollback(&mut self, world: &World) {
-        self.lost_views.push(Arc::clone(&world.store.view));
     }
 
     /// The durability invariants exempt a forced failover, so an operator must have asked this member for it, in this epoch.
@@ -118,23 +101,15 @@ impl Protocol {
         Ok(())
     }
 
-    /// A member that restarts in maintenance mode cannot know the leader's TTL, and assumes a grant of its own. The leader must not rely
-    /// on more. A member that is configured for early failover must assume at least its own TTL.
-    ///
-    /// Otherwise it assumes the TTL of the lease, so a grant also stays short if that is lowered and then raised again.
+    /// A member that restarts assumes a grant of the TTL of the lease, so a grant stays short if that is lowered and then raised again.
+    /// A lease from maintenance mode has no TTL, so the leader must not rely on any grant from before its end.
     fn shorten_forgotten_grants(&mut self, world: &World) {
+        if let Some(lease) = world.store.view.reign.as_ref().filter(|lease| lease.ttl == FOREVER) {
+            self.grants.retain(|grant| grant.epoch != lease.epoch);
+        }
         for grant in &mut self.grants {
             if let Some(lease) = active_lease(world).filter(|lease| lease.epoch == grant.epoch) {
                 grant.duration = grant.duration.min(lease.ttl);
-            }
-            let machine = &world.hosts[usize::from(grant.member)];
-            let is_paused =
-                |node: &&Node| node.view().reign.as_ref().is_some_and(|lease| lease.ttl == FOREVER);
-            if let Some(node) = machine.node().filter(is_paused).filter(|node| !node.is_store_stale()) {
-                let assumed = node.granted_until().since(machine.clock.at(grant.given));
-                let least =
-                    if node.config().suspect_after > Span::ZERO { node.config().ttl } else { Span::ZERO };
-                grant.duration = grant.duration.min(assumed.max(least));
             }
         }
     }
@@ -183,7 +158,8 @@ impl Protocol {
     }
 
     /// The time on the leader's clock until which no election is possible, if one may begin `timeout` after a heartbeat.
-    fn safe_until(&self, world: &World, leader: HostId, view: &View, timeout: Span) -> Time {
+    fn safe_until(&self, world: &World, leader: HostId, timeout: Span) -> Time {
+        let view = &world.store.view;
         let by_heartbeat = world.hosts[usize::from(leader)].clock.at(world.record.beaten) + timeout;
         let activated = view.reign.as_ref().zip(view.rule.as_ref());
         let Some((lease, record)) = activated.filter(|(lease, record)| record.epoch == lease.epoch) else {
@@ -203,24 +179,16 @@ impl Protocol {
         // A deadline that has passed permits no write, and the grants behind it are no longer kept.
         let node =
             world.hosts[usize::from(host)].node().filter(|_| world.local(host) < until && until != NEVER)?;
-        if world.store.view.reign.as_ref().is_some_and(|lease| lease.released.is_some()) {
-            return None;
-        }
-        // The leader may not know of a rollback yet, or of its replacement since.
-        let views =
-            self.lost_views.iter().chain(&self.last_held[usize::from(host)]).chain([&world.store.view]);
-        let safe_until = views.filter_map(|view| {
-            let lease =
-                view.reign.as_ref().filter(|lease| is_held_by(world, lease, host) && lease.epoch == epoch)?;
-            Some(if lease.ttl == FOREVER { NEVER } else { self.safe_until(world, host, view, lease.ttl) })
-        });
-        (until + node.config().stop_budget > safe_until.max()?)
+        let lease = world
+            .lease_record()
+            .filter(|it| is_held_by(world, it, host) && it.epoch == epoch && it.ttl != FOREVER)?;
+        (until + node.config().stop_budget > self.safe_until(world, host, lease.ttl))
             .then_some("sets a kill deadline that neither a heartbeat nor the failsafe grants cover")
     }
 
     fn check_write(&self, world: &World, host: HostId, txn: &Txn) -> Option<&'static str> {
         let machine = &world.hosts[usize::from(host)];
-        let node = machine.node().filter(|_| world.record.forgotten.is_none())?;
+        let node = machine.node()?;
         let is_granted = |lease: &LeaseRecord| {
             is_candidacy(txn, lease) && world.local(host) < self.granted_until(world, host, lease, host)
         };
@@ -261,9 +229,8 @@ impl Protocol {
         let is_new = self.operations[usize::from(host)].replace(*id) != Some(*id);
         let lease = world.lease_record().filter(|_| is_new && operation.op.enables_writes())?;
         let ttl = if lease.ttl == FOREVER { machine.node()?.config().ttl } else { lease.ttl };
-        (is_held_by(world, lease, host)
-            && world.local(host) > self.safe_until(world, host, &world.store.view, ttl))
-        .then_some("makes PostgreSQL writable under a lease that nothing has confirmed within ttl")
+        (is_held_by(world, lease, host) && world.local(host) > self.safe_until(world, host, ttl))
+            .then_some("makes PostgreSQL writable under a lease that nothing has confirmed within ttl")
     }
 
     /// Where an early failover is permitted, a member knows of its grants, also after a restart, and the leader passes its health
@@ -273,7 +240,7 @@ impl Protocol {
         let (node, now) = (world.hosts[usize::from(host)].running()?, world.local(host));
         if is_held_by(world, lease, host) {
             let is_synchronous = world.store.view.rule.as_ref()?.quorum.acks > 0;
-            let is_late = || now > self.safe_until(world, host, &world.store.view, lease.suspect_after);
+            let is_late = || now > self.safe_until(world, host, lease.suspect_after);
             return (is_synchronous && node.is_primary(now) && is_late())
                 .then_some("reports itself as primary although an early failover could have replaced it");
         }
@@ -311,27 +278,20 @@ impl Protocol {
     }
 }
 
-/// The unreleased, expiring lease of an activated leader, unless the store was rolled back.
+/// The unreleased, expiring lease of an activated leader.
 fn active_lease(world: &World) -> Option<&LeaseRecord> {
     let (lease, record) = (world.store.view.reign.as_deref()?, world.store.view.rule.as_ref()?);
     let is_active = record.epoch == lease.epoch && lease.released.is_none() && lease.ttl != FOREVER;
-    (is_active && world.record.forgotten.is_none()).then_some(lease)
+    is_active.then_some(lease)
 }
 
 /// Whether a node has seen the last heartbeat, but would let the lease expire as if it had not.
 fn counts_too_early(world: &World, host: HostId) -> bool {
     let (machine, view) = (&world.hosts[usize::from(host)], &world.store.view);
-    // After a rollback, the store's heartbeat is an old one, unless it has the revision of a lost one.
-    let is_last = world.record.forgotten.as_ref().is_none_or(|lost| {
-        view.beat
-            .as_ref()
-            .zip(lost.beat.as_ref())
-            .is_some_and(|(now, lost)| now.revision == lost.revision && now != lost)
-    });
     machine.running().is_some_and(|node| {
         let is_current =
             view.beat.is_some() && node.view().beat == view.beat && node.view().reign == view.reign;
-        is_last && is_current && node.unchanged_since() < machine.clock.at(world.record.beaten)
+        is_current && node.unchanged_since() < machine.clock.at(world.record.beaten)
     })
 }
 

@@ -8,7 +8,7 @@ pub fn check(world: &World) -> Option<String> {
         let epoch =
             machine.postgres.data.as_ref().and_then(|data| data.timeline()).map(|timeline| timeline.epoch);
         let me = world.setup.name(*host);
-        let excused = |epoch| world.is_unknowingly_replaced(me, epoch) || world.is_replaced_early(me, epoch);
+        let excused = |epoch| world.is_replaced_early(me, epoch);
         machine.awake() && machine.postgres.can_acknowledge() && !epoch.is_some_and(excused)
     });
     let (first, _) = writers.next()?;

@@ -96,10 +96,8 @@ pub(crate) fn is_steady(world: &World) -> bool {
         postgres.hangs()
             || postgres.can_acknowledge() && (is_outvoted() || is_asynchronous && postgres.acks.needed > 0)
     };
-    // I1 to I3, I12, I17: the exemption after a rollback or a forced failover ends.
-    record.overruled.as_ref().is_none_or(|(.., until)| *until <= world.now)
-        // I33, I35: these compare WAL positions.
-        && world.setup.remote_site().is_none()
+    // I33, I35: these compare WAL positions.
+    world.setup.remote_site().is_none()
         && !world.setup.has_cascade()
         && !(0..).zip(&world.hosts).any(is_unsteady)
 }

@@ -17,14 +17,15 @@ pub fn has_primary(world: &World) -> bool {
     (0..world.hosts.len() as HostId).any(|host| super::progress::serves(world, host))
 }
 
-/// Whether a promoted successor cannot be activated, because the configuration leaves fewer standbys than strict mode requires.
+/// Whether a promoted successor cannot be activated, because the running hosts have fewer standbys than strict mode requires.
 pub(crate) fn lacks_strict_standbys(world: &World) -> bool {
     let view = &world.store.view;
     let Some(holder) = view.reign.as_ref().and_then(|lease| world.setup.host(&lease.holder)) else {
         return false;
     };
     let Some(config) = world.hosts[usize::from(holder)].running().map(Node::config) else { return false };
-    let others = view.members.values().filter(|member| member.name != config.me);
+    let is_up = |name| world.setup.host(name).is_some_and(|host| world.hosts[usize::from(host)].up);
+    let others = view.members.values().filter(|member| member.name != config.me && is_up(&member.name));
     let usable = others.filter(|member| member.priority > 0 && member.sync_priority > 0);
     awaits_standby(world) && usable.count() < config.acks
 }
@@ -42,7 +43,7 @@ pub(crate) fn awaits_standby(world: &World) -> bool {
 /// manual promotion, which may need an operator.
 pub fn eligible_successor(world: &World) -> Option<HostId> {
     let last = last_leader(world)?;
-    let rolled_back = world.record.forgotten.is_some() || !world.record.unwarned.is_empty();
+    let rolled_back = world.record.forgotten.is_some() || world.record.is_assumption_broken();
     let others = (0u8..).zip(&world.hosts).filter(|(host, _)| *host != last);
     let mut candidates =
         others.filter(|(host, machine)| !rolled_back && may_lead(world, world.setup.name(*host), machine));

@@ -31,27 +31,30 @@ fn standbys(world: &World, primary: HostId) -> impl Iterator<Item = HostId> {
     (0..world.hosts.len() as HostId).filter(move |host| *host != primary && !world.is_remote(*host))
 }
 
+fn may_acknowledge(world: &World, host: HostId) -> bool {
+    let config = &world.setup.configs[usize::from(host)];
+    config.priority.min(config.sync_priority) > 0
+}
+
 /// The host from which a standby of a healthy cluster streams. It is the primary if the tags would leave strict mode too few standbys.
 pub(super) fn expected_upstream(world: &World, host: HostId, primary: HostId) -> HostId {
     let Some(named) = Some(tagged_upstream(world, host, primary)).filter(|named| *named != primary) else {
         return primary;
     };
-    let may_acknowledge =
-        |host: HostId| Some(world.config_file(host)).is_some_and(|it| it.priority.min(it.sync_priority) > 0);
     let is_direct =
-        |other: &HostId| tagged_upstream(world, *other, primary) == primary && may_acknowledge(*other);
+        |other: &HostId| tagged_upstream(world, *other, primary) == primary && may_acknowledge(world, *other);
     let config = world.config_file(host);
     let is_needed = config.strict
-        && may_acknowledge(host)
+        && may_acknowledge(world, host)
         && standbys(world, primary).filter(is_direct).count() < config.acks;
     if is_needed { primary } else { named }
 }
 
 /// The number of synchronous standbys in a healthy cluster that is configured for `wanted`.
 pub(super) fn expected_sync_standbys(world: &World, primary: HostId, wanted: usize) -> usize {
-    wanted.min(
-        standbys(world, primary).filter(|host| expected_upstream(world, *host, primary) == primary).count(),
-    )
+    let counts =
+        |host: &HostId| may_acknowledge(world, *host) && expected_upstream(world, *host, primary) == primary;
+    wanted.min(standbys(world, primary).filter(counts).count())
 }
 
 /// Checks the role of a cascaded standby in an otherwise healthy cluster.
@@ -60,9 +63,10 @@ pub(super) fn check_cascaded(world: &World, host: HostId, primary: HostId) -> Re
     let copy = world.hosts[usize::from(host)].saved.copy;
     let listed =
         world.store.view.rule.as_ref().is_some_and(|record| record.quorum.members.get(me) == Some(&copy));
+    let is_promotable = world.setup.configs[usize::from(host)].priority > 0;
     match acks.needed {
         _ if expected_upstream(world, host, primary) == primary => Ok(()),
-        0 if !listed => Err(format!("the cascaded standby {me} is not electable (I35)")),
+        0 if !listed && is_promotable => Err(format!("the cascaded standby {me} is not electable (I35)")),
         1.. if acks.members.contains(me) => Err(format!("commits wait for the cascaded standby {me} (I35)")),
         _ => Ok(()),
     }

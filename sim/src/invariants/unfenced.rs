@@ -16,10 +16,8 @@ pub(super) fn check_host(world: &World, host: HostId) -> Option<String> {
     let SimGuard::Armed { epoch, until: NEVER } = machine.guard else { return None };
     let (me, lease) = (world.setup.name(host), world.lease_record()?);
     let writes = machine.awake() && machine.postgres.can_acknowledge();
-    // After a store rollback, the leader cannot react until it hears from the store.
-    let excused = world.record.forgotten.is_some() || world.is_unknowingly_replaced(me, epoch);
     let expires = lease.ttl != FOREVER || lease.epoch != epoch;
-    (writes && expires && !excused).then(|| {
+    (writes && expires).then(|| {
         format!("PostgreSQL on {me} has no kill deadline, but the lease of epoch {epoch} can expire")
     })
 }

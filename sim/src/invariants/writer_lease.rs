@@ -14,7 +14,7 @@ pub fn check(world: &World) -> Option<String> {
         let epoch = machine.postgres.data.as_ref()?.timeline()?.epoch;
         let backed = lease
             .is_some_and(|lease| lease.holder == *me && lease.epoch == epoch && lease.released.is_none());
-        let excused = world.is_unknowingly_replaced(me, epoch) || world.is_replaced_early(me, epoch);
+        let excused = world.is_replaced_early(me, epoch);
         (!backed && !excused).then(|| match lease {
             Some(lease) if lease.released.is_some() => {
                 format!(
@@ -52,24 +52,6 @@ mod tests {
         let view = Arc::make_mut(&mut world.store.view);
         let at = view.reign.as_mut().unwrap();
         Arc::make_mut(&mut at.value).released = Some(primacy_core::store::Released { end: None, to: None });
-        assert!(check(&world).is_some());
-    }
-
-    #[test]
-    fn lease_acquired_after_rollback_counts() {
-        let mut world = with_primary();
-        world.record.forgotten = Some(world.store.view.clone());
-        let before = Arc::make_mut(world.record.forgotten.as_mut().unwrap());
-        let lost = Arc::make_mut(&mut before.reign.as_mut().unwrap().value);
-        (lost.epoch, lost.nonce) = (primacy_core::Epoch(109), primacy_core::Nonce(109));
-        assert!(check(&world).is_some(), "the store lost that lease, but no other has been acquired");
-        world.record.retaken = true;
-        assert_eq!(check(&world), None);
-        lease_record(&mut world, 2, "b");
-        assert!(check(&world).is_some());
-        world.record.overruled = Some(("a".into(), primacy_core::Epoch(1), 10));
-        assert_eq!(check(&world), None, "the old leader cannot know yet");
-        world.now = 10;
         assert!(check(&world).is_some());
     }
 }

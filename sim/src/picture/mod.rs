@@ -29,7 +29,17 @@ pub fn directory() -> PathBuf {
 /// # Errors
 /// The file cannot be written.
 pub fn write(path: &Path, engine: Engine, seed: u64, plan: &Plan, replay: &str) -> Result<()> {
-    let text = page(&engine.record(seed, plan), seed, plan, replay);
+    write_recording(path, &engine.record(seed, plan), seed, plan, replay)
+}
+
+pub(crate) fn write_recording(
+    path: &Path,
+    recording: &Recording,
+    seed: u64,
+    plan: &Plan,
+    replay: &str,
+) -> Result<()> {
+    let text = page(recording, seed, plan, replay);
     let place = || format!("write {}", path.display());
     path.parent().map_or(Ok(()), fs::create_dir_all).with_context(place)?;
     fs::write(path, text).with_context(place)
@@ -72,6 +82,7 @@ fn head(recording: &Recording, seed: u64, plan: &Plan, replay: &str) -> String {
     faults.sort_by_key(|fault| fault.at_ms);
     let faults: String =
         faults.iter().map(|fault| format!("{}\n", escape(fault.to_string().trim_start()))).collect();
+    let faults = faults + crate::plan::host_legend(seed).unwrap_or_default();
     let (knobs, replay) = (escape(&plan.knobs.to_string()), escape(replay));
     format!(
         "<p class=\"seed\">seed {seed}{time_text}</p>\n<h1>{text}</h1>\n<dl>\n<dt>faults<dd><pre>{faults}</pre>\n\

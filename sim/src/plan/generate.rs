@@ -2,20 +2,41 @@
 
 use super::definition::{Knobs, Plan};
 use super::fault::{FaultKind, HOSTS, PlannedFault};
+use super::members::MemberSettings;
 use super::standby_cluster::{STANDBY_SEEDS, with_remote_site};
-use super::{bursts, wide};
+use super::{bursts, routine, wide};
 use crate::world::event::{HostId, Site};
 use proptest::prelude::*;
 use proptest::strategy::ValueTree;
 use proptest::test_runner::{Config, RngAlgorithm, TestRng, TestRunner};
 
-/// The seed's plan as a proptest value tree. Shrinking the tree removes faults and resets parameters.
-pub fn tree(seed: u64, length_ms: u64) -> Box<dyn ValueTree<Value = Plan>> {
+fn runner(seed: u64) -> TestRunner {
     let mut bytes = [0; 32];
     bytes[..8].copy_from_slice(&seed.to_le_bytes());
     bytes[8..16].copy_from_slice(b"primacy1");
     let rng = TestRng::from_seed(RngAlgorithm::ChaCha, &bytes);
-    let mut runner = TestRunner::new_with_rng(Config::default(), rng);
+    TestRunner::new_with_rng(Config::default(), rng)
+}
+
+/// Like [`tree`], for a default seed that runs on these members.
+pub(crate) fn for_members(
+    seed: u64,
+    length_ms: u64,
+    members: &[MemberSettings],
+) -> Box<dyn ValueTree<Value = Plan>> {
+    Box::new(
+        routine::plans(members, length_ms)
+            .new_tree(&mut runner(seed))
+            .expect("the strategies reject nothing"),
+    )
+}
+
+/// The seed's plan as a proptest value tree. Shrinking the tree removes faults and resets parameters.
+pub fn tree(seed: u64, length_ms: u64) -> Box<dyn ValueTree<Value = Plan>> {
+    if let Some(hosts) = routine::hosts(seed) {
+        return for_members(seed, length_ms, &MemberSettings::defaults(hosts));
+    }
+    let mut runner = runner(seed);
     if seed >= STANDBY_SEEDS {
         let plans = with_remote_site(plan(length_ms, HOSTS), length_ms);
         return Box::new(plans.new_tree(&mut runner).expect("the strategies reject nothing"));

@@ -4,7 +4,9 @@ mod bursts;
 mod definition;
 mod fault;
 mod generate;
+mod members;
 mod names;
+mod routine;
 mod standby_cluster;
 mod wide;
 
@@ -16,5 +18,9 @@ pub use generate::{from_seed, tree};
 
 deprecated_aliases!(plan);
 pub(crate) use fault::faults_among;
+pub(crate) use generate::for_members;
+pub(crate) use members::MemberSettings;
+pub(crate) use routine::host_legend;
+pub use routine::{DEFAULT_SEEDS, default_seed};
 pub use standby_cluster::{STANDBY_SEEDS, standby_seed};
 pub use wide::{BIASED_SEEDS, WIDE_SEEDS, biased_seed, wide_seed};

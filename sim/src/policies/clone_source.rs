@@ -27,11 +27,11 @@ impl Check {
         let Some((primary_host, primary)) = primaries.find(|(_, data)| data.timeline() == elected) else {
             return Ok(());
         };
-        // Once the store has lost data or a server was promoted manually, timeline numbers are ambiguous. Only the
+        // Once a server was promoted manually, timeline numbers are ambiguous. Only the
         // lineage check after the clone protects against that.
         let mut timelines =
             world.hosts.iter().flat_map(|host| &host.postgres.data).flat_map(|data| data.timelines.iter());
-        if !world.record.unwarned.is_empty() || timelines.any(Timeline::is_by_hand) {
+        if timelines.any(Timeline::is_by_hand) {
             return Ok(());
         }
         let (mut standbys, mut safe, mut ideal) = (Vec::new(), Vec::new(), false);

@@ -204,7 +204,7 @@ impl Check {
             let predates_mode = world.is_replaced_early(name, epoch)
                 && world.now < self.asynchronous_at + LONGEST_CONFIRMATION.0;
             let is_limit = predates_mode || route.until == NEVER && is_isolated;
-            if is_open && !is_limit && !world.is_unknowingly_replaced(name, epoch) {
+            if is_open && !is_limit {
                 return Err(format!(
                     "{name} gets sessions in epoch {epoch}, but {} holds {}",
                     lease.holder, lease.epoch

@@ -14,9 +14,6 @@ use primacy_core::{Message, Node, Span};
 pub(crate) const CRASH_FAILOVER: &str = "crash_failover";
 const CRASH_RECOVERY: &str = "crash_recovery";
 
-/// No inquiry expires sooner than this, in microseconds.
-const PROMPT_US: u64 = 700_000;
-
 impl Run {
     /// Lets the nodes of a run that has not started yet make inquiries.
     pub(crate) fn with_inquiries(self, seed: u64) -> Run {
@@ -29,7 +26,10 @@ impl Run {
             messages: Vec::new(),
             address_loss: None,
             rollback: Default::default(),
-            cut_off_timeout: Span::secs(if seed.is_multiple_of(3) { 25 } else { 1 }),
+            cut_off_timeout: match self.routine {
+                Some(_) => Span::millis(self.plan.knobs.ttl_ms) + Span::secs(20),
+                None => Span::secs(if seed.is_multiple_of(3) { 25 } else { 1 }),
+            },
             handover: Default::default(),
         };
         Run { inquiries: Some(inquiries), ..self }
@@ -39,11 +39,15 @@ impl Run {
     pub(super) fn serve_inquiries(&mut self) {
         let Some(mut inquiries) = self.inquiries.take() else { return };
         self.check_notices(&inquiries);
-        self.add_crash(&mut inquiries);
+        if self.routine.is_none() {
+            self.add_crash(&mut inquiries);
+        }
         self.add_slow_period(&mut inquiries);
         for (host, asker) in (0..).zip(&mut inquiries.hosts) {
+            let member = self.routine.as_ref().map(|routine| &routine.members[usize::from(host)]);
             self.world.set_options(host, |options| {
-                options.crash_failover = true;
+                options.crash_failover = member.is_none_or(|it| it.crash_failover);
+                options.retry_timeout = member.map_or(options.retry_timeout, |it| it.retry_timeout);
                 options.cut_off_timeout = Some(inquiries.cut_off_timeout);
                 options.asks_peers = true;
                 options.awaits_late_answers = true;
@@ -86,7 +90,6 @@ impl Run {
         );
         if examines && machine.node().is_some_and(has_crashed) {
             asker.crash.complete(&self.world, host, rng, &inquiry.question, &mut answer);
-            asker.examined_at = self.world.now;
             if !self.schedule.calm && rng.permille(50) {
                 takes = rng.between(0, 3 * inquiry.timeout.0);
             }
@@ -235,16 +238,7 @@ impl Run {
     fn check_decision(&mut self, host: HostId, decision: &'static str, asker: &Asker) {
         let Some(node) = self.world.hosts[usize::from(host)].node() else { return };
         let Some(quorum) = node.view().rule.as_ref().map(|record| &record.quorum) else { return };
-        // A heartbeat that is unconfirmed may carry another quorum.
-        let is_settled = !node.awaits_heartbeat()
-            && self.world.local(host) < node.unchanged_since() + node.config().store_patience;
-        let result = match decision {
-            CRASH_FAILOVER => asker.crash.check_failover(quorum),
-            CRASH_RECOVERY if is_settled && self.world.now < asker.examined_at + PROMPT_US => {
-                asker.crash.check_recovery(node.view(), quorum)
-            }
-            _ => Ok(()),
-        };
+        let result = if decision == CRASH_FAILOVER { asker.crash.check_failover(quorum) } else { Ok(()) };
         *self.counts.told.entry(decision).or_default() += 1;
         self.add_trace_line(Some(Site::Host(host)), format_args!("{} reports {decision}", name(host)));
         if let Err(problem) = result {

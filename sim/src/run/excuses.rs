@@ -76,3 +76,70 @@ impl Run {
         }
     }
 }
+
+/// Fixed scenarios for the limits that the manual gives for a broken assumption.
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::invariants::{single_writer, writer_lease};
+    use crate::plan::{FaultKind, Knobs, Plan};
+    use crate::regressions::{self, SavedPlan};
+
+    /// The times at which two servers are writable, each with whether a link is cut.
+    fn overlaps(mut run: Run) -> Vec<(u64, bool)> {
+        let mut times = Vec::new();
+        while run.due().is_some() {
+            run.next();
+            times.extend(
+                single_writer::check(&run.world).map(|_| (run.world.now, !run.world.cuts.is_empty())),
+            );
+        }
+        assert!(!run.world.record.is_assumption_broken(), "all checks resume");
+        assert_eq!((writer_lease::check(&run.world), run.end().violation), (None, None));
+        times
+    }
+
+    fn quiet_run(seed: u64) -> Run {
+        let plan =
+            Plan { knobs: Knobs::quiet(5_000), troubles: Vec::new(), length_ms: 60_000, bereaved: false };
+        Run::new(seed, &plan, false, false)
+    }
+
+    #[test]
+    fn second_primary_ends_with_its_lease_or_in_failsafe_mode_with_the_partition() {
+        for name in ["forced-failover-partition.json", "restored-etcd-partition.json"] {
+            let SavedPlan { seed, mut plan, .. } =
+                SavedPlan::read(&regressions::directory().join(name)).unwrap();
+            let bound = plan.knobs.ttl_ms * 1_200;
+            let times = overlaps(Run::new(seed, &plan, false, false));
+            let (healed, _) = times.iter().rfind(|(_, is_cut)| *is_cut).expect(name);
+            assert!(times.iter().all(|(at, _)| *at <= healed + bound), "{name}");
+            plan.knobs.failsafe = false;
+            let times = overlaps(Run::new(seed, &plan, false, false));
+            assert!(times.iter().all(|(at, _)| *at <= times[0].0 + bound), "{name}");
+        }
+    }
+
+    #[test]
+    fn restore_that_all_members_see_leaves_one_writer() {
+        for age_s in 1..20 {
+            let mut run = quiet_run(age_s);
+            run.schedule_fault(10_000_000, age_s * 1_000_000, FaultKind::StoreRestored);
+            run.schedule_fault(15_000_000, 0, FaultKind::Switchover(0, None));
+            assert_eq!(overlaps(run), [], "a backup of {age_s} s");
+        }
+    }
+
+    #[test]
+    fn restore_breaks_an_assumption_only_beside_a_running_member() {
+        for stopped in [2, 3] {
+            let mut run = quiet_run(0);
+            run.schedule_fault(10_000_000, 5_000_000, FaultKind::StoreRestored);
+            (0..stopped)
+                .for_each(|host| run.schedule_fault(14_000_000, 5_000_000, FaultKind::HostDies(host)));
+            run.advance_to(16_000_000);
+            assert!(run.world.record.forgotten.is_some());
+            assert_eq!(run.world.record.is_assumption_broken(), stopped < 3);
+        }
+    }
+}

@@ -72,8 +72,6 @@ pub(super) struct Asker {
     pub crash: Crash,
     pub told: Told,
     pub space: Space,
-    /// When the last question about that crash was asked, in microseconds.
-    pub examined_at: u64,
 }
 
 /// The loss of a leader's address.

@@ -24,6 +24,7 @@ mod restore_fault;
 mod restores;
 mod rewritten;
 mod rollback_phase;
+mod routine;
 mod setup;
 mod slow_hosts;
 mod state;

@@ -140,7 +140,7 @@ impl Run {
                 Some(down) if !self.world.has_non_expiring_lease() => {
                     self.step(&Event::Fault(Fault::HostDies(down)));
                     self.repair(Some(down));
-                    self.enter(Phase::Succession, SUCCESSION_US);
+                    self.enter(Phase::Succession, SUCCESSION_US + self.time_for_long_ttl());
                 }
                 Some(_) | None => self.heal(),
             },
@@ -153,6 +153,7 @@ impl Run {
                 self.enter(Phase::Settling, SETTLE_US);
             }
             Phase::Settling => {
+                self.count_lost_commits();
                 self.quiet = progress::healthy(&self.world).is_ok();
                 // A healthy cluster must also stay quiet through one more configuration change.
                 let now = self.world.now;
@@ -191,9 +192,14 @@ impl Run {
         }
     }
 
+    /// The limits of the phases suit a `ttl` of up to 10 s. A recovery may wait for a longer lease several times.
+    fn time_for_long_ttl(&self) -> u64 {
+        4 * self.plan.knobs.ttl_ms.saturating_sub(10_000) * 1_000
+    }
+
     fn heal(&mut self) {
         self.repair(None);
-        self.enter(Phase::Healing, HEAL_US);
+        self.enter(Phase::Healing, HEAL_US + self.time_for_long_ttl());
     }
 
     /// Repairs all faults, except on the host `down`.
@@ -225,7 +231,8 @@ impl Run {
         // No successor is required under the non-expiring lease of maintenance mode. Check that again here,
         // because the store may have applied the leader's write of that lease after the leader died.
         let pauses = self.world.has_non_expiring_lease();
-        if let Some(successor) = succession::eligible_successor(&self.world).filter(|_| !pauses) {
+        let is_required = !pauses && !succession::lacks_strict_standbys(&self.world);
+        if let Some(successor) = succession::eligible_successor(&self.world).filter(|_| is_required) {
             let successor = self.world.setup.name(successor);
             let description = format!(
                 "progress: the last leader is down and {successor} is eligible, but no member was promoted"
@@ -238,7 +245,8 @@ impl Run {
         if let Err(description) = progress::healthy(&self.world)
             && !self.needs_operator()
         {
-            let description = format!("progress: {description} 60 s after all faults were repaired");
+            let seconds = (HEAL_US + self.time_for_long_ttl()) / 1_000_000;
+            let description = format!("progress: {description} {seconds} s after all faults were repaired");
             self.record_violation(Violation { id: "I10", what: description });
         }
     }

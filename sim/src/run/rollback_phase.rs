@@ -35,6 +35,9 @@ impl Run {
             return;
         }
         inquiries.address_loss.iter_mut().for_each(|loss| loss.until = 0);
+        if self.routine.is_some() {
+            return;
+        }
         let ttl = world.hosts.iter().filter_map(|it| Some(it.node()?.config().ttl.0)).max().unwrap_or(SECOND);
         let (rng, steps) = (&mut inquiries.rng, &mut inquiries.rollback);
         let standby = (leader + rng.between(1, u64::from(hosts) - 1) as HostId) % hosts;

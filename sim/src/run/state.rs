@@ -14,7 +14,7 @@ use crate::invariants::protocol::Protocol;
 use crate::invariants::{
     Violation, crash_failover, failover_settings, hung_primary, needless_failover, progress,
 };
-use crate::plan::{FaultKind, HOSTS_MAX, Plan, PlannedFault};
+use crate::plan::{FaultKind, HOSTS_MAX, MemberSettings, Plan, PlannedFault};
 use crate::reconfiguration::Reconfiguration;
 use crate::recording::Recording;
 use crate::schedule::Schedule;
@@ -83,6 +83,15 @@ pub struct Run {
     pub(super) is_steady: bool,
     /// The source of faults that follow rare events; `None` in a run that has only its plan's faults.
     pub(super) bias: Option<Bias>,
+    /// `None` unless this is the run of a default seed.
+    pub(super) routine: Option<Routine>,
+}
+
+#[derive(Clone)]
+pub(super) struct Routine {
+    pub members: Vec<MemberSettings>,
+    /// The faults that are not scheduled yet. The next one is last.
+    pub faults: Vec<PlannedFault>,
 }
 
 /// The phases of a run, in order.
@@ -161,6 +170,7 @@ impl Run {
             moves: TransitionCounts::default(),
             is_steady: false,
             bias: None,
+            routine: None,
         };
         run.schedule_plan();
         run
@@ -211,8 +221,11 @@ impl Run {
         self.schedule.at(0, Event::Commit(HostId::MAX));
     }
 
-    /// Records a violation, unless an earlier one is recorded already.
+    /// Records a violation, unless an earlier one is recorded already or an operator has broken an assumption of that invariant.
     pub fn record_violation(&mut self, violation: Violation) {
+        if !crate::invariants::applies(&self.world, violation.id) {
+            return;
+        }
         let first = self.violation.get_or_insert(violation);
         if let Some(recording) = &mut self.film {
             recording.violation.get_or_insert_with(|| (self.world.now, first.clone()));
@@ -223,15 +236,19 @@ impl Run {
         self.record_violation(Violation { id: "I19", what: format!("backup restores: {description}") });
     }
 
+    pub(super) fn count_lost_commits(&mut self) {
+        if let Ok(primary) = progress::healthy(&self.world) {
+            self.counts.lost = lost_commits(&self.world, primary);
+        }
+    }
+
     /// Ends the run and returns its outcome.
     pub fn end(&mut self) -> Outcome {
         self.counts.virtual_us = self.world.now;
         if let Some(recording) = &mut self.film {
             recording.end = self.world.now;
         }
-        if let Ok(primary) = progress::healthy(&self.world) {
-            self.counts.lost = lost_commits(&self.world, primary);
-        }
+        self.count_lost_commits();
         for machine in &self.world.hosts {
             if let Some(node) = machine.node() {
                 *self.counts.roles.entry(node.role().label()).or_default() += 1;

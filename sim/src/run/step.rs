@@ -47,6 +47,8 @@ impl Run {
     /// to the model checker.
     fn probe(&mut self, host: HostId) {
         self.schedule.at(self.world.now + PROBE_US, Event::Contact(host, false));
+        self.aim_faults(self.world.now + PROBE_US);
+        self.check_routine();
         self.end_excuses();
         self.tend_watch(host);
         if self.inquiries.is_some() {
@@ -83,9 +85,6 @@ impl Run {
     /// Applies one event and processes its output.
     pub(super) fn step(&mut self, event: &Event) {
         let scope = if self.is_steady { Scope::of(&self.world, event) } else { Scope::World };
-        if let Event::Fault(Fault::StoreRestored | Fault::StoreWiped) = event {
-            self.protocol.note_rollback(&self.world);
-        }
         let only_adds_wal = matches!(event, Event::Commit(_) | Event::Replicate(_));
         if scope == Scope::World && !only_adds_wal {
             self.conformance.extend_wal(&self.world);

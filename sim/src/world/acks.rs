@@ -120,7 +120,7 @@ impl World {
             if machine.postgres.hasty && *acks != SyncStandbys::block_commits() { data.end } else { end };
         raise(&mut self.record.acknowledged, acknowledged);
         let is_synchronous = acks.needed > 0 || self.commits_alone(host, key.0);
-        if is_synchronous && !self.is_unknowingly_replaced(self.setup.name(host), key.0) {
+        if is_synchronous && !self.record.is_assumption_broken() {
             raise(&mut self.record.promised, end);
         }
         if end > start {
@@ -175,35 +175,24 @@ impl World {
             return;
         };
         let broken = self.missing_sync_commits(quorum_record, host);
-        let is_misled = self.is_rolled_back(before);
+        let is_misled = self.record.forgotten.is_some() || self.record.is_assumption_broken();
         if !broken.is_empty() && !self.record.consented && !is_misled {
             self.record.wrong = Some((host, DataViolation::Forgotten));
         }
         self.record.promised.retain(|key, _| !broken.contains(key));
-        if before.is_some_and(|before| before.epoch < quorum_record.epoch) {
+        // The quorum record of a forced claim activates no epoch.
+        let is_reset = self.record.consented && quorum_record.epoch < self.store.view.epoch();
+        if !is_reset && before.is_some_and(|before| before.epoch < quorum_record.epoch) {
             output.written.extend(self.promotion_label(host, is_misled).filter(|_| !self.setup.instant));
             self.record.consented = false;
         }
     }
 
-    /// Whether an election under this quorum record may have been misled by a rollback of the store. It was not if the record is
-    /// newer than all lost epochs, or if the rollback has lost no later epoch, quorum record, withdrawal of a WAL seal or re-clone.
-    pub(super) fn is_rolled_back(&self, record: Option<&QuorumRecord>) -> bool {
-        let lost =
-            self.record.forgotten.as_ref().filter(|lost| record.is_none_or(|it| it.epoch <= lost.epoch()));
-        lost.is_some_and(|lost| {
-            let Some(last) = lost.rule.as_ref().filter(|last| Some(&*last.value) == record) else {
-                return true;
-            };
-            lost.pledges.values().any(|seal| !seal.held && seal.revision > last.revision)
-                || lost.members.values().any(|member| member.revision > last.revision)
-                || lost.epoch() > last.epoch
-        })
-    }
-
     /// The label under which a sweep counts the activation of this host, if it is configured for synchronous mode.
     fn promotion_label(&self, host: HostId, is_misled: bool) -> Option<&'static str> {
-        self.hosts[usize::from(host)].node().filter(|node| node.config().acks > 0)?;
+        // A forced failover gives up the commits that storage has lost, also in asynchronous mode.
+        let settles_loss = self.record.consented && self.record.forgetful;
+        self.hosts[usize::from(host)].node().filter(|node| node.config().acks > 0 || settles_loss)?;
         Some(match (self.record.consented, is_misled) {
             (true, _) => FORCED_PROMOTION,
             (false, true) => EXCUSED_PROMOTION,
@@ -217,6 +206,14 @@ impl World {
             // A standby leader is never activated.
             self.excuse_commits_missing_on(leader);
         }
+        // Of two timelines with one number, the leader's remains.
+        let timelines = self.hosts[usize::from(leader)].postgres.data.iter().flat_map(|data| &data.timelines);
+        for timeline in
+            timelines.filter(|_| self.record.overruled.is_some() && self.setup.remote_site().is_none())
+        {
+            self.record.promotions.insert(timeline.epoch, *timeline);
+        }
+        self.record.overruled = None;
         (self.record.forgetful, self.record.consented, self.record.forgotten) = (false, false, None);
     }
 

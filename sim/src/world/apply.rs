@@ -9,9 +9,6 @@ impl World {
     /// Applies an event. Returns false, with the world unchanged, if the event is not enabled.
     pub fn apply(&mut self, event: &Event, output: &mut StepOutput) -> bool {
         let happened = self.dispatch(event, output);
-        if happened {
-            self.extend_unknowing_leadership();
-        }
         if happened && self.setup.instant {
             self.settle(output);
         }

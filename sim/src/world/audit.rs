@@ -1,7 +1,6 @@
 //! Audits the nodes' actions on data directories and leases, and records violations for the invariants.
 //!
-//! The ground truth comes from the timelines and the hosts that wrote them, never from the nodes' own
-//! beliefs.
+//! The ground truth comes from the timelines and the hosts that wrote them. A node's state is read only for what it has been told.
 
 use super::event::{HostId, Site};
 use super::ghost::DataViolation;
@@ -11,8 +10,8 @@ use super::state::World;
 use primacy_core::event::{Eligibility, NeedsOperator};
 use primacy_core::instance::{Op, Operation};
 use primacy_core::pause::FOREVER;
-use primacy_core::store::QuorumRecord;
-use primacy_core::{Epoch, Event, Lsn, Name, Node, Role, lineage};
+use primacy_core::store::{QuorumRecord, Record, Request};
+use primacy_core::{Epoch, Event, Lsn, Name, Role, lineage};
 
 /// The allowance for a delayed watch event and a late timer, in microseconds.
 const NOTICE_US: u64 = 1_000_000;
@@ -20,17 +19,16 @@ const NOTICE_US: u64 = 1_000_000;
 impl World {
     /// Audits a data directory that is about to be rewound or quarantined. Its commits in the elected history
     /// must exist elsewhere, its other acknowledged commits must be reported as lost, and it must really have
-    /// diverged. A directory whose history or lineage includes an epoch that a store rollback reused is
-    /// exempt.
+    /// diverged.
     pub(crate) fn audit_discard(&mut self, host: HostId, operation: &Operation) {
         let machine = &self.hosts[usize::from(host)];
         let Some(data) = &machine.postgres.data else { return };
-        let timelines = data.timelines.iter().map(|at| at.epoch);
-        let mut epochs = timelines.chain(machine.saved.lineage.iter().map(|(epoch, _)| *epoch));
         // The store of a standby cluster has no elected history. I33 covers its electable members.
-        if data.torn || self.is_standby_cluster() || epochs.any(|epoch| self.record.unwarned.contains(&epoch))
-        {
+        if data.torn || self.is_standby_cluster() {
             return;
+        }
+        if self.record.is_assumption_broken() {
+            return self.audit_unique_commits(host, operation);
         }
         let left = operation.left.or_else(|| self.divergence_without_lineage(host));
         for ((epoch, by), end) in &self.record.acknowledged {
@@ -38,15 +36,11 @@ impl World {
             let (held, elected) = (reached.min(*end), self.elected_end(*epoch, *by));
             let start = self.record.promotions.get(epoch).map_or(Lsn(0), |timeline| timeline.start);
             let needed = held.min(elected);
-            let elsewhere = (0..).zip(&self.hosts).any(|(other, machine)| {
-                let data_dir =
-                    machine.postgres.data.as_ref().filter(|data_dir| other != host && !data_dir.torn);
-                data_dir.is_some_and(|data_dir| data_dir.holds(*epoch, *by, needed))
-            });
+            let elsewhere = self.is_elsewhere(host, *epoch, *by, needed);
             // In strict mode, a leader from a restored store is activated only after the operator has given up the newer commits.
             let is_accepted = machine.consents
                 && machine.given_up == Some(machine.saved.copy)
-                && self.record.unwarned.contains(&self.store.view.epoch());
+                && self.record.forgotten.is_some();
             // A node cannot foresee that other hosts' storage loses writes. The quarantined directory still
             // has the commits.
             if needed > start && !elsewhere && !self.record.forgetful && !is_accepted {
@@ -73,6 +67,29 @@ impl World {
         self.audit_divergence(host, operation);
     }
 
+    /// Whether an intact data directory on another host has this timeline up to `end`.
+    fn is_elsewhere(&self, host: HostId, epoch: Epoch, by: HostId, end: Lsn) -> bool {
+        let others = (0..).zip(&self.hosts).filter(|(other, _)| *other != host);
+        others.flat_map(|(_, it)| &it.postgres.data).any(|data| !data.torn && data.holds(epoch, by, end))
+    }
+
+    /// While an assumption is broken, there may be no single elected history. The only copy of an acknowledged commit is still
+    /// discarded only with an operator's consent or a report of the loss.
+    fn audit_unique_commits(&mut self, host: HostId, operation: &Operation) {
+        let machine = &self.hosts[usize::from(host)];
+        let Some(data) = &machine.postgres.data else { return };
+        let left = operation.left.or_else(|| self.divergence_without_lineage(host));
+        let is_lost_silently = |&Timeline { epoch, by, start }: &Timeline| {
+            let held = self.record.acknowledged.get(&(epoch, by)).copied().min(data.reaches(epoch, by));
+            let unreported = held.map(|held| left.map_or(held, |left| left.lsn.min(held)));
+            unreported.is_some_and(|end| end > start && !self.is_elsewhere(host, epoch, by, end))
+        };
+        let is_accepted = machine.given_up == Some(machine.saved.copy);
+        if !is_accepted && !self.record.forgetful && data.timelines.iter().any(is_lost_silently) {
+            self.record.wrong = Some((host, DataViolation::Unreported));
+        }
+    }
+
     /// Checks that a data directory which is about to be discarded could not have followed the leader.
     fn audit_divergence(&mut self, host: HostId, operation: &Operation) {
         let Some(data) = &self.hosts[usize::from(host)].postgres.data else { return };
@@ -82,11 +99,11 @@ impl World {
         let leader = self.store.view.reign.as_ref().and_then(|lease| self.setup.host(&lease.holder));
         let is_synchronous =
             leader.into_iter().chain([host]).any(|member| self.setup.configs[usize::from(member)].acks > 0)
-                || self.history().rule.as_ref().is_some_and(|record| record.quorum.acks > 0);
+                || self.store.view.rule.as_ref().is_some_and(|record| record.quorum.acks > 0);
         let last = if is_synchronous && self.may_precede_activation(operation) {
             // Another leader may have been elected while a rewind was running.
             let is_target = |epoch: &Epoch| {
-                matches!(operation.op, Op::Rewind(_)) && lineage::path(self.history(), *epoch).is_some()
+                matches!(operation.op, Op::Rewind(_)) && lineage::path(&self.store.view, *epoch).is_some()
             };
             Some(operation.epoch).filter(is_target).or_else(|| self.newest_timeline())
         } else {
@@ -104,12 +121,8 @@ impl World {
             .all(|machine| machine.postgres.data.as_ref().is_none_or(|source| source.kept_from <= data.end));
         let machine = &self.hosts[usize::from(host)];
         let wanted = machine.given_up == Some(machine.saved.copy);
-        // In synchronous mode, a leader that is never activated may still send WAL. A standby that received
-        // some and was then pointed at another leader does not know that timeline's origin.
-        let followed = |at: &Timeline| machine.saved.lineage.iter().any(|(epoch, _)| *epoch == at.epoch);
-        // Nor does a clone of the other site know whether the first leader began with another clone of it.
-        let is_external = self.setup.remote_site().is_some() && machine.saved.lineage.is_empty();
-        let unknown = (is_synchronous || is_external) && !data.timelines.iter().all(followed);
+        // A clone of the other site cannot know whether the first leader began with another clone of it.
+        let unknown = self.setup.remote_site().is_some() && machine.saved.lineage.is_empty();
         if data.end > Lsn(0) && !wanted && !unknown && follows && data.timelines.iter().all(elected) {
             self.record.wrong = Some((host, DataViolation::Needless));
         }
@@ -161,15 +174,7 @@ impl World {
         let since = self.record.beaten.max(machine.postgres.hangs_since).max(machine.heard_of_lease);
         // A standby leader clones the other site, also in failsafe mode.
         let leads = machine.node().is_some_and(|node| node.is_standby_leader(self.local(host)));
-        // A grant extends the lease by the TTL that the leader had then, which can exceed that of the record and of this member.
-        let has_granted = machine.node().is_some_and(|node| self.local(host) < node.granted_until());
-        let may_have_source = leads || has_granted;
-        if intact
-            && !unused
-            && !may_have_source
-            && !self.setup.instant
-            && self.now > since + ttl * 6 / 5 + NOTICE_US
-        {
+        if intact && !unused && !leads && !self.setup.instant && self.now > since + ttl * 6 / 5 + NOTICE_US {
             self.record.wrong = Some((host, DataViolation::Abandoned));
         }
     }
@@ -188,7 +193,8 @@ impl World {
             timeline.is_some_and(|timeline| self.setup.host(&quorum_record.leader) != Some(timeline.by))
         };
         let promised = self
-            .history()
+            .store
+            .view
             .rule
             .as_ref()
             .is_some_and(|quorum_record| guarantees_no_loss(quorum_record) && !is_rebuilt(quorum_record));
@@ -208,18 +214,18 @@ impl World {
 
     /// The newest epoch whose timeline has been created.
     fn newest_timeline(&self) -> Option<Epoch> {
-        let leads = |epoch: &Epoch| lineage::path(self.history(), *epoch).is_some();
-        (self.activated_epoch().0..=self.history().epoch().0).rev().map(Epoch).find(leads)
+        let leads = |epoch: &Epoch| lineage::path(&self.store.view, *epoch).is_some();
+        (self.activated_epoch().0..=self.store.view.epoch().0).rev().map(Epoch).find(leads)
     }
 
     fn activated_epoch(&self) -> Epoch {
-        self.history().rule.as_ref().map_or(Epoch(0), |quorum_record| quorum_record.epoch)
+        self.store.view.rule.as_ref().map_or(Epoch(0), |quorum_record| quorum_record.epoch)
     }
 
     /// The end of the timeline (`epoch`, `by`) within the history of the epoch `last`, or 0 if it is not part
     /// of it.
     fn end_in_history_of(&self, last: Epoch, epoch: Epoch, by: HostId) -> Lsn {
-        let view = self.history();
+        let view = &self.store.view;
         let path = lineage::path(view, last).unwrap_or_default();
         let Some(at) = path.iter().position(|(step, _)| *step == epoch) else { return Lsn(0) };
         // The other site of a standby cluster may have reused the number of an abandoned timeline, even at the same position.
@@ -285,23 +291,7 @@ impl World {
                 let known = self.hosts[usize::from(host)].node().map(|node| node.view().epoch());
                 self.host(host).doubts = known.unwrap_or_default();
             }
-            Event::Took { epoch, .. } | Event::Resumed { epoch } => {
-                self.restart_hang_timer(host);
-                let (me, boot) = (self.setup.name(host), self.hosts[usize::from(host)].boot);
-                let lease = self.store.view.reign.as_ref();
-                let is_current = lease.is_some_and(|lease| {
-                    lease.holder == *me
-                        && lease.boot == boot
-                        && lease.epoch == *epoch
-                        && lease.released.is_none()
-                });
-                // Exempt the epoch from the invariants only if the store holds this lease now. If it names
-                // another lease, the node acted on a delayed response from before the rollback.
-                if is_current && self.is_unwarned() {
-                    self.record.unwarned.insert(*epoch);
-                    self.record.retaken = true;
-                }
-            }
+            Event::Took { .. } | Event::Resumed { .. } => self.restart_hang_timer(host),
             Event::Consented { .. } if !self.hosts[usize::from(host)].consents => {
                 self.record.wrong = Some((host, DataViolation::Unasked));
             }
@@ -327,43 +317,19 @@ impl World {
         }
     }
 
-    /// Whether the current lease was acquired from a rolled-back store before any node reported the rollback
-    /// or could have done so.
-    fn is_unwarned(&self) -> bool {
-        let view = &self.store.view;
-        let Some(lease) = view.reign.as_ref().filter(|_| self.record.forgotten.is_some()) else {
-            return false;
-        };
-        let mut warnings = view.epochs.range(lease.epoch.next()..).map(|(_, record)| record.revision);
-        let warned = warnings.clone().any(|revision| revision < lease.revision);
-        !warned && (warnings.next().is_some() || !self.record.kept_quiet)
-    }
-
-    /// Audits the grant of a lease. A node that knows of a later, lost epoch must have reported it or be
-    /// about to.
-    pub(crate) fn audit_lease_grant(&mut self) {
-        let has_not_reported = |machine: &Host| {
-            // A node that only saw revisions decrease knows of no lost epoch to report.
-            let frozen = |node: &Node| matches!(node.role(), Role::Frozen(NeedsOperator::StoreWentBack { seen, found }) if seen > found);
-            machine.running().is_some_and(|node| frozen(node) && !node.awaits_store())
-        };
-        self.record.kept_quiet = self.record.forgotten.is_some() && self.hosts.iter().any(has_not_reported);
-        let before = self.record.forgotten.as_ref().and_then(|before| before.reign.as_ref());
-        // A leader that succeeds itself knows of it.
-        let holder = self.store.view.reign.as_ref().map(|lease| &lease.holder);
-        if let Some(before) = before.filter(|before| Some(&before.holder) != holder && self.is_unwarned()) {
-            let known = self.record.overruled.as_ref().filter(|(_, epoch, _)| *epoch == before.epoch);
-            let until = known.map_or(self.now + before.ttl.0 * 6 / 5, |(_, _, until)| *until);
-            self.record.overruled = Some((before.holder.clone(), before.epoch, until));
-        }
-    }
-
-    /// Audits a heartbeat. If a rollback has undone an early failover, the replaced leader regains its lease without a claim.
-    pub(crate) fn audit_renewal(&mut self, host: HostId) {
-        let epoch = self.store.view.epoch();
-        if self.record.is_outvoted(host, epoch) && self.history().epoch() > epoch {
-            self.audit_lease_grant();
-            self.record.retaken |= self.is_unwarned();
+    /// Even after a rollback, no member claims the number of an existing timeline once the store has a report of that epoch or a later one.
+    pub(crate) fn audit_claimed_number(&mut self, request: &Request) {
+        let (Request::Transact(txn), view) = (request, &self.store.view) else { return };
+        for record in &txn.put {
+            if let Record::Reign(next) = record
+                && self.record.forgotten.is_some()
+                && next.epoch > view.epoch()
+                && view.epochs.range(next.epoch..).next().is_some()
+                && self.record.promotions.contains_key(&next.epoch)
+                && self.store.would_commit(txn)
+            {
+                self.record.reused = Some(next.epoch);
+            }
         }
     }
 
@@ -401,10 +367,7 @@ impl World {
         if seen < Some(last.epoch) {
             return;
         }
-        let elsewhere = (0..).zip(&self.hosts).any(|(other, machine)| {
-            let data_dir = machine.postgres.data.as_ref().filter(|data_dir| other != host && !data_dir.torn);
-            data_dir.is_some_and(|data_dir| data_dir.holds(last.epoch, last.by, data.end))
-        });
+        let elsewhere = self.is_elsewhere(host, last.epoch, last.by, data.end);
         // Nor can it know that another host's storage has just lost writes.
         if !elsewhere && !self.record.forgetful {
             self.record.wrong = Some((host, DataViolation::Unasked));
@@ -480,43 +443,5 @@ impl World {
         if short {
             self.record.wrong = Some((host, DataViolation::Short));
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use crate::world::fixtures::{epoch, lease_record, with_primary};
-    use primacy_core::{Epoch, Event, Incarnation, Span};
-
-    /// The response to a claim from before a store rollback may arrive after it.
-    #[test]
-    fn exempts_only_the_current_lease_after_rollback() {
-        let mut world = with_primary();
-        world.record.forgotten = Some(world.store.view.clone());
-        let took = Event::Took { epoch: Epoch(2), fence_in: Span::secs(4) };
-        world.audit_event(1, &took);
-        assert!(world.record.unwarned.is_empty() && !world.record.retaken);
-        lease_record(&mut world, 2, "b");
-        world.host(1).boot = Incarnation(world.lease_record().unwrap().boot.0 + 1);
-        world.audit_event(1, &took);
-        assert!(!world.record.retaken, "the lease belongs to another incarnation of the agent");
-        world.host(1).boot = world.lease_record().unwrap().boot;
-        world.audit_event(1, &took);
-        assert!(world.record.unwarned.contains(&Epoch(2)) && world.record.retaken);
-    }
-
-    /// A claim is not exempt if the store already had a record of a later epoch.
-    #[test]
-    fn warned_claim_is_not_exempt() {
-        let mut world = with_primary();
-        world.record.forgotten = Some(world.store.view.clone());
-        world.host(1).boot = world.lease_record().unwrap().boot;
-        epoch(&mut world, 9, None);
-        lease_record(&mut world, 2, "b");
-        world.audit_event(1, &Event::Resumed { epoch: Epoch(2) });
-        assert!(!world.record.retaken);
-        epoch(&mut world, 9, None);
-        world.audit_event(1, &Event::Resumed { epoch: Epoch(2) });
-        assert!(world.record.retaken, "the warning was written after the claim");
     }
 }

@@ -2,7 +2,7 @@
 
 use super::event::HostId;
 use super::postgres::{Data, Timeline};
-use primacy_core::store::View;
+use primacy_core::store::{LeaseRecord, View};
 use primacy_core::{Epoch, Lsn, Name};
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -28,18 +28,18 @@ pub struct GhostState {
     pub handed: Option<(Epoch, HostId)>,
     /// The store's contents before it was wiped or restored, until an operator rebuilds it or the cluster is healthy.
     pub forgotten: Option<Arc<View>>,
-    /// Epochs acquired from a rolled-back store before any node that knew of the rollback could report it. No
-    /// protocol can prevent this, so the invariants exempt them.
+    /// Always empty.
+    #[doc(hidden)]
     pub unwarned: BTreeSet<Epoch>,
-    /// Whether such an epoch was acquired since the last rollback.
+    /// Always false.
+    #[doc(hidden)]
     pub retaken: bool,
-    /// A leader whose lease was reassigned without its knowledge, its epoch, and the true time until which it
-    /// may remain unaware.
+    /// Set while [an assumption is broken](GhostState::is_assumption_broken): the leader at that moment, its epoch, and `u64::MAX`.
     pub overruled: Option<(Name, Epoch, u64)>,
     /// The host and epoch of a leader that was replaced before its lease expired.
     pub outvoted: Option<(HostId, Epoch)>,
-    /// Whether, when the store last granted a lease, a node knew of a later, lost epoch and had not reported
-    /// it.
+    /// Always false.
+    #[doc(hidden)]
     pub kept_quiet: bool,
     /// The true time at which the store last committed a lease record or heartbeat.
     pub beaten: u64,
@@ -50,6 +50,18 @@ pub struct GhostState {
 }
 
 impl GhostState {
+    /// Whether an operator has done something that can cause split brain, and the cluster has not been healthy since: a rollback
+    /// of the store beside running members, or a forced failover beside a running primary.
+    pub fn is_assumption_broken(&self) -> bool {
+        self.overruled.is_some()
+    }
+
+    /// Sets that flag. `lease` is the one that was valid until now.
+    pub(crate) fn break_assumption(&mut self, lease: Option<&LeaseRecord>) {
+        let (holder, epoch) = lease.map_or(("".into(), Epoch(0)), |it| (it.holder.clone(), it.epoch));
+        self.overruled = Some((holder, epoch, u64::MAX));
+    }
+
     /// Whether an early failover has replaced this primary. One of an older epoch can still be running only if it was replaced in
     /// the same way.
     pub(crate) fn is_outvoted(&self, host: HostId, epoch: Epoch) -> bool {
@@ -64,7 +76,7 @@ impl GhostState {
 
     /// Whether the next leader may lack commits in `promised`, because an operator or a rolled-back store chooses it.
     pub(crate) fn may_elect_any_member(&self) -> bool {
-        self.consented || self.forgotten.is_some()
+        self.consented || self.forgotten.is_some() || self.is_assumption_broken()
     }
 
     /// Records that no later primary may lack the timeline `key` up to `end`.

@@ -149,6 +149,7 @@ impl World {
         let (before, last_heartbeat) = (self.store.view.reign.clone(), self.record.beaten);
         let quorum_record = self.store.view.rule.clone();
         let is_unelected = matches!(request, Request::Transact(txn) if self.is_unelected(host, txn));
+        self.audit_claimed_number(request);
         let kind = self.write_label(request);
         let was_standby = self.is_standby_cluster();
         let (response, written) = self.store.answer(request);
@@ -165,10 +166,7 @@ impl World {
         let granted = |record: &Record| matches!(record, Record::Reign(lease) if lease.released.is_none());
         if written.as_ref().is_some_and(|(_, records)| records.iter().any(granted)) {
             self.audit_early_failover(before.as_deref(), last_heartbeat);
-            self.audit_forced_failover(before.as_deref(), host, last_heartbeat);
-            self.audit_lease_grant();
-        } else if written.as_ref().is_some_and(|(_, records)| records.iter().any(is_lease_record)) {
-            self.audit_renewal(host);
+            self.audit_forced_failover(before.as_deref(), host);
         }
         if let Some((_, records)) = &written {
             self.audit_activation(quorum_record.as_deref(), records, output);

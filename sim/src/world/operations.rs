@@ -359,8 +359,8 @@ impl World {
         if !instant {
             self.record.opened.insert(epoch, self.now);
         }
-        let unwarned = self.record.unwarned.contains(&epoch);
-        if self.record.promotions.insert(epoch, timeline).is_some() && !unwarned {
+        // A store that was rolled back can grant a number again.
+        if self.record.promotions.insert(epoch, timeline).is_some() && self.record.forgotten.is_none() {
             self.record.reused = Some(epoch);
         }
         self.open_for_writes(host, output);

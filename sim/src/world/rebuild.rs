@@ -41,16 +41,11 @@ impl World {
     }
 
     fn replace_store(&mut self, view: View, output: &mut StepOutput) {
-        let mut lost = self.history().clone();
-        // The leader may still act on a quorum record that an earlier rollback has removed.
-        if let Some(earlier) =
-            self.record.forgotten.as_ref().filter(|earlier| earlier.epoch() == lost.epoch())
-            && self.is_rolled_back(lost.rule.as_deref())
-        {
-            (lost.rule, lost.pledges) = (earlier.rule.clone(), earlier.pledges.clone());
+        let lost = self.history().clone();
+        if self.hosts.iter().any(|machine| machine.node().is_some() || machine.postgres.can_acknowledge()) {
+            self.record.break_assumption(lost.reign.as_deref());
         }
         self.record.forgotten = Some(Arc::new(lost));
-        self.record.retaken = false;
         self.store.view = Arc::new(view);
         for host in 0..self.hosts.len() as HostId {
             self.watch_breaks(host, output);
@@ -89,7 +84,7 @@ impl World {
             let mistake = worst.filter(|(position, _)| *position < most && self.now.is_multiple_of(4));
             let is_lossy = mistake.is_some()
                 || self.hosts.iter().any(|machine| !machine.up)
-                || !self.record.unwarned.is_empty();
+                || self.record.is_assumption_broken();
             self.store.write(&mistake.map_or(best, |(_, records)| records));
             let chosen = self.store.view.rule.as_ref().and_then(|record| self.setup.host(&record.leader));
             if let Some(chosen) = chosen.filter(|_| is_lossy) {

@@ -1,0 +1,69 @@
+//! The settings of members as the agent derives them from configuration files.
+
+use crate::cluster::{Cluster, Workload};
+use crate::world::event::{HostId, name};
+use primacy_config::core_config;
+use primacy_config::errors::Errors;
+use primacy_config::parsed::Parsed;
+use primacy_core::{Config, Span};
+
+/// The commits of the simulated client in each second. Each writes one WAL record.
+pub(super) const COMMITS_PER_S: u64 = 10;
+
+/// The settings of the failover protocol that `primacy init` writes.
+const INIT_FILE: &str = "bootstrap: {dcs: {synchronous_mode: quorum, postgresql: {use_pg_rewind: true}}}";
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub(crate) struct MemberSettings {
+    pub config: Config,
+    pub retry_timeout: Option<Span>,
+    pub crash_failover: bool,
+}
+
+impl MemberSettings {
+    /// The members that `primacy init` and `primacy join` create.
+    pub(crate) fn defaults(hosts: HostId) -> Vec<MemberSettings> {
+        let file = Parsed::read(INIT_FILE, None).expect("the default settings are valid").file;
+        let config = core_config::config("a", &file, &mut Errors::default());
+        let member = |host| MemberSettings {
+            config: simulated(&config, host, None, &Workload::default()),
+            retry_timeout: core_config::retry_timeout(&file.bootstrap.dcs),
+            crash_failover: core_config::crash_failover(&file.bootstrap.dcs, file.primacy.early_failover),
+        };
+        (0..hosts).map(member).collect()
+    }
+
+    pub(crate) fn of(cluster: &Cluster) -> Vec<MemberSettings> {
+        let members = (0..).zip(&cluster.members).map(|(host, member)| MemberSettings {
+            config: simulated(&member.config, host, member.replicate_from, &cluster.workload),
+            retry_timeout: member.retry_timeout,
+            crash_failover: member.crash_failover,
+        });
+        members.collect()
+    }
+}
+
+/// The world reads `replicatefrom` from a member's name, and measures lag in records.
+fn simulated(config: &Config, host: HostId, upstream: Option<usize>, workload: &Workload) -> Config {
+    let tag = upstream.map(|upstream| format!("<{}", name(upstream as HostId))).unwrap_or_default();
+    let bytes_per_s = workload.commits_per_second * workload.wal_bytes_per_commit;
+    let records = |bytes: u64| bytes.saturating_mul(COMMITS_PER_S).div_ceil(bytes_per_s).min(1 << 60);
+    Config {
+        me: format!("{}{tag}", name(host)).as_str().into(),
+        lag_bytes_max: records(config.lag_bytes_max),
+        sync_lag_max: records(config.sync_lag_max),
+        ..config.clone()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn defaults_match_a_file_that_init_has_written() {
+        let cluster =
+            crate::cluster::load(&[crate::checkout::path("agent/fixtures/v1-init/primacy.yml")]).unwrap();
+        assert_eq!(MemberSettings::of(&cluster), MemberSettings::defaults(1));
+    }
+}
