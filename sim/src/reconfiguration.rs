@@ -3,8 +3,8 @@
 //! An operator changes one setting at a time, and each host receives it at its own moment. The changes come from a
 //! separate random stream and are not part of the plan.
 //!
-//! I27: a delivered configuration is in effect at once (a leader's lease timings follow with a later heartbeat), causes no
-//! role change in a working cluster, and never shortens a lease that is held.
+//! I27: a delivered configuration is in effect at once (lease timings may await a heartbeat or the end of maintenance mode),
+//! causes no role change in a working cluster, and never shortens a lease that is held.
 
 use crate::plan::{CHANGE_SEEDS, HOSTS_MAX, Knobs, name};
 use crate::rng::Rng;
@@ -12,7 +12,7 @@ use crate::world::World;
 use crate::world::event::HostId;
 use crate::world::host::SimGuard;
 use primacy_core::instance::Instance;
-use primacy_core::pause::NEVER;
+use primacy_core::pause::{FOREVER, NEVER};
 use primacy_core::{Config, Input, Node, Role, Span, Time};
 use std::fmt;
 
@@ -201,7 +201,13 @@ impl Reconfiguration {
 /// Checks one call of [`Node::reconfigure`] that turned the node `before` into `after`.
 pub(crate) fn check_delivery(before: &Node, after: &Node, wanted: &Config, now: Time) -> Result<(), String> {
     let me = &wanted.me;
-    let may_defer_timings = after.lease().is_some() || matches!(after.role(), Role::Claiming(_));
+    let never_expires =
+        |node: &Node| node.view().reign.as_ref().is_some_and(|it| it.ttl == FOREVER && it.released.is_none());
+    let is_frozen = never_expires(after) && wanted.ttl < before.config().ttl;
+    if is_frozen && after.config().ttl != before.config().ttl {
+        return Err(format!("{me} lowered its ttl in maintenance mode"));
+    }
+    let may_defer_timings = is_frozen || after.lease().is_some() || matches!(after.role(), Role::Claiming(_));
     if !is_in_effect(after.config(), wanted, may_defer_timings) {
         return Err(format!("{me} did not apply its new configuration"));
     }

@@ -49,6 +49,9 @@ pub async fn edit(args: &EditArgs) -> Result<(), Failure> {
     for warning in ignored_in_dynamic(&source, &after).await.iter().filter(|it| !known.contains(it)) {
         notify(&format!("warning: ignoring {warning}"));
     }
+    if after.get("pause") == Some(&Value::Bool(true)) && after.get("ttl") != before.section.get("ttl") {
+        notify("the cluster is in maintenance mode; the new ttl takes effect after `primacy resume`");
+    }
     print("changed the dynamic configuration")
 }
 

@@ -54,7 +54,8 @@ fn explained(moment: &Moment, name: &Name, at: Timestamp, prefix: &str) -> Strin
         line("Leader:", &leader(node, *now));
         line("Reason:", &reason(node, *now, prefix));
         if node.status(*now).is_config_pending {
-            line("Note:", "changed lease timings were waiting for the next heartbeat to take effect");
+            let awaited = if node.is_paused() { "the end of maintenance mode" } else { "the next heartbeat" };
+            line("Note:", &format!("changed lease timings were waiting for {awaited} to take effect"));
         }
     } else {
         line("Note:", "the member's state cannot be recomputed; only recorded events are shown");

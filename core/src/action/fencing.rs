@@ -72,6 +72,9 @@ pub(crate) fn update_mode(state: &mut State, out: &mut Output) {
         }
         (FencingMode::Enabling(_), false, _) => {
             state.lease.set_mode(FencingMode::Enabled);
+            // A member that has restarted under a lease without a TTL could not know how long its grants last.
+            state.lease.forget_grants();
+            state.settings.void_grant_requests(out.now);
             out.emit(Event::FencedAgain);
         }
         (FencingMode::Enabled, false, _) | (FencingMode::Enabling(_), true, _) => return,

@@ -22,6 +22,7 @@ pub(crate) fn begin(state: &mut State, out: &mut Output, claim: &Claim) {
     let next_heartbeat = sent + early_failover::heartbeat_interval(state);
     let standby = claim.lease == LeaseKind::Standby;
     state.lease.begin(Lease::new(epoch, nonce, deadline, next_heartbeat, state.store.view(), standby));
+    state.lease.set_replaced_leader(claim.reset.as_ref().and_then(|reset| reset.former_leader.clone()));
     inherit_kill_deadline(state, epoch, deadline);
     observe::track_synchronous_end(state);
     state.health.note_healthy(out.now, state.settings.config());

@@ -55,9 +55,10 @@ fn request_grants(state: &mut State, out: &mut Output) {
 
 fn on_grant_answer(state: &mut State, out: &mut Output, grant: FailsafeGrant, duration: Span, granted: bool) {
     let awaits_late_answers = state.options().awaits_late_answers;
-    if granted && awaits_late_answers && state.lease.epoch() == Some(grant.epoch) {
-        // A member that restarts assumes a grant of the TTL in the lease record, which may have been lowered since the request.
-        let end = grant.asked + early_failover::without_drift(state, duration.min(state.config().ttl));
+    // A member that restarts assumes a grant of the TTL in the lease record, which may have been lowered since the request.
+    let is_current = state.lease.epoch() == Some(grant.epoch) && state.settings.had_current_ttl(grant.asked);
+    if granted && awaits_late_answers && is_current {
+        let end = grant.asked + early_failover::without_drift(state, duration);
         state.lease.note_grant_end(grant.member.clone(), end);
         if duration < state.config().ttl {
             return;

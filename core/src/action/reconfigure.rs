@@ -1,10 +1,11 @@
 //! Applies a new configuration to a running node. The safe order for lease timings is explained in [`crate::query::timing`].
 
+use super::output::Output;
+use crate::protocol::notice::Notice;
 use crate::query::{lease, timing};
 use crate::state::State;
-use crate::state::election::GivenGrant;
 use crate::state::settings::Adjustments;
-use crate::types::{Config, FOREVER, Lsn, NEVER, Span, Time};
+use crate::types::{Config, Span, Time};
 
 pub(crate) fn apply(state: &mut State, now: Time, config: &Config) {
     adjust(state, now, Adjustments { configured: config.clone(), ..state.settings.adjustments() });
@@ -47,16 +48,12 @@ fn adjust(state: &mut State, now: Time, adjustments: Adjustments) {
 
 /// Switches a leader to the pending timings if the heartbeat sent at `sent`, which has just committed, permits it.
 pub(crate) fn on_heartbeat_committed(state: &mut State, now: Time, sent: Time) {
-    if timing::may_switch(state, sent, now) {
-        let previous = lease::kill_deadline(state).filter(|deadline| *deadline < NEVER);
+    if timing::may_switch(state, sent, now)
+        && let Some(previous) = lease::kill_deadline(state)
+    {
         state.settings.apply_pending(now);
-        if let Some(previous) = previous {
-            state.settings.note_previous_kill_deadline(previous);
-            state.lease.reset_deadline(sent + state.config().lease_duration());
-        } else {
-            // The lease has no deadline in maintenance mode, but its grants would count for the new TTL afterwards.
-            state.lease.forget_grants();
-        }
+        state.settings.note_previous_kill_deadline(previous);
+        state.lease.reset_deadline(sent + state.config().lease_duration());
     } else if timing::has_guard_caught_up(state) && timing::is_record_current(state) {
         state.settings.forget_previous_kill_deadline();
     }
@@ -64,20 +61,14 @@ pub(crate) fn on_heartbeat_committed(state: &mut State, now: Time, sent: Time) {
 
 /// Applies pending timings on a member that neither holds the lease nor may be about to receive it.
 pub(crate) fn apply_pending_without_lease(state: &mut State, now: Time) {
-    if !state.lease.is_held() && !state.role.is_claiming() {
-        delay_shorter_timeout(state, now);
+    if !state.lease.is_held() && !state.role.is_claiming() && timing::frozen_ttl(state).is_none() {
         state.settings.apply_pending(now);
     }
 }
 
-/// The local TTL is the timeout for a lease that never expires. A shorter one counts from now, because the leader has sent its
-/// heartbeats at the old interval so far. The wait is kept as a failsafe grant, and never ends later than it did before.
-fn delay_shorter_timeout(state: &mut State, now: Time) {
-    let (Some(pending), Some(record)) = (state.settings.pending(), state.store.lease_record()) else {
-        return;
-    };
-    let until = lease::expiry(state, record).min(now + pending.ttl);
-    if record.ttl == FOREVER && pending.ttl < state.config().ttl && now < until {
-        state.election.add_grant(GivenGrant { epoch: record.epoch, until, end: Lsn(0) });
+/// Reports a TTL that waits for the end of maintenance mode, unless it already did so `before` this input.
+pub(crate) fn report_frozen_ttl(state: &State, out: &mut Output, before: Option<Span>) {
+    if let Some(pending) = timing::frozen_ttl(state).filter(|ttl| Some(*ttl) != before) {
+        out.report(Notice::TtlPending { current: state.config().ttl, pending });
     }
 }

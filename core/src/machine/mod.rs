@@ -15,7 +15,7 @@ use crate::protocol::inquiry::Answer;
 use crate::protocol::message::{Action, Message};
 use crate::protocol::timer::{Timer, Timers};
 use crate::protocol::transaction::{Response, WatchEvent};
-use crate::query::{lease, maintenance, rollback};
+use crate::query::{lease, maintenance, rollback, timing};
 use crate::state::State;
 use crate::state::inquiries::Purpose;
 use crate::steps;
@@ -30,6 +30,7 @@ const SUSPEND_THRESHOLD: Span = Span::millis(500);
 
 pub(crate) fn step(state: &mut State, now: Time, message: Message) -> Vec<Action> {
     let mut out = Output::new(now);
+    let frozen_ttl = timing::frozen_ttl(state);
     allow_for_suspension(state, now);
     failsafe::extend_standby_grace(state, now);
     // This comes first, so that an agent that was suspended does not act on an old answer.
@@ -58,6 +59,7 @@ pub(crate) fn step(state: &mut State, now: Time, message: Message) -> Vec<Action
     }
     observe::keep_successors(state, now);
     advance(state, &mut out);
+    reconfigure::report_frozen_ttl(state, &mut out, frozen_ttl);
     check::invariants(state, now);
     out.into_actions()
 }

@@ -35,6 +35,8 @@ pub enum Notice {
     StorageFailed,
     /// The primary hands over `to` a standby, because it cannot reach the store while the standbys can.
     CutOff { to: Name },
+    /// The `pending` TTL replaces the `current` one only when maintenance mode ends.
+    TtlPending { current: Span, pending: Span },
 }
 
 /// The reason why a failover cannot replace crash recovery.
@@ -76,6 +78,7 @@ impl Notice {
             Notice::RevertedPrimary => "reverted_primary",
             Notice::StorageFailed => "storage_failed",
             Notice::CutOff { .. } => "cut_off",
+            Notice::TtlPending { .. } => "ttl_pending",
         }
     }
 }
@@ -123,6 +126,10 @@ impl fmt::Display for Notice {
                 f,
                 "this member cannot reach the store, but the standbys can; switching over to {to}. This member rejoins when \
                  its access to the store is restored"
+            ),
+            Notice::TtlPending { current, pending } => write!(
+                f,
+                "ttl stays {current} in maintenance mode; the new value of {pending} takes effect after `primacy resume`"
             ),
             Notice::LeftSync => f.write_str("handed the synchronous role over for the restart"),
             Notice::SlotRestart { postponed: false } => {

@@ -71,6 +71,10 @@ pub(crate) fn leader_until(state: &State) -> Option<Time> {
         return Some(deadline);
     }
     let by_heartbeat = lease::confirmed_at(state)? + without_drift(state, config.suspect_after);
+    if state.store.lease_never_expires() {
+        // An unconfirmed heartbeat may have ended maintenance mode, and with it the grants.
+        return Some(by_heartbeat.min(deadline));
+    }
     // Check the failsafe grants against the current quorum each time, because after the quorum shrinks,
     // grants from other members may be needed to rule out an election.
     let by_grants = failsafe::covered_since(state, deadline)
@@ -100,7 +104,8 @@ pub(crate) fn grant_duration(state: &State, now: Time) -> Span {
 pub(crate) fn heartbeat_interval(state: &State) -> Span {
     let config = state.config();
     let early = config.suspect_after > Span::ZERO && replication::is_synchronous(state);
-    if early { config.beat_every.min(Span(config.suspect_after.0 / 2)) } else { config.beat_every }
+    let longest = timing::beat_every(state);
+    if early { longest.min(Span(config.suspect_after.0 / 2)) } else { longest }
 }
 
 /// When the last heartbeat is too old, and the interval at which a grant is renewed. `None` if grants are of no use.

@@ -4,7 +4,7 @@ use super::{early_failover, lease, maintenance, operator, ranking, rollback, sta
 use crate::protocol::event::Eligibility;
 use crate::protocol::instance::{Data, Instance};
 use crate::protocol::records::{LeaseRecord, Released};
-use crate::rules::{lineage, rebuild};
+use crate::rules::lineage;
 use crate::state::State;
 use crate::types::{Epoch, Position, Time};
 
@@ -60,33 +60,19 @@ pub(crate) fn base_eligibility(state: &State) -> Option<(Eligibility, Time)> {
     if manual {
         return Some((Eligibility::Consented, manual_failover_time(state, record)));
     }
-    let newer =
-        data.position.epoch > active.epoch && !standby_cluster::is_promoted_since(state, data.position.epoch);
-    // A manual failover may have left the active history, and the other members may have been rewound to follow it. If its leader
-    // fails before the activation, its timeline must remain electable.
-    let has_history = || (newer && is_on_latest_branch(state, data)) || is_in_active_history(state, data);
-    if synchronous && newer && !led && has_history() {
+    // A record without standbys admits only its leader. After a manual failover or a rebuild, later timelines may be abandoned ones.
+    let newer = !active.quorum.members.is_empty()
+        && data.position.epoch > active.epoch
+        && !standby_cluster::is_promoted_since(state, data.position.epoch);
+    if synchronous && newer && !led && is_in_active_history(state, data) {
         return Some((Eligibility::Complete, failover_time(state, record)));
     }
     if synchronous {
         return (listed && is_in_active_history(state, data))
             .then(|| (Eligibility::Pledged, seal_time(state, record)));
     }
-    ((listed || led || newer) && has_history()).then(|| (Eligibility::Listed, failover_time(state, record)))
-}
-
-/// Whether the local timeline, which was never activated, is the elected one, and no later leader has returned to an activated one.
-/// Only published switch points count, because no member follows an epoch without one.
-fn is_on_latest_branch(state: &State, data: &Data) -> bool {
-    let (view, persistent, timeline) = (state.store.view(), state.local.persistent(), data.position.epoch);
-    let latest = view.epochs.range(timeline.next()..).rfind(|(_, record)| record.fork.is_some());
-    // The store may lack the ancestors of a timeline from before its rebuild, and no member could then follow it.
-    timeline > rebuild::last_epoch(view)
-        && was_elected(state, timeline)
-        && latest.is_none_or(|(epoch, _)| {
-            let shared = lineage::divergence_point(view, *epoch, persistent, data);
-            shared.is_some_and(|point| point.epoch > state.store.active_epoch())
-        })
+    ((listed || led || newer) && is_in_active_history(state, data))
+        .then(|| (Eligibility::Listed, failover_time(state, record)))
 }
 
 /// Whether a local timeline is the one that the store records under its number.
@@ -137,7 +123,7 @@ fn inactive_timelines<'a>(state: &State, data: &'a Data) -> impl Iterator<Item =
 
 /// Whether a data directory belongs to the history of the last activated epoch. Later timelines from failed promotions are
 /// allowed, because no other member may be able to lead.
-pub(crate) fn is_in_active_history(state: &State, data: &Data) -> bool {
+fn is_in_active_history(state: &State, data: &Data) -> bool {
     let (view, persistent) = (state.store.view(), state.local.persistent());
     let active_part = Data { position: comparable_position(state, data), ..data.clone() };
     inactive_timelines(state, data).all(|(epoch, _)| was_elected(state, *epoch))

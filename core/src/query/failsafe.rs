@@ -52,7 +52,9 @@ pub(crate) fn covered_until(state: &State) -> Option<Time> {
 
 /// The latest of the members' `times` that enough members reach to prevent an election; `alone` if no other member is electable.
 fn covered(state: &State, times: &BTreeMap<Name, Time>, alone: Time) -> Option<Time> {
-    let (lease, stored) = (state.lease.get()?, state.store.quorum()?);
+    // The record of a manual failover can have this leader's epoch, and a stale view can have it without the new lease.
+    let record = state.store.quorum_record().filter(|record| record.leader == *state.me())?;
+    let (lease, stored) = (state.lease.get()?, &record.quorum);
     let covered = |quorum: &Quorum| {
         let mut asked: Vec<_> = quorum.members.keys().filter_map(|name| times.get(name)).collect();
         asked.sort_unstable();

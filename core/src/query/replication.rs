@@ -53,9 +53,15 @@ pub(crate) fn promoted_from(state: &State) -> Option<(Name, DataDirId)> {
     // WAL of a later epoch, which was never activated, is not on the last active leader.
     let same_history =
         fork.epoch == record.epoch && state.local.persistent().lineage.contains(&(record.epoch, nonce));
+    let leader = strict_leader(state).or_else(|| state.lease.get()?.replaced_leader().cloned());
+    leader.filter(|_| state.config().strict && *acks == SyncStandbys::block_commits() && same_history)
+}
+
+/// The leader of the quorum record with its data directory, if this member is its synchronous standby in strict mode.
+pub(crate) fn strict_leader(state: &State) -> Option<(Name, DataDirId)> {
+    let record = state.store.quorum_record()?;
     let was_synchronous = record.quorum.acks > 0 && record.quorum.lists(state.me(), state.local.data_dir());
-    (state.config().strict && *acks == SyncStandbys::block_commits() && same_history && was_synchronous)
-        .then(|| (record.leader.clone(), record.leader_copy))
+    (state.config().strict && was_synchronous).then(|| (record.leader.clone(), record.leader_copy))
 }
 
 /// The member that [`promoted_from`] found, until it is re-cloned or rewound, or the setting changes.

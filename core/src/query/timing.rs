@@ -6,6 +6,8 @@
 //! 1. The leader writes a record that covers both the old and the new timings.
 //! 2. At the next committed heartbeat it switches to the new timings.
 //! 3. Once the guard's earlier deadline is no later than the current one, it writes the new timings to the record.
+//!
+//! A lease that never expires publishes no timings, so the change begins only when maintenance mode ends.
 
 use super::lease;
 use crate::protocol::records::LeaseRecord;
@@ -64,8 +66,25 @@ pub(crate) fn may_switch(state: &State, sent: Time, now: Time) -> bool {
     // The new lease counts from when the heartbeat was sent. After a slow heartbeat, a shorter TTL could
     // leave too little time for the next renewal.
     let recent = now.since(sent) <= pending.store_patience;
-    let steady = if record.ttl == FOREVER { state.lease.is_unfenced() } else { state.lease.is_fenced() };
+    let steady = record.ttl != FOREVER && state.lease.is_fenced();
     covered && recent && steady && !state.role.is_demoting()
+}
+
+/// The new TTL that stays pending for as long as the lease never expires.
+///
+/// A standby then uses its own TTL as the leader's timeout, and a lower one would apply to heartbeats that were sent at the old
+/// interval. It adopts a higher one at once, because a leader whose agent restarts does so too.
+pub(crate) fn frozen_ttl(state: &State) -> Option<Span> {
+    let (pending, current) = (state.settings.pending()?.ttl, state.config().ttl);
+    let waits = if state.lease.is_held() { pending != current } else { pending < current };
+    (waits && state.store.lease_never_expires() && !state.store.is_lease_released()).then_some(pending)
+}
+
+/// The longest heartbeat interval. In maintenance mode it also suits a pending TTL, which restarted standbys and those of release
+/// 0.2.0 already use as the leader's timeout.
+pub(crate) fn beat_every(state: &State) -> Span {
+    let (current, pending) = (state.config().beat_every, state.settings.pending());
+    pending.filter(|_| state.store.lease_never_expires()).map_or(current, |it| it.beat_every.min(current))
 }
 
 /// Whether every deadline that the guard was given is at or before the current kill deadline.

@@ -5,7 +5,7 @@ use crate::protocol::records::{Key, Record};
 use crate::protocol::timer::{Timer, Timers};
 use crate::protocol::view::View;
 use crate::protocol::visitor::{StateVisitor, visit_record};
-use crate::types::{Config, Epoch, Lsn, NEVER, Name, Nonce, OpId, Revision, Span, Time};
+use crate::types::{Config, DataDirId, Epoch, Lsn, NEVER, Name, Nonce, OpId, Revision, Span, Time};
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
@@ -63,6 +63,9 @@ pub struct Lease {
     /// The lease of a standby leader, under which PostgreSQL is never writable and the guard is never armed.
     #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "core::ops::Not::not"))]
     standby: bool,
+    /// The former leader that strict mode may count as a standby, if a manual failover has replaced its quorum record.
+    #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "Option::is_none"))]
+    replaced_leader: Option<(Name, DataDirId)>,
 }
 
 /// Heartbeats that timed out, and that the store may have applied or may still apply.
@@ -150,7 +153,12 @@ impl Lease {
             // The previous agent of a resumed epoch may have run in synchronous mode.
             synchronous_end: (!resumed).then_some(Lsn(0)),
             standby,
+            replaced_leader: None,
         }
+    }
+
+    pub(crate) fn replaced_leader(&self) -> Option<&(Name, DataDirId)> {
+        self.replaced_leader.as_ref()
     }
 
     /// The revisions that the next heartbeat must find.
@@ -249,6 +257,11 @@ impl LeaderLease {
 
     pub fn begin(&mut self, lease: Lease) {
         self.lease = Some(lease);
+    }
+
+    pub fn set_replaced_leader(&mut self, leader: Option<(Name, DataDirId)>) {
+        let Some(lease) = &mut self.lease else { return };
+        lease.replaced_leader = leader;
     }
 
     pub fn end(&mut self) {
@@ -401,6 +414,7 @@ impl LeaderLease {
         let Some(lease) = &mut self.lease else { return };
         visitor.nonce(&mut lease.nonce);
         visitor.due(&mut lease.authority);
+        lease.replaced_leader.iter_mut().for_each(|(_, data_dir)| visitor.copy(data_dir));
         visitor.revision(&Key::Reign, &mut lease.record_revision);
         visitor.revision(&Key::Beat, &mut lease.heartbeat_revision);
         visitor.due(&mut lease.next_heartbeat);

@@ -2,10 +2,11 @@
 
 use super::version::LeaseVersion;
 use crate::protocol::event::{Eligibility, NeedsOperator};
-use crate::protocol::records::{Key, Switchover};
+use crate::protocol::records::{Key, Record, Switchover};
 use crate::protocol::view::View;
-use crate::protocol::visitor::StateVisitor;
-use crate::types::{Config, Epoch, Lsn, Name, Nonce, Revision, Span, Time};
+use crate::protocol::visitor::{StateVisitor, visit_record};
+use crate::types::{Config, DataDirId, Epoch, Lsn, Name, Nonce, Revision, Span, Time};
+use alloc::boxed::Box;
 use alloc::vec::Vec;
 
 /// How long a leader's server must run before earlier crashes stop counting towards `restarts_max`.
@@ -119,6 +120,21 @@ pub struct Claim {
 
     #[cfg_attr(feature = "serde", serde(default))]
     pub(crate) lease: LeaseKind,
+    #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "Option::is_none"))]
+    pub(crate) reset: Option<Box<HistoryReset>>,
+}
+
+/// What the claim of a manual failover adds, so that the claimant's history is the only one that can be elected. It describes the data
+/// directory whose loss the operator has accepted, even if the claim is resent after that has changed.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+pub(crate) struct HistoryReset {
+    /// The end of the claimant's WAL.
+    pub end: Lsn,
+    /// A quorum record without standbys, and the switch points that the store lacks.
+    pub records: Vec<Record>,
+    /// The leader of the replaced quorum record with its data directory, if the claimant was its synchronous standby in strict mode.
+    pub former_leader: Option<(Name, DataDirId)>,
 }
 
 /// The purpose of a claimed lease.
@@ -427,6 +443,10 @@ impl RoleState {
                 visitor.nonce(&mut claim.nonce);
                 visitor.past(&mut claim.sent, useful);
                 claim.base.visit(visitor);
+                if let Some(reset) = &mut claim.reset {
+                    reset.records.iter_mut().for_each(|record| visit_record(record, visitor));
+                    reset.former_leader.iter_mut().for_each(|(_, data_dir)| visitor.copy(data_dir));
+                }
                 claim.electors.iter_mut().for_each(|(key, revision)| visitor.revision(key, revision));
             }
             Role::Primary(primary) => {

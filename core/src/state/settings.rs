@@ -35,7 +35,7 @@ struct Changes {
     count: u32,
     /// The configuration whose lease timings are not in effect yet.
     pending: Option<Arc<Config>>,
-    /// When the TTL last changed.
+    /// When the TTL last changed, or maintenance mode ended on this leader.
     ttl_changed_at: Option<Time>,
     /// When synchronous mode was last turned on, which can shorten the heartbeat interval.
     synchronous_since: Option<Time>,
@@ -99,6 +99,11 @@ impl Settings {
     /// Whether a request obtained at `asked` carried the current TTL.
     pub fn had_current_ttl(&self, asked: Time) -> bool {
         self.config_changes.ttl_changed_at.is_none_or(|changed| asked > changed)
+    }
+
+    /// Treats the open requests for grants like those for another TTL.
+    pub fn void_grant_requests(&mut self, now: Time) {
+        self.config_changes.ttl_changed_at = Some(now);
     }
 
     /// Applies `wanted` except for its lease timings, which become pending.

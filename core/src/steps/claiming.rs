@@ -6,12 +6,15 @@
 use crate::action::output::Output;
 use crate::action::{self, store};
 use crate::protocol::event::{Eligibility, Event};
+use crate::protocol::instance::Data;
+use crate::protocol::quorum::Quorum;
 use crate::protocol::records::{EpochRecord, Heartbeat, Initialize, Key, LeaseRecord, QuorumRecord, Record};
-use crate::query::{election, lease, ranking, standby_cluster, timing};
+use crate::query::{election, lease, ranking, replication, standby_cluster, timing};
 use crate::rules::{self, reservation};
 use crate::state::State;
-use crate::state::role::{Claim, ClaimKind, LeaseKind, PrimaryState, Role};
+use crate::state::role::{Claim, ClaimKind, HistoryReset, LeaseKind, PrimaryState, Role};
 use crate::types::{Epoch, FOREVER, Lsn, Nonce, Span};
+use alloc::boxed::Box;
 use alloc::vec;
 use alloc::vec::Vec;
 
@@ -62,10 +65,35 @@ fn begin_for(state: &mut State, out: &mut Output, kind: ClaimKind, lease: LeaseK
     if let ClaimKind::Takeover(grounds) = kind {
         out.emit(Event::Stands { epoch, right: grounds, position });
     }
-    let claim =
-        Claim { kind, epoch, nonce, sent: out.now, base: state.store.lease_version(), electors, lease };
+    let is_forced = kind == ClaimKind::Takeover(Eligibility::Consented) && lease == LeaseKind::Primary;
+    let reset = state.local.data().filter(|_| is_forced).map(|data| Box::new(history_reset(state, data)));
+    let claim = Claim {
+        kind,
+        epoch,
+        nonce,
+        sent: out.now,
+        base: state.store.lease_version(),
+        electors,
+        lease,
+        reset,
+    };
     send_claim(state, out, &claim);
     Some(Role::Claiming(claim))
+}
+
+/// Makes this data directory that of the last leader, as a rebuild of the store does. Other members may be rewound to its history
+/// before the activation, so the previous one must not remain electable.
+fn history_reset(state: &State, data: &Data) -> HistoryReset {
+    let (epoch, leader, leader_copy) = (data.position.epoch, state.me().clone(), state.local.data_dir());
+    let mut records =
+        vec![Record::Rule(QuorumRecord { epoch, leader, leader_copy, quorum: Quorum::default() })];
+    records.extend(data.forks.range(..=epoch).filter_map(|(timeline, fork)| {
+        let stored = state.store.view().epochs.get(timeline).filter(|stored| stored.fork.is_none())?;
+        let is_own = state.local.persistent().lineage.contains(&(*timeline, stored.nonce));
+        is_own.then(|| Record::Epoch(EpochRecord { fork: Some(*fork), ..EpochRecord::clone(stored) }))
+    }));
+    let former_leader = replication::strict_leader(state).filter(|_| epoch == state.store.active_epoch());
+    HistoryReset { end: data.position.lsn, records, former_leader }
 }
 
 /// The timeline that a claim begins, if this member's WAL ends on the timeline `own`.
@@ -100,22 +128,17 @@ fn send_claim(state: &mut State, out: &mut Output, claim: &Claim) {
     };
     let published = lease::published_wal_end(state);
     let ours = state.local.data().map_or(Lsn(0), |data| election::comparable_position(state, data).lsn);
-    // The published position never decreases here, so a failed promotion does not relax the lag limit for the next candidate.
+    // An election never lowers the published position, so a failed promotion does not relax the lag limit for the next candidate.
     let end = match (claim.kind, claim.lease, state.local.data()) {
         (ClaimKind::Resume, _, _) => published,
         (_, LeaseKind::Standby, Some(data)) => data.position.lsn,
-        // After a manual failover to a diverged member, its position would make the last leader appear to have lost WAL.
-        (ClaimKind::Takeover(_), LeaseKind::Primary, Some(data))
-            if !election::is_in_active_history(state, data) =>
-        {
-            published
-        }
-        (_, _, _) => published.max(ours),
+        (_, _, _) => claim.reset.as_ref().map_or(published.max(ours), |reset| reset.end),
     };
     let mut put = vec![Record::Reign(record), Record::Beat(Heartbeat { epoch, end, mark: nonce })];
     if claim.kind != ClaimKind::Resume && claim.lease != LeaseKind::Standby {
         put.push(Record::Epoch(EpochRecord { epoch, holder, nonce, fork: None, checkpointed: false }));
     }
+    put.extend(claim.reset.iter().flat_map(|reset| reset.records.clone()));
     if claim.lease != LeaseKind::Primary {
         put.extend(standby_records(state, claim));
     } else if let (ClaimKind::First, Some(bootstrap)) = (claim.kind, &state.store.view().initialize) {
@@ -128,7 +151,7 @@ fn send_claim(state: &mut State, out: &mut Output, claim: &Claim) {
         .electors
         .iter()
         .map(|(key, _)| key.clone())
-        .chain((claim.lease == LeaseKind::Primary).then_some(Key::Rule))
+        .chain((claim.lease == LeaseKind::Primary && claim.reset.is_none()).then_some(Key::Rule))
         .chain(resumes_bootstrap.then_some(Key::Initialize))
         .collect();
     store::write(state, out, &also, put);

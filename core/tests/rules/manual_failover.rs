@@ -5,7 +5,7 @@ use primacy_core::effect::Reply;
 use primacy_core::event::Eligibility;
 use primacy_core::instance::{Op, PersistentState};
 use primacy_core::store::{LeaseRecord, Record, Refusal, Released, Switchover, View};
-use primacy_core::{Command, Config, Epoch, Event, Nonce, Obstacle, Timer};
+use primacy_core::{Command, Config, Epoch, Event, Nonce, Obstacle, Position, Timer};
 
 /// A store in which no standby is electable and leader `a` has published a position far ahead of `b`.
 fn empty_quorum() -> View {
@@ -194,4 +194,67 @@ fn an_accepted_loss_outlasts_the_release_by_a_hung_leader_and_a_slow_election() 
     b.wake_at(b.now + secs(90));
     b.settle();
     assert_eq!(b.role(), "primary");
+}
+
+/// Forces a failover to `b`, whose WAL ends at `position`, up to its committed claim.
+fn claimed(config: Config, store: View, position: Position) -> Host {
+    let lineage = Vec::from_iter(1..=position.epoch.0);
+    let mut b = Host::started(config, persistent_state("b", &lineage), store, in_recovery(position));
+    b.settle();
+    assert_eq!(request_failover(&mut b, true), []);
+    b.wake_at(b.now + secs(5));
+    b.settle_until("promoting");
+    b
+}
+
+#[test]
+fn claim_leaves_only_the_chosen_member_electable() {
+    let mut store = store_led_by_a(2);
+    write(&mut store, [heartbeat(2, 9_000_000)]);
+    for position in [at(2, 200), at(1, fork_of(2).lsn.0)] {
+        let store = claimed(config("b"), store.clone(), position).store;
+        assert_eq!(store.rule.as_deref(), Some(&quorum_record(position.epoch.0, "b", &[])));
+        let grounds = |name: &str, position: Position| {
+            let saved = persistent_state(name, &Vec::from_iter(1..=position.epoch.0));
+            let host = Host::started(config(name), saved, store.clone(), in_recovery(position));
+            host.node.eligibility().map(|(grounds, _)| grounds)
+        };
+        assert_eq!([grounds("a", at(2, 9_000_000)), grounds("c", at(2, 9_000_000))], [None, None]);
+        assert_eq!(grounds("b", position), Some(Eligibility::Leader), "the accepted loss is no lag");
+    }
+}
+
+#[test]
+fn another_member_can_be_forced_if_the_chosen_one_is_lost() {
+    let store = claimed(config("b"), store_led_by_a(2), at(1, fork_of(2).lsn.0)).store;
+    let mut c = Host::started(config("c"), persistent_state("c", &[1, 2]), store, in_recovery(at(2, 200)));
+    c.wake_at(c.now + secs(60));
+    c.settle();
+    assert_eq!(c.role(), "standby");
+    request_failover(&mut c, true);
+    c.settle();
+    assert_eq!(c.role(), "primary");
+}
+
+#[test]
+fn claim_publishes_the_switch_point_of_an_unactivated_timeline() {
+    let mut store = store_led_by_a(2);
+    let claim =
+        [Record::Reign(lease_record(3, "a")), Record::Epoch(epoch_record(3, "a", None)), heartbeat(3, 200)];
+    write(&mut store, claim);
+    let store = claimed(config("b"), store, at(3, 400)).store;
+    assert_eq!(store.epochs[&Epoch(3)].fork, Some(fork_of(3)));
+}
+
+#[test]
+fn strict_mode_still_counts_the_former_leader() {
+    let (mut store, mut record) = (store_led_by_a(2), quorum_record(2, "a", &["b", "c"]));
+    record.quorum.acks = 1;
+    write(&mut store, [Record::Rule(record)]);
+    let mut b = claimed(Config { acks: 1, strict: true, ..config("b") }, store, at(2, 200));
+    b.settle();
+    b.wake_at(b.now + secs(1));
+    b.settle();
+    assert_eq!(b.role(), "primary");
+    assert!(b.store.rule.unwrap().quorum.members.contains_key(&"a".into()));
 }

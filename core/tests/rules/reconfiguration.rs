@@ -5,7 +5,7 @@ use primacy_core::instance::Op;
 use primacy_core::pause::{FOREVER, NEVER};
 use primacy_core::store::{LeaseRecord, Record};
 use primacy_core::{
-    Command, Config, Epoch, Event, FailsafeGrant, Guard, Input, MachineId, Span, Time, Timer,
+    Command, Config, Epoch, Event, FailsafeGrant, Guard, Input, MachineId, Message, Notice, Span, Time, Timer,
 };
 
 fn with_ttl(name: &str, ttl: u64) -> Config {
@@ -172,16 +172,69 @@ fn a_claim_keeps_the_ttl_that_it_was_sent_with() {
 }
 
 #[test]
-fn a_ttl_changed_in_maintenance_mode_is_published_when_it_ends() {
+fn a_ttl_changed_in_maintenance_mode_is_pending_until_it_ends() {
     let mut a = Host::primary();
     a.command(Command::Pause(true));
     a.settle();
-    a.reconfigure(with_ttl("a", 30));
+    let notices = a.step(Message::Configure(with_ttl("a", 30).into(), None));
+    assert_eq!(notices, [Notice::TtlPending { current: secs(5), pending: secs(30) }]);
     a.settle();
-    assert_eq!((stored_lease(&a).ttl, a.lease_deadline()), (FOREVER, NEVER));
+    assert_eq!(a.step(Input::Wake.into()), []);
+    assert_eq!((stored_lease(&a).ttl, a.lease_deadline(), a.node.config().ttl), (FOREVER, NEVER, secs(5)));
+    assert!(a.node.status(a.now).is_config_pending);
     a.command(Command::Pause(false));
     a.settle();
     assert_eq!((stored_lease(&a).ttl, a.lease_deadline()), (secs(30), a.now + ms(29_940)));
+}
+
+#[test]
+fn heartbeats_in_maintenance_mode_suit_a_lower_pending_ttl() {
+    let mut a = Host::primary_with(with_ttl("a", 30));
+    a.command(Command::Pause(true));
+    a.settle();
+    a.reconfigure(with_ttl("a", 5));
+    a.settle();
+    let before = a.now;
+    heartbeat_once(&mut a);
+    assert_eq!((a.node.config().ttl, a.now.since(before)), (secs(30), ms(1_250)));
+}
+
+#[test]
+fn a_standby_never_shortens_the_timeout_of_a_lease_that_never_expires() {
+    let mut b = Host::standby();
+    let normal = stored_lease(&b).clone();
+    b.write_watched([Record::Reign(LeaseRecord { ttl: FOREVER, ..normal.clone() })]);
+    let expiry = b.now + secs(30);
+    assert_eq!(b.step(Message::Configure(with_ttl("b", 30).into(), None)), []);
+    let notices = b.step(Message::Configure(with_ttl("b", 10).into(), None));
+    assert_eq!(notices, [Notice::TtlPending { current: secs(30), pending: secs(10) }]);
+    assert_eq!(b.node.lease_expiry(stored_lease(&b)), expiry);
+    b.write_watched([Record::Reign(normal)]);
+    assert_eq!(b.node.config().ttl, secs(10));
+}
+
+#[test]
+fn grants_from_maintenance_mode_rule_out_no_early_failover() {
+    let mut a = Host::primary_of(&[("b", 200)]);
+    a.reconfigure(Config { acks: 1, suspect_after: ms(900), ..config("a") });
+    a.settle();
+    a.command(Command::Pause(true));
+    a.settle();
+    a.command(Command::Pause(false));
+    a.acknowledge_arms();
+    let (resume, late) = (a.take_heartbeat(), a.now + secs(1));
+    a.advance(ms(100));
+    let grant = Input::Promised(FailsafeGrant { member: "b".into(), epoch: Epoch(2), asked: a.now });
+    a.input(grant.clone());
+    assert!(a.node.is_primary(a.now) && !a.node.is_primary(late), "the store may have a normal lease");
+    a.advance(ms(100));
+    a.respond(&resume);
+    assert!(a.node.is_primary(a.now) && !a.node.is_primary(late), "the grant is dropped");
+    a.input(grant);
+    assert!(!a.node.is_primary(late), "so is an open request");
+    a.advance(ms(100));
+    a.input(Input::Promised(FailsafeGrant { member: "b".into(), epoch: Epoch(2), asked: a.now }));
+    assert!(a.node.is_primary(late));
 }
 
 #[test]
@@ -225,7 +278,6 @@ fn a_resumed_lease_accepts_a_deadline_from_a_smaller_kill_budget() {
 
 #[test]
 fn adjustments_survive_a_reload_and_end_with_the_reloaded_settings() {
-    use primacy_core::{Message, Span};
     let early = |ttl| Config {
         acks: 1,
         suspect_after: Span::millis(900),

@@ -1,4 +1,4 @@
-; All that the proof knows about the sizes of finite sets. These facts are themselves proved, with regions.smt2.
+; All that the proof knows about the sizes of finite sets, besides that of the empty set. These facts are themselves proved, with regions.smt2.
 
 (define-fun size-bounds ((a Members) (b Members)) Bool
   (<= 0 (common a b) (size a)))

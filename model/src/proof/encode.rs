@@ -237,6 +237,8 @@ impl<'a> Encoder<'a> {
         let name = Vec::from_iter(path.path.segments.iter().map(|part| part.ident.to_string())).join("::");
         match call.args.first() {
             None if name == "Wal::empty" => Ok(Sort::Wal.default_term()),
+            None if name == "Members::default" => Ok(Sort::Members.default_term()),
+            Some(member) if name == "Members::only" => self.apply("only", [member], scope),
             Some(Expr::Closure(closure)) => {
                 let bound = variable(closure.inputs.first().context("a closure has no parameter")?)?;
                 self.quantify(&name, &|this, value| {

@@ -14,8 +14,8 @@ const PHRASES: [(&str, &str); 3] = [
     ("ELECT", "follow seal read"),
 ];
 
-/// A name, steps that obey every condition, and what holds after them. Another member than the leader of the
-/// quorum record is then the primary.
+/// A name, steps that obey every condition, and what holds after them. Another member than the first leader is then the
+/// primary.
 const FAILOVERS: &[(&str, &str, &str)] = &[
     (
         "asynchronous-failover",
@@ -47,14 +47,18 @@ const FAILOVERS: &[(&str, &str, &str)] = &[
         "LEAD set_quorum set_standbys COMMIT ELECT stop wait LEAD",
         "!self.acknowledged.ends_by(0) && self.now >= self.expiry[self.leader]",
     ),
-    ("forced-failover", "LEAD set_quorum stop LEAD", "self.guaranteed_from == self.epoch"),
+    (
+        "forced-failover",
+        "LEAD set_quorum stop force_claim arm promote",
+        "self.guaranteed_from == self.epoch && self.leader == self.holder",
+    ),
     ("switchover", "LEAD set_quorum set_standbys COMMIT stop release LEAD", "!self.acknowledged.ends_by(0)"),
 ];
 
 /// For each condition, the steps after which two members can acknowledge commits without it.
 const ONE_WRITER: &[(&str, &str)] = &[
     ("guard-stops-primary", "LEAD read wait LEAD"),
-    ("operator-stops-primary", "LEAD LEAD"),
+    ("operator-stops-primary", "LEAD force_claim arm promote"),
     ("epoch-increases", "LEAD set_quorum set_standbys seal read LEAD withdraw follow"),
     ("store-keeps-writes", "LEAD recover_store LEAD"),
     ("claimant-is-not-writable", "LEAD claim read wait LEAD"),
@@ -119,7 +123,8 @@ pub fn queries(source: &Source) -> Result<Vec<Query>> {
     ensure_complete(source)?;
     let mut queries = Vec::new();
     for (name, steps, goal) in FAILOVERS {
-        let goal = format!("self.holder != self.leader && self.writes[self.holder] > 0 && {goal}");
+        let has_predecessor = "!all(|m| m == self.holder || self.activated[m] == 0)";
+        let goal = format!("{has_predecessor} && self.writes[self.holder] > 0 && {goal}");
         queries.push(search(source, format!("reachable/{name}"), steps, &goal, None)?);
     }
     for (property, table) in [("one_writer", ONE_WRITER), ("fencing", FENCING), ("durability", DURABILITY)] {
@@ -156,7 +161,7 @@ fn search(
         let step = source.method(step)?;
         let arguments = encoder.step(step)?;
         for ((parameter, sort), value) in step.parameters.iter().zip(&arguments) {
-            encoder.assert(&plausible(&name, parameter, sort, value, &arguments[0]));
+            encoder.assert(&plausible(parameter, sort, value, &arguments[0]));
         }
         symbols.extend(arguments);
         steps.push((step.name.clone(), step.parameters.clone()));
@@ -170,13 +175,10 @@ fn search(
 }
 
 /// Restricts an argument of a step of `member` to what can occur in a real cluster. The proof holds without these restrictions.
-fn plausible(query: &str, parameter: &str, sort: &Sort, value: &str, member: &str) -> String {
+fn plausible(parameter: &str, sort: &Sort, value: &str, member: &str) -> String {
     match (parameter, sort) {
         ("listed" | "standbys" | "replicas" | "grantors", _) => format!("(not (has {value} {member}))"),
         ("to" | "source", _) => format!("(distinct {value} {member})"),
-        ("is_forced", _) if !query.contains("forced") && !query.contains("operator") => {
-            format!("(not {value})")
-        }
         ("ttl", _) => format!("(<= 1 {value} 5)"),
         ("epoch" | "acks" | "needed", _) => format!("(<= {value} 3)"),
         (_, Sort::Natural) => format!("(<= {value} 20)"),

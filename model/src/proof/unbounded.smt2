@@ -11,6 +11,9 @@
 (declare-fun without (Members Member) Members)
 (declare-fun size (Members) Int)
 (declare-fun common (Members Members) Int)
+(declare-fun only (Member) Members)
+(assert (= (size default-Members) 0))
+(assert (forall ((m Member) (n Member)) (= (has (only m) n) (= m n))))
 (assert (forall ((s Members) (m Member) (n Member)) (= (has (without s m) n) (and (has s n) (not (= m n))))))
 
 (declare-sort Record 0)

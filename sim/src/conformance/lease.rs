@@ -28,9 +28,11 @@ impl Execution {
     /// The store has applied a write of the lease or of the heartbeat.
     pub fn write_lease(&mut self, world: &World, lease: &LeaseRecord, m: Member, is_forced: bool) {
         let (view, ttl) = (&world.store.view, self.true_time(lease.ttl));
-        if (lease.epoch.0, m) != (self.model.epoch, self.model.holder) {
+        if is_forced {
+            self.step("force_claim", m, |model| model.force_claim(m, lease.epoch.0, ttl));
+        } else if (lease.epoch.0, m) != (self.model.epoch, self.model.holder) {
             let electors = electors(&self.model, m);
-            self.step("claim", m, |model| model.claim(m, lease.epoch.0, ttl, electors, is_forced));
+            self.step("claim", m, |model| model.claim(m, lease.epoch.0, ttl, electors));
         } else if lease.released.is_some() {
             self.step("release", m, |model| model.release(m));
         } else {

@@ -9,7 +9,7 @@ use crate::world::World;
 use crate::world::event::HostId;
 use primacy_core::event::Eligibility;
 use primacy_core::pause::FOREVER;
-use primacy_core::store::{Key, Record};
+use primacy_core::store::{Key, QuorumRecord, Record};
 use primacy_core::{Event, Revision};
 use std::collections::BTreeMap;
 
@@ -87,11 +87,20 @@ impl Monitor {
         if let Some(execution) = &mut self.execution {
             execution.has_lost_wal |= world.record.forgetful;
             execution.pass_time(world);
+            let mut is_forced = false;
             if let Some(lease) = world.store.view.reign.as_ref().filter(|_| has_new_lease) {
                 let m = projection::member(world, &lease.holder).ok_or("the lease names no member")?;
-                execution.write_lease(world, lease, m, self.forced[m] == lease.epoch.0);
+                let is_reset = |record: &QuorumRecord| {
+                    record.epoch < lease.epoch
+                        && record.leader == lease.holder
+                        && record.quorum.members.is_empty()
+                };
+                is_forced = self.forced[m] == lease.epoch.0
+                    && has_new_quorum
+                    && world.store.view.rule.as_deref().is_some_and(is_reset);
+                execution.write_lease(world, lease, m, is_forced);
             }
-            if let Some(record) = world.store.view.rule.as_ref().filter(|_| has_new_quorum) {
+            if let Some(record) = world.store.view.rule.as_ref().filter(|_| has_new_quorum && !is_forced) {
                 let m =
                     projection::member(world, &record.leader).ok_or("the quorum record names no leader")?;
                 execution.write_quorum(world, record, m);

@@ -92,14 +92,9 @@ impl Model {
         self.read_at[m] = self.now;
     }
 
-    /// A member acquires the lease. An operator who forces the failover keeps the old primary stopped, and gives up the acknowledged commits.
-    pub fn claim(&mut self, m: Member, epoch: Epoch, ttl: Time, electors: Members, is_forced: bool) {
+    /// A member acquires the lease.
+    pub fn claim(&mut self, m: Member, epoch: Epoch, ttl: Time, electors: Members) {
         let old = self.holder;
-        if is_forced {
-            self.assume("operator-stops-primary", self.writes[old] == 0);
-            self.holds[old] = 0;
-            self.give_up_commits(epoch);
-        }
         self.rule("epoch-increases", epoch > self.epoch);
         self.rule("claimant-is-not-writable", self.writes[m] == 0);
         self.rule("claim-compares-seals", all(|e| !electors.has(e) || self.is_sealed(e)));
@@ -110,7 +105,7 @@ impl Model {
             self.rule("early-failover-follows-activation", has_expired || self.is_activated(old));
             self.rule("enough-seals", !self.is_activated(old) || self.can_replace(electors, old));
         }
-        self.was_eligible[m] = is_forced || self.is_eligible(m, electors);
+        self.was_eligible[m] = self.is_eligible(m, electors);
         self.confirmed[m] = self.wal[m].clone();
         self.claimed[m] = epoch;
         self.electors[old] = electors;
@@ -123,6 +118,23 @@ impl Model {
         if self.writes[m] > 0 {
             self.deadline[m] = deadline;
         }
+    }
+
+    /// An operator who forces a failover keeps the old primary stopped, and gives up the acknowledged commits.
+    ///
+    /// The claim writes a quorum record without standbys. No WAL of an earlier epoch then makes a member eligible, so the model
+    /// gives that record the replaced epoch, where the store has the claimant's timeline.
+    pub fn force_claim(&mut self, m: Member, epoch: Epoch, ttl: Time) {
+        self.assume("operator-stops-primary", self.writes[self.holder] == 0);
+        self.holds[self.holder] = 0;
+        self.give_up_commits(epoch);
+        self.leader = m;
+        self.activated[m] = self.epoch;
+        self.listed[m] = Members::default();
+        self.acks[m] = 0;
+        self.same_directory = Members::only(m);
+        self.disconnect(m, m);
+        self.claim(m, epoch, ttl, Members::default());
     }
 
     /// A leader renews or resumes its lease, possibly with another TTL. Maintenance mode is a very long TTL.

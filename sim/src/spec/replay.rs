@@ -29,9 +29,8 @@ pub fn replay<'a>(steps: impl IntoIterator<Item = (&'a str, &'a [u64])>) -> Opti
             ("wait", []) => model.wait(first),
             ("recover_store", &[epoch]) => model.recover_store(m, epoch as Epoch),
             ("read", []) => model.read(m),
-            ("claim", &[epoch, ttl, by, forced]) => {
-                model.claim(m, epoch as Epoch, ttl, Members(by), forced > 0)
-            }
+            ("claim", &[epoch, ttl, by]) => model.claim(m, epoch as Epoch, ttl, Members(by)),
+            ("force_claim", &[epoch, ttl]) => model.force_claim(m, epoch as Epoch, ttl),
             ("heartbeat", &[ttl]) => model.heartbeat(m, ttl),
             ("release", []) => model.release(m),
             ("grant", &[to, until]) => model.grant(m, to as Member, until),

@@ -27,6 +27,10 @@ impl Members {
         (0..MEMBERS).filter(|member| holds(*member)).collect()
     }
 
+    pub fn only(member: Member) -> Members {
+        Members(1 << member)
+    }
+
     pub fn has(self, member: Member) -> bool {
         self.0 >> member & 1 == 1
     }
