@@ -98,7 +98,10 @@ impl Impact<'_> {
     /// A setting that prevents a failover or blocks commits, even if some order of events reaches a new primary.
     pub(super) fn obstacle(&self) -> Option<String> {
         if self.faults.contains(&Fault::StoreDown) {
-            return (!self.is_etcd_outage()).then(|| ETCD_QUORUM.to_owned());
+            // No other outage stands for the loss of a host that runs only etcd.
+            let etcd = &self.cluster.etcd;
+            let needs_one_host = etcd.len() < 3 && etcd.iter().any(|voter| voter.member.is_none());
+            return (!self.is_etcd_outage() || needs_one_host).then(|| ETCD_QUORUM.to_owned());
         }
         if !self.needs_failover() {
             // An isolated primary with etcd's majority on its host keeps the lease, but no client reaches it.

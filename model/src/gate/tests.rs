@@ -139,6 +139,22 @@ fn settings_outside_the_model_fail() {
 }
 
 #[test]
+fn members_that_would_create_different_clusters_fail() {
+    check(NO_LOSS, &[TWO], &["", "bootstrap: {dcs: {synchronous_mode: quorum}}"])
+        .expect(2, &["db1.yml: bootstrap.dcs differs"]);
+    check(NO_LOSS, &[TWO, QUORUM], &["", "namespace: /other/"]).expect(2, &["db2.yml: namespace"]);
+    check(NO_LOSS, &[TWO, QUORUM], &["", "namespace: /service/"]).expect(0, &[]);
+}
+
+#[test]
+fn etcd_that_depends_on_one_host_fails() {
+    check("etcd-outage --require failover", &[TWO, "etcd: [s]"], &[]).expect(1, &["no etcd quorum"]);
+    for member in ["etcd3: {hosts: 'db1:2379'}", "etcd3: {hosts: 'db1:2379,db2:2379'}"] {
+        check(FAILOVER, &[TWO], &[member; 2]).expect(1, &["no etcd quorum"]);
+    }
+}
+
+#[test]
 fn incomplete_search_does_not_pass() {
     check("--require no-loss,failover --time-limit 0", &[TWO, QUORUM], &[])
         .expect(3, &["no-loss UNDECIDED for primary-host-loss", "no-loss holds in 0 of"]);

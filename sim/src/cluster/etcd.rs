@@ -86,7 +86,10 @@ impl Hosts<'_> {
             files.next().filter(|_| files.next().is_none()).map(|file| self.on_host(file))
         };
         // A single endpoint is usually a proxy or the local member, so it does not tell the size of the cluster.
-        let is_complete = hosts.len() > 1 || (hosts.len() == 1 && self.files.len() == 1);
+        // If all members use one member's host, they lose the store with that host, whatever its size.
+        let is_on_member =
+            || shared(&hosts[0]).is_some() && self.files.iter().all(|file| file.etcd_hosts() == hosts);
+        let is_complete = hosts.len() > 1 || (hosts.len() == 1 && (self.files.len() == 1 || is_on_member()));
         let found: Vec<_> =
             if is_complete { hosts.iter().map(shared).collect() } else { vec![None; ETCD_MEMBERS_DEFAULT] };
         let separate = found.iter().filter(|member| member.is_none()).count();

@@ -62,6 +62,10 @@ impl MemberFile {
         if lagging_setting(&self.parsed.document).is_some() { 0 } else { config.priority }
     }
 
+    pub(super) fn namespace(&self) -> String {
+        self.parsed.file.namespace().trim_matches('/').to_owned()
+    }
+
     pub(super) fn scope(&self) -> Option<&str> {
         self.parsed.file.scope.as_deref()
     }
@@ -85,7 +89,7 @@ impl MemberFile {
             [(&rest.connect_address, &rest.listen), (&postgres.connect_address, &postgres.listen)];
         let mut addresses =
             addresses.into_iter().filter_map(|(connect, listen)| connect.as_ref().or(listen.as_ref()));
-        addresses.any(|address| host_of(address) == host)
+        self.name == host || addresses.any(|address| host_of(address) == host)
     }
 
     /// The keys and tags that the agent would ignore with a warning. `names` are those of all database members.

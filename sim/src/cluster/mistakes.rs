@@ -22,12 +22,20 @@ pub(super) fn find(
     mistakes.extend(unknown.map(|key| key.to_string().replacen("bootstrap.dcs", "dcs", 1)));
     let databases = files.iter().filter(|file| !file.is_witness());
     mistakes.extend(databases.filter_map(|file| disagreement(file, changes, dynamic)));
+    let separate = files.iter().filter(|file| file.namespace() != files[0].namespace());
+    mistakes.extend(separate.map(|file| {
+        let (path, first) = (file.path.display(), files[0].path.display());
+        format!(
+            "{path}: namespace: differs from the one in {first}, which makes two clusters; make them equal"
+        )
+    }));
     mistakes.into_iter().collect()
 }
 
 /// Reports a member that would create a cluster with other failover settings than `dynamic`.
 fn disagreement(file: &MemberFile, changes: &Section, dynamic: &Section) -> Option<String> {
-    let mut own = file.dynamic()?.clone();
+    // Without the section, a member that can lead would create the cluster with the defaults.
+    let mut own = file.dynamic().cloned().or_else(|| (file.priority() > 0).then(Section::new))?;
     patch(&mut own, changes.clone());
     let effect = |section: &Section| {
         let Parsed { file, document, .. } = Parsed::read("", Some(section)).ok()?;

@@ -169,7 +169,9 @@ fn member_errors_name_the_file() {
 /// The cluster of a with quorum commit, and of b with these lines.
 fn with_second_member(lines: &str) -> Cluster {
     let first = "name: a\nbootstrap: {dcs: {synchronous_mode: quorum}}";
-    try_load(&["a.yml", "b.yml"], &[("a.yml", first), ("b.yml", &format!("name: b\n{lines}"))]).unwrap()
+    let same =
+        if lines.contains("bootstrap") { "" } else { "\nbootstrap: {dcs: {synchronous_mode: quorum}}" };
+    try_load(&["a.yml", "b.yml"], &[("a.yml", first), ("b.yml", &format!("name: b\n{lines}{same}"))]).unwrap()
 }
 
 #[test]
