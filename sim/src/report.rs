@@ -135,7 +135,7 @@ pub fn summary(counts: &Counts) -> String {
         ),
     };
     format!(
-        "virtual   {:.0} s, {} steps\ncommits   {}, {lost}\ntakeovers {takeovers}, of which {early} ({:.1} %) were early failovers\n",
+        "virtual   {:.0} s, {} steps\ncommits   {}, {lost}\ntakeovers {takeovers} (by a standby or the last leader), of which {early} ({:.1} %) were early failovers\n",
         counts.virtual_us as f64 / 1e6,
         counts.steps,
         counts.commits,

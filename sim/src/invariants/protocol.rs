@@ -30,6 +30,7 @@ pub(crate) struct Protocol {
     /// The recent failsafe requests: the member, the time on the leader's clock, and the duration.
     requests: Vec<(HostId, Time, Span)>,
     grants: Vec<Grant>,
+    lease_never_expires: bool,
     /// The grants that the caller has not taken yet.
     pub(crate) new_grants: Vec<Grant>,
     /// For each host, its last operation.
@@ -102,10 +103,11 @@ impl Protocol {
     }
 
     /// A member that restarts assumes a grant of the TTL of the lease, so a grant stays short if that is lowered and then raised again.
-    /// A lease from maintenance mode has no TTL, so the leader must not rely on any grant from before its end.
+    /// A lease from maintenance mode has no TTL, so all grants are void when that mode ends.
     fn shorten_forgotten_grants(&mut self, world: &World) {
-        if let Some(lease) = world.store.view.reign.as_ref().filter(|lease| lease.ttl == FOREVER) {
-            self.grants.retain(|grant| grant.epoch != lease.epoch);
+        let never_expires = world.lease_record().is_some_and(|lease| lease.ttl == FOREVER);
+        if std::mem::replace(&mut self.lease_never_expires, never_expires) && !never_expires {
+            self.grants.clear();
         }
         for grant in &mut self.grants {
             if let Some(lease) = active_lease(world).filter(|lease| lease.epoch == grant.epoch) {
