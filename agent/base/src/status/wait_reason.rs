@@ -2,7 +2,10 @@
 
 use crate::config::STORE;
 use primacy_core::status::Blocked;
-use primacy_core::{Name, Node, Time};
+use primacy_core::{Name, Node, Position, Time, lineage};
+
+/// A part of the reason of a member that would be rewound if the last leader returned.
+pub const HAS_MORE_WAL: &str = "this member has WAL that";
 
 /// Describes a wait that may never end without an operator, if there is one. `prefix` is the cluster's key prefix in etcd.
 pub fn wait_reason(node: &Node, now: Time, prefix: &str) -> Option<String> {
@@ -26,6 +29,16 @@ pub fn wait_reason(node: &Node, now: Time, prefix: &str) -> Option<String> {
         Blocked::NoLeader { last_leader, .. } if last_leader == node.config().me && has_other_data_dir(node) =>
             "there is no leader; this member has led last, but with another data directory. Stop the agent and put that directory \
              back, which loses nothing; if it is lost, `primacy failover` promotes a member, after showing what that loses"
+            .to_owned(),
+        Blocked::NoLeader { last_leader, .. } if last_leader != node.config().me && has_more_wal(node) == Some(true) => format!(
+            "there is no leader; waiting for the last leader {last_leader}, but {HAS_MORE_WAL} {last_leader} lacks, and discards \
+             it if {last_leader} leads again. If {last_leader} has served no clients since a forced failover, leave it stopped and \
+             run `primacy failover --candidate {}` to keep that WAL; otherwise start it",
+            node.config().me
+        ),
+        Blocked::NoLeader { last_leader, best: None, absent, .. } if last_leader == node.config().me && absent.is_empty() =>
+            "there is no leader; only this member can be elected, and its log shows why it has not become the primary. Correct \
+             that, or stop its agent and promote another member with `primacy failover --candidate NAME`"
             .to_owned(),
         Blocked::NoLeader { last_leader, best, more_needed, absent } => {
             let alternative = match best {
@@ -57,6 +70,19 @@ pub fn wait_reason(node: &Node, now: Time, prefix: &str) -> Option<String> {
              `primacy remove` and start them again"
             .to_owned(),
     })
+}
+
+/// Whether the local WAL continues beyond the last leader's history.
+fn has_more_wal(node: &Node) -> Option<bool> {
+    let (view, data) = (node.view(), node.instance().data()?);
+    let record = view.rule.as_ref()?;
+    let is_leaders = view.epochs.get(&data.position.epoch).is_some_and(|it| it.holder == record.leader);
+    // A forced claim publishes the end of its WAL, and has no timeline until its promotion.
+    let is_forced = record.quorum.members.is_empty() && record.epoch < view.epoch();
+    let is_ahead = || Some(data.position > Position { epoch: record.epoch, lsn: view.beat.as_ref()?.end });
+    let has_diverged = data.position.epoch < record.epoch
+        && !lineage::contains(view, record.epoch, node.persistent_state(), data)?;
+    Some(has_diverged || is_forced && !is_leaders && is_ahead()?)
 }
 
 /// Whether the local data directory is not the one of the last leader.
@@ -159,6 +185,23 @@ mod tests {
         assert!(text.contains("or for c, which has the most"), "{text}");
         let text = reason(&[], 0, &[], late).expect("no leader");
         assert!(text.contains("for the last leader a. Starting them"), "{text}");
+    }
+
+    #[test]
+    fn warns_that_an_interrupted_forced_failover_would_discard_wal() {
+        let position = Position { epoch: Epoch(1), lsn: Lsn(9) };
+        let data = Data { system: SystemId(1), position, forks: Arc::default() };
+        let standby = Instance::Standby { data, source: None, streaming: false, ready: true, starved: false };
+        for (end, advice) in [(Lsn(8), "failover --candidate b"), (Lsn(9), "loses nothing")] {
+            let (mut node, at) = node(standby.clone(), "a", &[], 0, true);
+            let lease =
+                LeaseRecord { epoch: Epoch(2), ..LeaseRecord::clone(node.view().reign.as_ref().unwrap()) };
+            let heartbeat = primacy_core::store::Heartbeat { epoch: Epoch(2), end, mark: Nonce(0) };
+            let claim = vec![Record::Reign(lease), Record::Beat(heartbeat)];
+            drop(node.handle(at, Input::News(WatchEvent::Changed(Revision(10), claim))));
+            let text = wait_reason(&node, at + TTL + ELECTION, "/service/x/").expect("no leader");
+            assert!(text.contains(advice), "{text}");
+        }
     }
 
     #[test]

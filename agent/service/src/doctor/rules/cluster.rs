@@ -4,6 +4,7 @@ use super::subjects::{NO_MEMBER, answering, same_version};
 use crate::config::{STORE, tags};
 use crate::doctor::facts::{Facts, Member, MemberStatus};
 use crate::doctor::outcome::Outcome;
+use crate::status::wait_reason::HAS_MORE_WAL;
 use crate::store::split;
 use primacy_postgres::Postgres;
 
@@ -51,6 +52,9 @@ fn no_primary(facts: &Facts) -> Outcome {
         .filter(|member| member.status.is_err())
         .map(|member| member.name.as_str())
         .collect();
+    let more_wal = answering(facts).find_map(|(name, status)| {
+        Some(format!("{name}: {}", status.waits.as_ref().filter(|text| text.contains(HAS_MORE_WAL))?))
+    });
     let (reason, remedy) = if facts.leader.is_err() {
         let page = if facts.servers.is_some() {
             "consul-zookeeper.md"
@@ -64,6 +68,9 @@ fn no_primary(facts: &Facts) -> Outcome {
         (Some(format!("{STORE} does not answer")), remedy)
     } else if let Some(error) = find(|status| &status.start_error) {
         (Some(format!("PostgreSQL does not start on {error}")), START_REMEDY.to_owned())
+    } else if more_wal.is_some() {
+        let remedy = "decide whose WAL to keep before you start the last leader (docs/operations/runbook.md, \"No leader is elected\")";
+        (more_wal, remedy.to_owned())
     } else if !down.is_empty() {
         let remedy = format!(
             "start {}, which loses nothing; only if that is impossible, run `primacy failover` \
