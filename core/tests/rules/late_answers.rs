@@ -137,3 +137,24 @@ fn the_first_grant_lasts_the_whole_ttl_if_a_second_one_could_come_too_late() {
     wake_until(&mut a, |a| !requested_grants(a).is_empty());
     assert_eq!(requested_grants(&a), [secs(5)]);
 }
+
+#[test]
+fn a_grant_ends_when_the_ttl_is_lowered() {
+    let mut a = patient(early_failover_primary_with(1, Config { stop_budget: ms(1_500), ..config("a") }));
+    wake_until(&mut a, |a| !requested_grants(a).is_empty());
+    for id in a.node.inquiries().map(|inquiry| inquiry.id).collect::<Vec<_>>() {
+        a.step(Message::Answer(id, Answer::Granted));
+    }
+    a.settle();
+    assert!(a.node.is_primary(a.now + secs(2)));
+    a.reconfigure(Config {
+        ttl: secs(4),
+        stop_budget: ms(500),
+        beat_every: secs(1),
+        ..a.node.config().clone()
+    });
+    wake_until(&mut a, |a| !a.requests.is_empty());
+    a.settle();
+    assert_eq!(a.node.config().ttl, secs(4));
+    assert!(a.node.is_primary(a.now) && !a.node.is_primary(a.now + secs(2)));
+}

@@ -55,3 +55,29 @@ fn election_skips_a_timeline_that_the_member_has_found_in_the_archive() {
     host.settle_until("claiming");
     assert_eq!(host.take_claim().lease_record().epoch, Epoch(4));
 }
+
+#[test]
+fn timeline_from_before_the_promotion_of_the_cluster_is_not_a_newer_one() {
+    let (mut store, mut record) = (store_led_by_a(3), quorum_record(2, "a", &["c"]));
+    record.quorum.acks = 1;
+    write(&mut store, [Record::Rule(record)]);
+    let is_eligible = |store: &View| {
+        let b = Host::started(
+            config("b"),
+            persistent_state("b", &[1, 2, 3]),
+            store.clone(),
+            in_recovery(at(3, 400)),
+        );
+        b.node.eligibility().is_some()
+    };
+    assert!(is_eligible(&store));
+    write(
+        &mut store,
+        [
+            Record::Reign(lease_record(300, "a")),
+            Record::Epoch(epoch_record(300, "a", None)),
+            heartbeat(300, 400),
+        ],
+    );
+    assert!(!is_eligible(&store));
+}
