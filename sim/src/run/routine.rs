@@ -68,13 +68,20 @@ mod tests {
             length_ms: 120_000,
             bereaved: false,
         };
-        Engine::World.run(DEFAULT_SEEDS.start, &plan, false)
+        Engine::World.run(DEFAULT_SEEDS.start, &plan, true)
     }
 
     #[test]
     fn faults_follow_the_leader() {
         let outcome = run(&[30_000, 60_000, 90_000].map(|at_ms| (at_ms, FaultKind::HostDies(0))));
-        assert_eq!((outcome.violation, outcome.counts.told["early failover"]), (None, 3));
+        let (mut leader, mut hits) = ("", 0);
+        for line in outcome.story.lines() {
+            if line.contains("acquired the leader lease") {
+                leader = line.split_whitespace().nth(1).unwrap();
+            }
+            hits += usize::from(line.ends_with(&format!("host {leader} dies")));
+        }
+        assert_eq!((outcome.violation, hits), (None, 3));
     }
 
     #[test]
