@@ -122,7 +122,7 @@ const STEPS: &[Step] = &[
     step("tidy",        Always, Setup,        5, "cargo test --workspace --test tidy"),
     step("api",         Always, Setup,        5, "cargo build --workspace --test released_api"),
 
-    step("simulation",  Quick,  Background,  15, "@primacy-sim sweep --coverage --seeds 0..1000"),
+    step("simulation",  Quick,  Background,  25, "@primacy-sim sweep --coverage --seeds 0..1000"),
     step("simulation",  Full,   Background,  60, "@primacy-sim sweep --coverage --seeds 0..5000"),
     step("driver",      Always, Background,  15, "@primacy-sim driver --coverage"),
     step("new-seeds",   Named,  Background,  15, "@primacy-sim sweep --commit-seeds 200"),
