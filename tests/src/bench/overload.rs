@@ -62,6 +62,7 @@ pub fn run(arguments: &Arguments, options: &Options) -> Result<bool> {
         overrides: &options.dynamic,
         shared_buffers: &arguments.shared_buffers,
         max_connections: arguments.clients + 2 * STORM_CLIENTS,
+        parameters: &[],
         uses_init: false,
     };
     let (cluster, _) = setup.start(options)?;

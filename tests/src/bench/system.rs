@@ -59,6 +59,8 @@ pub struct Setup<'a> {
     pub shared_buffers: &'a str,
     /// PostgreSQL's `max_connections`.
     pub max_connections: u32,
+    /// Further parameters of PostgreSQL.
+    pub parameters: &'a [(&'a str, &'a str)],
     /// Whether `primacy init` creates the cluster. Otherwise etcd is a service, and nothing uses TLS.
     pub uses_init: bool,
 }
@@ -129,7 +131,6 @@ impl Setup<'_> {
                     .as_object()
                     .into_iter()
                     .flatten()
-                    .filter(|(name, _)| *name != "max_connections")
                     .map(|(name, value)| (name.clone(), value.clone())),
             );
         }
@@ -151,6 +152,9 @@ impl Setup<'_> {
             "log_line_prefix": "%m [%p] ",
             "log_timezone": "UTC",
         });
+        for (name, value) in self.parameters {
+            parameters[name] = (*value).into();
+        }
         if self.system == System::Patroni {
             // The values that Primacy supplies by default.
             parameters["wal_retrieve_retry_interval"] = "100ms".into();

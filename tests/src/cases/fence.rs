@@ -17,6 +17,7 @@ use tokio::runtime::Runtime;
 use tokio_postgres::{Client, NoTls};
 
 use super::harness::{Cluster, Node};
+use crate::cluster::size::{SESSIONS, Size, TOUCHED_PAGES};
 use crate::lab::Options;
 use crate::system::processes::children_of;
 use crate::tally::Tally;
@@ -25,6 +26,8 @@ use crate::tally::Tally;
 const KILL_BUDGET: f64 = 0.5;
 /// Seconds after the lease deadline for which processes are given to exit.
 const EXIT_TIMEOUT: f64 = 60.0;
+/// The agent's message when it gives up waiting for them.
+const FAILED_KILL: &str = "could not kill PostgreSQL";
 
 /// The options of `cargo lab fence`. Every combination of the listed values is run.
 #[derive(Clone, Debug, clap::Args)]
@@ -32,13 +35,19 @@ pub struct Arguments {
     /// The number of runs per combination.
     #[arg(long, default_value_t = 1)]
     runs: usize,
-    /// The number of open sessions.
-    #[arg(long, default_value_t = 1_000)]
-    sessions: usize,
+    /// The size of the server.
+    #[arg(long, default_value = "small")]
+    size: Size,
+    /// shared_buffers [default: 1GB; at production size, 3GB].
+    #[arg(long, value_name = "SIZE")]
+    shared_buffers: Option<String>,
+    /// The number of open sessions [default: 1000; at production size, 200].
+    #[arg(long)]
+    sessions: Option<usize>,
     /// The size in MB of the cached table that each session reads first. Larger tables make backends slower
-    /// to exit.
-    #[arg(long, default_value_t = 8)]
-    table_mb: usize,
+    /// to exit [default: 8; at production size, 2200].
+    #[arg(long)]
+    table_mb: Option<usize>,
     /// The privileges of the guard.
     #[arg(long, value_delimiter = ',', default_value = "plain,cgroup")]
     guard: Vec<Privilege>,
@@ -48,6 +57,25 @@ pub struct Arguments {
     /// The processes that receive SIGKILL.
     #[arg(long, value_delimiter = ',', default_value = "agent")]
     kill: Vec<Victim>,
+}
+
+impl Arguments {
+    fn sessions(&self) -> usize {
+        self.sessions.unwrap_or(self.size.choose(1_000, SESSIONS as usize))
+    }
+
+    fn table_pages(&self) -> usize {
+        self.table_mb.unwrap_or(self.size.choose(8, 2_200)) * 128
+    }
+
+    /// The statement with which a session reads the table, or at production size pages from all over it.
+    fn first_read(&self) -> String {
+        let percent = (100.0 * f64::from(TOUCHED_PAGES) / self.table_pages() as f64).min(100.0);
+        let sample = self.size.choose(String::new(), format!(" TABLESAMPLE SYSTEM ({percent})"));
+        format!(
+            "SET max_parallel_workers_per_gather = 0; DO 'BEGIN PERFORM count(*) FROM cached{sample}; END'"
+        )
+    }
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, ValueEnum)]
@@ -106,7 +134,8 @@ pub fn run(arguments: &Arguments, options: &Options) -> Result<Tally> {
 
 fn prepare(cluster: &Cluster, arguments: &Arguments) -> Result<Node> {
     let [node] = cluster.nodes();
-    cluster.parameters(json!({ "shared_buffers": "1GB", "max_connections": arguments.sessions + 20, "log_error_verbosity": "terse", "log_min_error_statement": "panic" }));
+    let buffers = arguments.shared_buffers.as_deref().unwrap_or(arguments.size.shared_buffers());
+    cluster.parameters(json!({ "shared_buffers": buffers, "max_connections": arguments.sessions() + 20, "log_error_verbosity": "terse", "log_min_error_statement": "panic" }));
     node.run(&["mkfifo", "watchdog"])?;
     // Disable the health check, so that only fencing can stop the primary.
     node.configure(json!({ "primacy": { "health_age": 0 }, "watchdog": { "mode": "automatic", "device": node.home().join("watchdog") } }));
@@ -114,7 +143,11 @@ fn prepare(cluster: &Cluster, arguments: &Arguments) -> Result<Node> {
     // With this fill factor, each row occupies one 8 kB page.
     node.sql(&format!(
         "CREATE ROLE fence SUPERUSER LOGIN; CREATE TABLE commits (); CREATE TABLE cached WITH (fillfactor = 10) AS \
-         SELECT repeat('x', 500) FROM generate_series(1, {})", arguments.table_mb * 128))?;
+         SELECT repeat('x', 500) FROM generate_series(1, {})", arguments.table_pages()))?;
+    if arguments.size == Size::Production {
+        // Without the vacuum, the sessions would write hint bits.
+        node.sql_in("postgres", &["CREATE EXTENSION pg_prewarm", "VACUUM cached", "CHECKPOINT"])?;
+    }
     node.stop()?;
     node.crash()?;
     Ok(node)
@@ -131,10 +164,14 @@ fn run_once(
     let mut watchdog =
         File::options().read(true).custom_flags(nonblocking).open(node.home().join("watchdog"))?;
     let [agent, guard, postmaster] = start(node, privilege)?;
+    if arguments.size == Size::Production {
+        node.sql("SELECT pg_prewarm('cached')")?;
+    }
+    let earlier_failures = failed_kills(node);
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    let sessions = runtime.block_on(connect(node, arguments.sessions))?;
+    let sessions = runtime.block_on(connect(node, arguments))?;
     let mut backends = children_of(postmaster);
-    ensure!(backends.len() >= arguments.sessions, "sessions were lost before the fault");
+    ensure!(backends.len() >= arguments.sessions(), "sessions were lost before the fault");
     fs::write(node.home().join("data.run/postgres.log"), "")?;
     start_load(&runtime, &sessions, load);
     let mut deadline = lease_deadline(guard).context("the guard is not armed")?;
@@ -169,6 +206,7 @@ fn run_once(
         "relative to the lease deadline: last commit {last:+.2} s, last backend exit {gone:+.2} s, watchdog closed {closed}"
     );
     ensure!(last < 0.0, "{line}");
+    ensure!(failed_kills(node) == earlier_failures, "{line}; the agent logged {FAILED_KILL:?}");
     Ok(line)
 }
 
@@ -195,18 +233,14 @@ fn start(node: &Node, privilege: Privilege) -> Result<[i32; 3]> {
     Ok([agent, guard, postmaster])
 }
 
-async fn connect(node: &Node, count: usize) -> Result<Vec<std::sync::Arc<Client>>> {
+async fn connect(node: &Node, arguments: &Arguments) -> Result<Vec<std::sync::Arc<Client>>> {
     let mut config = tokio_postgres::Config::new();
     config.host_path(node.home().with_file_name("run")).user("fence").dbname("postgres");
     let mut sessions = Vec::new();
-    for _ in 0..count {
+    for _ in 0..arguments.sessions() {
         let (client, connection) = config.connect(NoTls).await?;
         tokio::spawn(connection);
-        client
-            .batch_execute(
-                "SET max_parallel_workers_per_gather = 0; DO 'BEGIN PERFORM count(*) FROM cached; END'",
-            )
-            .await?;
+        client.batch_execute(&arguments.first_read()).await?;
         sessions.push(client.into());
     }
     Ok(sessions)
@@ -241,6 +275,10 @@ fn lease_deadline(guard: i32) -> Option<f64> {
         let left = seconds.parse::<f64>().ok()? + nanoseconds.parse::<f64>().ok()? / 1e9;
         (left > 0.0).then_some(at + left + KILL_BUDGET)
     })
+}
+
+fn failed_kills(node: &Node) -> usize {
+    (node.log() + &node.read("postgres/agent.log")).matches(FAILED_KILL).count()
 }
 
 fn last_commit(node: &Node) -> Option<f64> {

@@ -5,6 +5,7 @@
 
 pub mod member_config;
 mod node;
+pub(crate) mod size;
 
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::path::Path;

@@ -109,12 +109,12 @@ impl Node {
     pub(crate) fn use_generated_config(&self) -> Result<()> {
         fs::remove_file(self.config_file())?;
         std::os::unix::fs::symlink(self.home().join("primacy.yml"), self.config_file())?;
-        // The hosts share the file system, and so the default socket directory.
+        // The hosts share the memory and the file system, and so the default socket directory.
         let parameters =
             json!({"unix_socket_directories": self.directory.join("run"), "shared_buffers": "32MB"});
         let has_postgres = fs::read_to_string(self.config_file())?.contains("bin_dir");
         self.configure(if has_postgres {
-            json!({"postgresql": {"parameters": parameters}})
+            json!({"postgresql": {"parameters": parameters, "default_parameters": null}})
         } else {
             json!({})
         });

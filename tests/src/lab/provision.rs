@@ -76,6 +76,13 @@ fn with_lab_settings(mut generated: Value, lab: &Value) -> Value {
             generated[outer][inner][key] = value.clone();
         }
     }
+    for (key, value) in lab["bootstrap"]["dcs"]["primacy"].as_object().into_iter().flatten() {
+        generated["bootstrap"]["dcs"]["primacy"][key] = value.clone();
+    }
+    // The hosts share the machine's memory. Released agents do not know `--no-sizing`.
+    if let Some(section) = generated["postgresql"].as_object_mut() {
+        section.remove("default_parameters");
+    }
     if let Some(rules) = generated["bootstrap"]["dcs"]["postgresql"]["pg_hba"].as_array_mut() {
         rules.insert(0, json!(format!("host all postgres,bench {SUBNET} trust")));
     }

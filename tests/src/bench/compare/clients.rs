@@ -56,7 +56,14 @@ pub fn run(arguments: &Arguments, options: &Options) -> Result<bool> {
     {
         let uses_init = system == System::Primacy;
         let overrides = if uses_init { &options.dynamic[..] } else { &[] };
-        let setup = Setup { system, overrides, shared_buffers: "128MB", max_connections: 100, uses_init };
+        let setup = Setup {
+            system,
+            overrides,
+            shared_buffers: "128MB",
+            max_connections: 100,
+            parameters: &[],
+            uses_init,
+        };
         let (cluster, version) = setup.start(options)?;
         conditions.push(format!("{version} with `{}`", setup.settings()));
         if let Err(error) = measure_system(&cluster, system, arguments, &mut outages) {

@@ -2,7 +2,7 @@
 //!
 //! | Module | Purpose |
 //! |---|---|
-//! | `outage`, `bare`, `rejoin`, `cpu` | One run of a row |
+//! | `outage`, `production`, `bare`, `rejoin`, `cpu` | One run of a row |
 //! | `clients` | The outages of real drivers and pools, as a separate command |
 //! | `stage` | The state of the cluster before a run |
 //! | `probe`, `timeline` | The client that measures outages, and the times of logged events |
@@ -14,6 +14,7 @@ mod cpu;
 mod outage;
 mod plot;
 mod probe;
+mod production;
 mod rejoin;
 mod results;
 mod row;
@@ -30,22 +31,35 @@ use clap::ValueEnum;
 use serde_json::json;
 
 use self::bare::BareCluster;
+use self::production::Production;
 use self::results::{Results, Sample, Series};
 use self::row::Row;
 use self::stage::Stage;
 use super::load;
 use super::system::{Setup, System};
 use crate::cluster::Cluster;
+use crate::cluster::size::{SESSIONS, Size};
 use crate::lab::Options;
 use crate::system::stores::Store;
 use crate::system::{paths, postgres};
+
+/// At production size, no checkpoint starts during a run, and a former primary keeps the WAL that its rewind needs.
+const PRODUCTION_PARAMETERS: &[(&str, &str)] = &[("max_wal_size", "4GB"), ("wal_keep_size", "1GB")];
+
+/// Lists the sizes in effect, which must be the same for both systems.
+const SIZES: &str = "SELECT name || '=' || current_setting(name) FROM unnest(ARRAY['shared_buffers', 'effective_cache_size', \
+    'work_mem', 'maintenance_work_mem', 'max_wal_size', 'wal_keep_size', 'max_connections']) name";
 
 /// The options of the comparison.
 #[derive(Debug, clap::Args)]
 #[group(id = "comparison")]
 pub struct Arguments {
+    /// The size of the clusters. Each size has its own rows.
+    #[arg(long, default_value = "small")]
+    size: Size,
     /// The rows to measure: netsplit-idle, netsplit-pgbench, switchover-idle, switchover-pgbench, crash-pgbench,
     /// crash-restart, switchover-direct, crash-direct, rejoin-agent, rejoin-direct, cpu, or the first word of a name.
+    /// At production size: switchover, host-loss, crash.
     #[arg(long, value_name = "ROW", value_delimiter = ',', value_parser = Row::parse_filter)]
     only: Vec<String>,
     /// Measures one system only.
@@ -54,12 +68,18 @@ pub struct Arguments {
     /// The number of runs per row.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..))]
     runs: u32,
-    /// pgbench's scale. The bulk load writes 10 MB of WAL per unit before the netsplit.
-    #[arg(long, default_value_t = 40, value_parser = clap::value_parser!(u32).range(1..))]
-    scale: u32,
-    /// shared_buffers of each node.
-    #[arg(long, value_name = "SIZE", default_value = "1GB")]
-    shared_buffers: String,
+    /// pgbench's scale. The bulk load writes 10 MB of WAL per unit before the netsplit [default: 40; at production size, 150].
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
+    scale: Option<u32>,
+    /// shared_buffers of each node [default: 1GB; at production size, 3GB].
+    #[arg(long, value_name = "SIZE")]
+    shared_buffers: Option<String>,
+    /// At production size, the number of pooled sessions.
+    #[arg(long, default_value_t = SESSIONS, value_parser = clap::value_parser!(u32).range(..=10_000))]
+    sessions: u32,
+    /// At production size, the time between dropping the standbys' page cache and the fault. It includes the warm-up.
+    #[arg(long, value_name = "SECONDS", default_value_t = 30)]
+    settle: u64,
     /// The time for which pgbench runs between a checkpoint and the fault.
     #[arg(long, value_name = "SECONDS", default_value_t = 8)]
     warm_up: u64,
@@ -101,7 +121,7 @@ pub fn run(arguments: &Arguments, options: &Options) -> Result<bool> {
         System::value_variants().iter().copied().filter(|it| !arguments.rows(*it).is_empty()).collect();
     ensure!(
         arguments.render || !systems.is_empty(),
-        "none of the rows of --only is measured on that --system"
+        "none of the rows of --only is measured at that --size on that --system"
     );
     fs::create_dir_all(&comparison.out).with_context(|| format!("create {}", comparison.out.display()))?;
     let mut passed = true;
@@ -115,10 +135,19 @@ pub fn run(arguments: &Arguments, options: &Options) -> Result<bool> {
 }
 
 impl Arguments {
+    fn scale(&self) -> u32 {
+        self.scale.unwrap_or(self.size.choose(40, 150))
+    }
+
+    fn production(&self) -> Production {
+        Production { sessions: self.sessions, settle: Duration::from_secs(self.settle) }
+    }
+
     /// The rows to measure on a system. The idle ones come first, because they need no data.
     fn rows(&self, system: System) -> Vec<Row> {
         let is_selected = |row: &Row| {
             !self.render
+                && row.size() == self.size
                 && row.applies_to(system)
                 && self.system.is_none_or(|only| only == system)
                 && (self.only.is_empty() || self.only.iter().any(|filter| row.matches(filter)))
@@ -147,8 +176,9 @@ impl Comparison<'_> {
         let setup = Setup {
             system,
             overrides,
-            shared_buffers: &arguments.shared_buffers,
-            max_connections: 100,
+            shared_buffers: arguments.shared_buffers.as_deref().unwrap_or(arguments.size.shared_buffers()),
+            max_connections: arguments.size.choose(100, arguments.sessions + 50),
+            parameters: arguments.size.choose(&[][..], PRODUCTION_PARAMETERS),
             uses_init,
         };
         let (cluster, version) = setup.start(options)?;
@@ -167,10 +197,11 @@ impl Comparison<'_> {
         let (arguments, system) = (self.arguments, setup.system);
         load::create_role(cluster)?;
         probe::Probe::create_table(cluster, load::wait_caught_up(cluster)?)?;
+        let sizes = cluster.node(load::wait_caught_up(cluster)?).query(SIZES)?.join(" ");
         let stage = Stage {
             cluster,
             system,
-            scale: arguments.scale,
+            scale: arguments.scale(),
             warm_up: Duration::from_secs(arguments.warm_up),
             faults_etcd_leader: arguments.fault_etcd_leader,
         };
@@ -178,18 +209,23 @@ impl Comparison<'_> {
         self.bare = None;
         for row in arguments.rows(system) {
             if row.is_loaded() && !std::mem::replace(&mut is_loaded, true) {
-                eprintln!("{}: loading pgbench at scale {}", system.title(), arguments.scale);
-                load::create_tables(cluster, arguments.scale)?;
+                eprintln!("{}: loading pgbench at scale {}", system.title(), stage.scale);
+                let started = Instant::now();
+                match arguments.size {
+                    Size::Small => load::create_tables(cluster, stage.scale)?,
+                    Size::Production => production::create_tables(cluster, stage.scale)?,
+                }
+                eprintln!("{}: loaded in {} s", system.title(), started.elapsed().as_secs());
             }
             let mut settings = setup.settings();
-            if row == Row::CrashRestart {
+            if system == System::Patroni && matches!(row, Row::CrashRestart | Row::CrashProduction) {
                 // This is Patroni's default. It stays set, because no other row follows on Patroni.
                 let primary = cluster.node(load::wait_caught_up(cluster)?);
                 let response = primary.rest("PATCH", "/config", json!({ "primary_start_timeout": 300 }))?;
                 ensure!(response.code == 200, "PATCH /config: {}", response.text);
                 settings["primary_start_timeout"] = 300.into();
             }
-            let conditions = self.conditions(version, &settings)?;
+            let conditions = self.conditions(version, &settings, &sizes)?;
             passed &=
                 self.repeat(&stage, Series { row, system, conditions, samples: vec![], failures: vec![] })?;
         }
@@ -205,6 +241,7 @@ impl Comparison<'_> {
                 Row::RejoinAgent => rejoin::by_agent(stage),
                 Row::RejoinDirect => rejoin::directly(stage),
                 row @ (Row::SwitchoverDirect | Row::CrashDirect) => self.measure_bare(stage, row),
+                row if row.size() == Size::Production => self.arguments.production().measure(stage, row),
                 row => outage::measure(stage, row),
             };
             let text = result.as_ref().map_or_else(|error| format!("failed: {error:#}"), describe);
@@ -231,12 +268,14 @@ impl Comparison<'_> {
         self.bare.insert(bare).measure(stage, row)
     }
 
-    fn conditions(&self, version: &str, settings: &serde_json::Value) -> Result<String> {
-        let Arguments { scale, shared_buffers, warm_up, fault_etcd_leader, .. } = self.arguments;
+    fn conditions(&self, version: &str, settings: &serde_json::Value, sizes: &str) -> Result<String> {
+        let Arguments { size, sessions, settle, warm_up, fault_etcd_leader, .. } = self.arguments;
+        let scale = self.arguments.scale();
+        let pool = size.choose(String::new(), format!("; {sessions} sessions; {settle} s of settling"));
         let (major, cores) = (postgres::major()?, std::thread::available_parallelism()?);
         let place = if *fault_etcd_leader { "on" } else { "not on" };
         Ok(format!(
-            "{version} with `{settings}`; PostgreSQL {major} with {shared_buffers} of shared buffers; scale {scale}; \
+            "{version} with `{settings}`; PostgreSQL {major} with `{sizes}`; scale {scale}{pool}; \
              {warm_up} s of warm-up; {cores} cores; etcd's leader {place} the faulted host"
         ))
     }

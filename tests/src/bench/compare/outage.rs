@@ -33,50 +33,87 @@ pub fn measure(stage: &Stage, row: Row) -> Result<Sample> {
     let cluster = stage.cluster;
     let (old, mut load) =
         stage.prepare(|primary| row.is_loaded().then(|| pgbench(cluster, primary, PGBENCH)).transpose())?;
-    let watch = || Watch::start(cluster.etcd(), old.others()[0], "/service/lab/leader");
-    let leader_key = (stage.system == System::Patroni).then(watch).transpose()?;
-    let probe = Probe::start(cluster)?;
+    let observers = Observers::start(stage, old)?;
     stage.wait_randomly();
     ensure!(
         load.as_mut().is_none_or(Job::is_running),
         "pgbench ended: {}",
         load.map(|job| job.text()).unwrap_or_default()
     );
-    let (fault, request) = inject(cluster, row, old)?;
-    let may_stay = matches!(row, Row::CrashPgbench | Row::CrashRestart);
-    let is_resumed = |commit: &Commit| commit.connected > fault && (may_stay || commit.host != old);
-    let started = Instant::now();
-    let new = loop {
-        if let Some(commit) = probe.latest().filter(is_resumed) {
-            break commit.host;
-        }
-        ensure!(started.elapsed() < TIMEOUT, "no write succeeded within {TIMEOUT:?} of the fault on {old}");
-        sleep(Duration::from_millis(10));
-    };
-    // pgbench cannot reconnect, so a new one continues its work.
-    let resumed_load = row.is_loaded().then(|| pgbench(cluster, new, PGBENCH)).transpose()?;
-    drop(load);
-    sleep(AFTERMATH);
-    let (stopped, commits) = (Timestamp::now(), probe.finish()?);
-    let changes = leader_key.map(Watch::finish).transpose()?.unwrap_or_default();
-    drop(resumed_load);
-    if let Some(request) = request {
-        request.join().ok().context("the switchover request panicked")??;
+    let result = observers.measure(stage, row, |new| {
+        // pgbench cannot reconnect, so a new one continues its work.
+        let resumed_load = row.is_loaded().then(|| pgbench(cluster, new, PGBENCH)).transpose()?;
+        drop(load);
+        sleep(AFTERMATH);
+        Ok(resumed_load)
+    });
+    result.map(|(sample, _)| sample)
+}
+
+/// The clients that time an outage of the primary `old`.
+pub struct Observers {
+    old: Host,
+    probe: Probe,
+    leader_key: Option<Watch>,
+}
+
+impl Observers {
+    pub fn start(stage: &Stage, old: Host) -> Result<Observers> {
+        let cluster = stage.cluster;
+        let watch = || Watch::start(cluster.etcd(), old.others()[0], "/service/lab/leader");
+        let leader_key = (stage.system == System::Patroni).then(watch).transpose()?;
+        let probe = Probe::start(cluster)?;
+        Ok(Observers { old, probe, leader_key })
     }
-    let (before, after) = commits.split_at(commits.iter().position(is_resumed).context("no write resumed")?);
-    let (start, end) = (before.last().context("no write succeeded before the fault")?.at, after[0].at);
-    let marks = marks(stage, (old, after[0].host), &changes, fault, end)?;
-    let mut details = named(&OUTAGE_PHASES, split(start, &marks, end));
-    let times: Vec<Timestamp> = after.iter().map(|commit| commit.at).chain([stopped]).collect();
-    let longest_pause = times.windows(2).map(|pair| pair[1].since(pair[0])).fold(0.0, f64::max);
-    details.insert("longest later pause".into(), longest_pause);
-    Ok(Sample {
-        value: end.since(start),
-        details,
-        acknowledged: commits.len() as u64,
-        lost: probe::count_lost(cluster, commits[commits.len() - 1].host, &commits)?,
-        note: format!("{old} to {new}, fault at {}", super::timeline::clock(fault)),
-    })
+
+    /// Injects the row's fault. Once a host accepts writes, calls `aftermath` with it, while the probe keeps writing.
+    pub fn measure<T>(
+        self,
+        stage: &Stage,
+        row: Row,
+        aftermath: impl FnOnce(Host) -> Result<T>,
+    ) -> Result<(Sample, T)> {
+        let (Observers { old, probe, leader_key }, cluster) = (self, stage.cluster);
+        let (fault, mut request) = inject(cluster, row, old)?;
+        let may_stay = matches!(row, Row::CrashPgbench | Row::CrashRestart | Row::CrashProduction);
+        let is_resumed = |commit: &Commit| commit.connected > fault && (may_stay || commit.host != old);
+        let started = Instant::now();
+        let new = loop {
+            if let Some(commit) = probe.latest().filter(is_resumed) {
+                break commit.host;
+            }
+            if let Some(request) = request.take_if(|request| request.is_finished()) {
+                request.join().ok().context("the switchover request panicked")??;
+            }
+            ensure!(
+                started.elapsed() < TIMEOUT,
+                "no write succeeded within {TIMEOUT:?} of the fault on {old}"
+            );
+            sleep(Duration::from_millis(10));
+        };
+        let outcome = aftermath(new)?;
+        let (stopped, commits) = (Timestamp::now(), probe.finish()?);
+        let changes = leader_key.map(Watch::finish).transpose()?.unwrap_or_default();
+        if let Some(request) = request {
+            request.join().ok().context("the switchover request panicked")??;
+        }
+        let (before, after) =
+            commits.split_at(commits.iter().position(is_resumed).context("no write resumed")?);
+        let (start, end) = (before.last().context("no write succeeded before the fault")?.at, after[0].at);
+        let marks = marks(stage, (old, after[0].host), &changes, fault, end)?;
+        let mut details = named(&OUTAGE_PHASES, split(start, &marks, end));
+        let times: Vec<Timestamp> = after.iter().map(|commit| commit.at).chain([stopped]).collect();
+        let longest_pause = times.windows(2).map(|pair| pair[1].since(pair[0])).fold(0.0, f64::max);
+        details.insert("longest later pause".into(), longest_pause);
+        let sample = Sample {
+            value: end.since(start),
+            details,
+            acknowledged: commits.len() as u64,
+            lost: probe::count_lost(cluster, commits[commits.len() - 1].host, &commits)?,
+            note: format!("{old} to {new}, fault at {}", super::timeline::clock(fault)),
+        };
+        Ok((sample, outcome))
+    }
 }
 
 /// Returns the time of the fault, and the thread that waits for the response to a switchover request.
@@ -89,13 +126,26 @@ pub fn inject(
         Row::NetsplitIdle | Row::NetsplitPgbench => {
             Ok((cluster.lab().set_rules(Rule::isolate(primary))?, None))
         }
-        Row::SwitchoverIdle | Row::SwitchoverPgbench => {
+        Row::HostLossProduction => {
+            let fault = cluster.lab().set_rules(Rule::isolate(primary))?;
+            // The exit of a lost host's backends must not take the CPU from the other hosts. Patroni has no guard to stop.
+            for target in Target::ALL {
+                let _ = cluster.lab().signal(primary, &[target], Signal::Stop);
+            }
+            Ok((fault, None))
+        }
+        Row::SwitchoverIdle | Row::SwitchoverPgbench | Row::SwitchoverProduction => {
             let (now, body) =
                 (Timestamp::now(), json!({ "leader": primary, "candidate": primary.others()[0] }));
             let node = cluster.node(primary).clone();
             let request = std::thread::spawn(move || {
                 let response = node.call("/switchover", Some(&body), TIMEOUT)?;
-                ensure!(response.code == 200, "the switchover failed: {}", response.text);
+                // Patroni stops waiting after 20 s, while the switchover continues.
+                ensure!(
+                    response.code == 200 || response.text.contains("status unknown"),
+                    "the switchover failed: {}",
+                    response.text
+                );
                 Ok(())
             });
             Ok((now, Some(request)))

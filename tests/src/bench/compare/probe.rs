@@ -98,7 +98,7 @@ async fn follow(host: Host, shared: Arc<Shared>) {
     loop {
         match connect(host, ROLE).await {
             Ok(client) => {
-                if use_session(host, &client, &shared).await.is_err() {
+                if use_session(host, client, &shared).await.is_err() {
                     sleep(INTERVAL).await;
                 }
             }
@@ -109,10 +109,13 @@ async fn follow(host: Host, shared: Arc<Shared>) {
 }
 
 /// Writes until the session fails. On a standby, returns when recovery has ended.
-async fn use_session(host: Host, client: &Client, shared: &Shared) -> Result<(), Error> {
+async fn use_session(host: Host, client: Client, shared: &Shared) -> Result<(), Error> {
     let connected = Timestamp::now();
-    if is_in_recovery(client).await? {
-        while is_in_recovery(client).await? {
+    if is_in_recovery(&client).await? {
+        // Primacy would take an application's session for a reader, whose cache warming must not displace.
+        drop(client);
+        let client = connect(host, "postgres").await?;
+        while is_in_recovery(&client).await? {
             sleep(INTERVAL).await;
         }
         return Ok(());

@@ -37,6 +37,13 @@ pub fn named(names: &[&str], values: Vec<f64>) -> BTreeMap<String, f64> {
     names.iter().map(|name| (*name).to_owned()).zip(values).collect()
 }
 
+/// The middle value, or the mean of the two middle ones.
+pub fn median(values: impl Iterator<Item = f64>) -> Option<f64> {
+    let mut sorted: Vec<f64> = values.collect();
+    sorted.sort_by(f64::total_cmp);
+    Some((sorted[sorted.len().checked_sub(1)? / 2] + sorted[sorted.len() / 2]) / 2.0)
+}
+
 /// All runs of one row on one system.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct Series {

@@ -4,6 +4,7 @@ use clap::ValueEnum;
 use serde::{Deserialize, Serialize};
 
 use crate::bench::system::System;
+use crate::cluster::size::Size;
 
 /// One measurement. The order is that of the table.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, ValueEnum)]
@@ -15,6 +16,9 @@ pub enum Row {
     SwitchoverPgbench,
     CrashPgbench,
     CrashRestart,
+    SwitchoverProduction,
+    HostLossProduction,
+    CrashProduction,
     SwitchoverDirect,
     CrashDirect,
     RejoinAgent,
@@ -28,7 +32,27 @@ pub const OUTAGE_PHASES: [&str; 4] = ["detection", "election", "promotion", "adm
 /// The phases of a rejoin.
 pub const REJOIN_PHASES: [&str; 3] = ["recovery", "rewind", "replay"];
 
+/// The detail with the seconds from the end of the outage until 80 % of the former throughput.
+pub const RAMP: &str = "ramp";
+
+/// The detail that marks [`RAMP`] as a lower bound.
+pub const RAMP_UNFINISHED: &str = "ramp unfinished";
+
+/// The detail with the transactions a second before the fault.
+pub const FORMER_RATE: &str = "former tps";
+
+/// The detail with the seconds from dropping the standbys' page cache to the random delay before the fault.
+pub const SETTLING: &str = "settling";
+
 impl Row {
+    /// The size of the cluster on which the row is measured.
+    pub fn size(self) -> Size {
+        match self {
+            Row::SwitchoverProduction | Row::HostLossProduction | Row::CrashProduction => Size::Production,
+            _ => Size::Small,
+        }
+    }
+
     /// The name for `--only` and in JSON.
     pub fn name(self) -> String {
         self.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default()
@@ -43,6 +67,9 @@ impl Row {
             Row::SwitchoverPgbench => "Switchover, pgbench",
             Row::CrashPgbench => "Postmaster killed, pgbench",
             Row::CrashRestart => "Postmaster killed, pgbench; Patroni restarts in place",
+            Row::SwitchoverProduction => "Switchover, production size",
+            Row::HostLossProduction => "Host loss, production size",
+            Row::CrashProduction => "Postmaster killed, production size; Patroni restarts in place",
             Row::SwitchoverDirect => "Switchover, pgbench; PostgreSQL's steps, run directly",
             Row::CrashDirect => "Postmaster killed, pgbench; PostgreSQL's steps, run directly",
             Row::RejoinAgent => "Rejoin after a netsplit in a bulk load",
@@ -53,7 +80,7 @@ impl Row {
 
     /// Whether the row measures a write outage.
     pub fn is_outage(self) -> bool {
-        self <= Row::CrashRestart
+        self <= Row::CrashProduction
     }
 
     /// For a row that times PostgreSQL's steps of an outage without agents, the row that times the agents.
@@ -81,10 +108,9 @@ impl Row {
         }
     }
 
-    /// Whether `filter` is the row's name or the first word of it.
+    /// Whether `filter` is the row's name or the first words of it.
     pub fn matches(self, filter: &str) -> bool {
-        let name = self.name();
-        name == filter || name.split('-').next() == Some(filter)
+        self.name().strip_prefix(filter).is_some_and(|rest| rest.is_empty() || rest.starts_with('-'))
     }
 
     /// Checks a value of `--only`.

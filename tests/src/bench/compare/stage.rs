@@ -29,9 +29,14 @@ impl Stage<'_> {
     /// Waits for a healthy cluster, writes checkpoints, starts the load if there is one, and waits until the cluster has
     /// settled. Starts again if the cluster is disturbed meanwhile. Returns the primary and the load.
     pub fn prepare<T>(&self, start_load: impl Fn(Host) -> Result<Option<T>>) -> Result<(Host, Option<T>)> {
+        self.until_undisturbed(|primary| self.settle(primary, &start_load))
+    }
+
+    /// Calls `prepare` with the primary of the healthy cluster, and starts again a few times if it fails.
+    pub fn until_undisturbed<T>(&self, prepare: impl Fn(Host) -> Result<T>) -> Result<T> {
         let mut attempt = 1;
         loop {
-            match self.settle(wait_caught_up(self.cluster)?, &start_load) {
+            match prepare(wait_caught_up(self.cluster)?) {
                 Err(error) if attempt < ATTEMPTS => {
                     eprintln!("  disturbed before the fault; starting again: {error:#}")
                 }
@@ -47,18 +52,25 @@ impl Stage<'_> {
         start_load: impl Fn(Host) -> Result<Option<T>>,
     ) -> Result<(Host, Option<T>)> {
         let (cluster, healthy) = (self.cluster, Instant::now());
-        cluster.etcd().wait_until_complete()?;
-        cluster.etcd().place_leader(primary, self.faults_etcd_leader)?;
-        // The standbys write restartpoints, so that a run does not depend on earlier ones.
-        for host in [primary].into_iter().chain(primary.others()) {
-            cluster.node(host).query("CHECKPOINT")?;
-        }
+        self.reset(primary)?;
         let load = start_load(primary)?;
         let warm_up = if load.is_some() { self.warm_up } else { Duration::ZERO };
         sleep(warm_up.max(self.system.settling_time().saturating_sub(healthy.elapsed())));
         ensure!(quorum_primary(cluster)? == primary, "{primary} is no longer the primary");
         ensure!((cluster.etcd().leader()? == primary) == self.faults_etcd_leader, "etcd's leader has moved");
         Ok((primary, load))
+    }
+
+    /// Places etcd's leader, and writes checkpoints.
+    pub fn reset(&self, primary: Host) -> Result<()> {
+        let cluster = self.cluster;
+        cluster.etcd().wait_until_complete()?;
+        cluster.etcd().place_leader(primary, self.faults_etcd_leader)?;
+        // The standbys write restartpoints, so that a run does not depend on earlier ones.
+        for host in [primary].into_iter().chain(primary.others()) {
+            cluster.node(host).query("CHECKPOINT")?;
+        }
+        Ok(())
     }
 
     /// Waits for 0.5 to 1.5 s, so that the fault falls anywhere between two heartbeats of either system.

@@ -3,16 +3,24 @@
 use std::collections::BTreeMap;
 
 use super::cpu;
-use super::results::{Results, Series};
-use super::row::{OUTAGE_PHASES, REJOIN_PHASES, Row};
+use super::results::{Results, Sample, Series};
+use super::row::{FORMER_RATE, OUTAGE_PHASES, RAMP, RAMP_UNFINISHED, REJOIN_PHASES, Row, SETTLING};
 use crate::bench::system::System;
+use crate::cluster::size::Size;
 
 /// All tables, followed by the conditions of the measurements.
 pub fn markdown(results: &Results) -> String {
     let sections = [
         summary(results),
+        throughput(results, "From the start of the outage to 80 % of the throughput", |run| {
+            run.value + run.detail(RAMP)
+        }),
+        throughput(results, "From the end of the outage to 80 % of the throughput", |run| run.detail(RAMP)),
         details(results, "Outage of the median run, in seconds", &OUTAGE_PHASES, |row| {
             row.is_outage() || row.with_agents().is_some()
+        }),
+        details(results, "Before the fault of the median run", &[FORMER_RATE, SETTLING], |row| {
+            row.size() == Size::Production
         }),
         details(results, "Median rejoin, in seconds", &REJOIN_PHASES, |row| {
             matches!(row, Row::RejoinAgent | Row::RejoinDirect)
@@ -51,6 +59,32 @@ fn summary(results: &Results) -> String {
         text += &format!("| {} | {} |\n", row.title(), cells.join(" | "));
     }
     text
+}
+
+/// Compares the `seconds` of the runs at production size. Their median can be from another run than that of the outage.
+fn throughput(results: &Results, title: &str, seconds: fn(&Sample) -> f64) -> String {
+    let mut lines = String::new();
+    for row in results.rows().into_iter().filter(|row| row.size() == Size::Production) {
+        let [(patroni, other), (primacy, own)] = [System::Patroni, System::Primacy].map(|system| {
+            let Some(mut series) = results.get(row, system).cloned() else { return (String::new(), 0.0) };
+            series.samples.iter_mut().for_each(|run| run.value = seconds(run));
+            let remark = match series.samples.iter().filter(|run| run.detail(RAMP_UNFINISHED) > 0.0).count() {
+                0 => String::new(),
+                runs => format!("; {runs} ended below 80 %"),
+            };
+            (cell(&series) + &remark, series.median().unwrap_or_default().value)
+        });
+        let ratio = if own > 0.0 && other > 0.0 {
+            format!("{:.1} times as fast", other / own)
+        } else {
+            String::new()
+        };
+        lines += &format!("| {} | {patroni} | {primacy} | {ratio} |\n", row.title());
+    }
+    if lines.is_empty() {
+        return lines;
+    }
+    format!("| {title} | Patroni | Primacy | Ratio |\n|---|--:|--:|--:|\n{lines}")
 }
 
 /// The median and the range of a series.
@@ -124,6 +158,17 @@ fn notes(results: &Results) -> String {
 mod tests {
     use super::*;
     use crate::bench::compare::results::tests::series;
+
+    #[test]
+    fn the_ramp_has_its_own_median() {
+        let mut runs = series(Row::CrashProduction, System::Primacy, &[1.0, 2.0, 3.0]);
+        for (run, ramp) in runs.samples.iter_mut().zip([5.0, 90.0, 0.0]) {
+            run.details.insert(RAMP.into(), ramp);
+        }
+        runs.samples[1].details.insert(RAMP_UNFINISHED.into(), 1.0);
+        let text = markdown(&Results { series: vec![runs] });
+        assert!(text.contains("| 6.00 s (3.00 to 92.0); 1 ended below 80 % |"), "{text}");
+    }
 
     #[test]
     fn a_ratio_needs_both_systems() {
