@@ -260,6 +260,8 @@ sections! {
         pub Flag: automatic_restart = false;
     } without fields {
         Text: stale_route_timeout = "10s";
+        Flag: warm_standbys = false;
+        Count: warm_rate_mb = 32;
     }
 
     struct Authentication {

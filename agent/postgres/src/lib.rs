@@ -84,6 +84,7 @@ pub use replication::standby_cluster::SourceHistory;
 pub use replication::unreplicated::UnreplicatedObjects;
 pub use replication::wal_contents::LocalSegment;
 pub use runner::Runner;
+pub use server::buffers::BufferUse;
 pub use server::checksums::ChecksumStatus;
 pub use server::config::defaults::WALSENDER_DEFAULTS;
 pub use server::config::sources::slot_name;

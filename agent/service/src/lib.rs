@@ -13,6 +13,7 @@
 //! | [`pki`] | the cluster CA, certificate renewal and join tokens |
 //! | [`control`] | switchovers, restarts, maintenance mode and their schedules |
 //! | [`pgbouncer`] | pausing, repointing and resuming PgBouncer |
+//! | [`warming`] | loading the primary's most used pages on standbys |
 
 #![allow(missing_docs, rustdoc::private_intra_doc_links, reason = "only the agent uses this crate")]
 
@@ -26,6 +27,7 @@ pub mod pki;
 pub mod proxy;
 pub mod rotation;
 pub mod setup;
+pub mod warming;
 
 use primacy_base::{config, host, http, status, telemetry};
 use primacy_instance::instance;

@@ -120,6 +120,7 @@ async fn run_member(
     let restarts = RestartScheduler::load(status.clone(), &run_dir);
     tokio::spawn(restarts.clone().run());
     tokio::spawn(pki::keep_renewed(live.clone(), Some(instance.postgres())));
+    tokio::spawn(crate::warming::start(live.clone(), status.clone(), directory.clone(), instance.postgres()));
 
     let credentials = watch::Sender::new(Credentials::load(&settings.rest));
     let peers = PeerClient::new(&settings.scope, credentials.subscribe());

@@ -50,6 +50,7 @@ mod stores;
 mod synchronous;
 mod topology;
 mod upgrade;
+mod warming;
 
 use std::time::Instant;
 
@@ -109,6 +110,7 @@ pub const AREAS: &[(&str, &[Case])] = &[
     ("drivers", drivers::CASES),
     ("routes", routes::CASES),
     ("stale-routes", stale_routes::CASES),
+    ("warming", warming::CASES),
     ("migrate", migrate::CASES),
 ];
 

@@ -119,6 +119,11 @@ impl Settings {
         stale_route_timeout(self.dynamic.get("primacy").unwrap_or(&Value::Null), &mut Errors::default())
     }
 
+    /// The bytes per second at which a candidate routinely loads the primary's pages; `None` without `primacy.warm_standbys`.
+    pub fn warming_rate(&self) -> Option<u64> {
+        warming_rate(self.dynamic.get("primacy")?, &mut Errors::default())
+    }
+
     /// The settings of the failover protocol that are not part of [`core`](Settings::core).
     pub fn options(&self) -> Options {
         let mut options = Options::default();
@@ -269,6 +274,7 @@ fn build(
     let slots = slots::config(&file.bootstrap.dcs, core.acks > 0, &mut postgres, &mut ignored, &mut errors);
     let standby_cluster = super::standby_cluster::config(document, &mut postgres, &mut errors);
     stale_route_timeout(&document["bootstrap"]["dcs"]["primacy"], &mut errors);
+    warming_rate(&document["bootstrap"]["dcs"]["primacy"], &mut errors);
     literals::check_names(&postgres, &mut errors);
     if let Some(managed) = &store.managed {
         managed_etcd::check(managed, &postgres, &rest, &mut errors);
@@ -352,6 +358,21 @@ fn stale_route_timeout(section: &Value, errors: &mut Errors) -> Span {
         ));
     }
     micros.map_or(Span::ZERO, Span)
+}
+
+fn warming_rate(section: &Value, errors: &mut Errors) -> Option<u64> {
+    let given = &section["warm_rate_mb"];
+    let megabytes = match given.as_u64().or_else(|| given.as_str()?.parse().ok()) {
+        None if given.is_null() => 32,
+        Some(megabytes @ 1..=100_000) => megabytes,
+        _ => {
+            errors.push(format!(
+                "bootstrap.dcs.primacy.warm_rate_mb: expected 1 to 100000 megabytes per second, found {given}"
+            ));
+            return None;
+        }
+    };
+    super::tags::is_true(&section["warm_standbys"]).then_some(megabytes << 20)
 }
 
 fn source_addresses(texts: &[String], errors: &mut Errors) -> Vec<IpAddr> {

@@ -829,6 +829,18 @@ fn keys_that_decide_the_data_are_found_in_each_source() {
 }
 
 #[test]
+fn warming_is_off_by_default_and_needs_a_positive_rate() {
+    let rate = |keys: &str| {
+        let dynamic = read::<Section>(&format!("primacy: {{{keys}}}")).expect("a section");
+        Settings::read(GOOD, Some(&dynamic), std::iter::empty()).ok().map(|(it, _)| it.warming_rate())
+    };
+    assert_eq!(rate("warm_rate_mb: 5"), Some(None));
+    assert_eq!(rate("warm_standbys: on"), Some(Some(32 << 20)));
+    assert_eq!(rate("warm_standbys: true, warm_rate_mb: '5'"), Some(Some(5 << 20)));
+    assert_eq!(["warm_rate_mb: 0", "warm_rate_mb: -1", "warm_standbys: maybe"].map(rate), [None; 3]);
+}
+
+#[test]
 fn stale_route_timeout_is_a_duration() {
     let timeout = |value: &str| {
         let dynamic =

@@ -9,6 +9,7 @@ pub mod init;
 pub mod machine;
 pub mod memory;
 pub mod open_files;
+pub mod page_cache;
 pub mod priority;
 pub mod process;
 pub mod program_names;

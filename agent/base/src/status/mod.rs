@@ -18,6 +18,7 @@ pub mod routing;
 mod topic;
 pub mod upstream;
 pub mod wait_reason;
+pub mod warming;
 
 pub use topic::{Shared, Topic};
 
@@ -58,6 +59,8 @@ pub struct StatusHandle {
     pub pgbouncer: pgbouncer::PgBouncers,
     /// The proxies that use this agent.
     pub proxies: proxies::Proxies,
+    /// The results of cache warming, and the requests to hurry it.
+    pub warming: warming::Warming,
     /// The extent to which commits reach the archive, while PostgreSQL reports it. Only the coverage watch writes it.
     pub archive_coverage: Shared<Option<primacy_postgres::archive::Coverage>>,
     /// The records to publish in the store. Each key has one writer, and all run on the event loop's thread.
@@ -355,6 +358,7 @@ impl StatusHandle {
             node_changed: watch::Sender::default(),
             pgbouncer: pgbouncer::PgBouncers::default(),
             proxies: proxies::Proxies::default(),
+            warming: warming::Warming::default(),
             archive_coverage: Shared::default(),
             notes: Shared::default(),
             topics: Arc::default(),

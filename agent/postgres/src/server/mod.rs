@@ -1,6 +1,7 @@
 //! Operates the local server: start, stop, status, roles and configuration changes.
 
 pub(crate) mod admission;
+pub(crate) mod buffers;
 pub(crate) mod checkpoint;
 pub(crate) mod checksums;
 pub(crate) mod config;

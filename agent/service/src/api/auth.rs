@@ -43,7 +43,7 @@ pub(super) async fn authorize(
     if is_mutating(request.method()) {
         origin::check(&api.settings.get().rest, request.headers())?;
     }
-    let describes_host = first_segment(request.uri().path()) == "diagnostics";
+    let describes_host = matches!(first_segment(request.uri().path()), "diagnostics" | "warming");
     if (is_mutating(request.method()) || describes_host) && !is_signed(&request) {
         let client = request.extensions().get::<ClientInfo>().cloned().unwrap_or_default();
         let is_exempt =

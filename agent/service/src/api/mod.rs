@@ -27,6 +27,7 @@ mod state;
 mod status;
 mod switchover;
 mod ui;
+mod warming;
 pub mod witness;
 
 pub use reload::NUMBERED;

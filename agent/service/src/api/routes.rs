@@ -8,7 +8,7 @@ use super::response::{ApiResponse, ApiResult};
 use super::state::Api;
 use super::{
     audit, auth, diagnostics, dynamic, events, failover, failsafe, health, join, reinitialize, reload,
-    restart, rotation, routing, status, switchover, ui,
+    restart, rotation, routing, status, switchover, ui, warming,
 };
 use crate::http::Outcome;
 use axum::Router;
@@ -42,6 +42,7 @@ pub(super) fn router(api: Api) -> Router {
         ("/reload", resource().post(reload::post.layer(typed()))),
         ("/join", resource().get(join::get).post(join::post)),
         ("/rotation", resource().post(rotation::post)),
+        ("/warming", resource().get(warming::get).post(warming::post)),
     ];
     let mut router = Router::new();
     for (path, methods) in resources {
@@ -155,6 +156,8 @@ mod tests {
             ("HEAD /ui", [503, 503]),
             ("POST /ui", [401, 501]),
             ("GET /diagnostics/", [401, 200]),
+            ("GET /warming", [401, 204]),
+            ("POST /warming", [401, 204]),
             ("GET /config", [502, 502]),
             ("HEAD /patroni", [503, 503]),
             ("HEAD /events", [503, 503]),

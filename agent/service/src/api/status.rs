@@ -64,7 +64,8 @@ pub(super) async fn metrics(State(api): State<Api>) -> ApiResponse {
     let last_contact = api.directory.get().last_contact;
     let pgbouncers = api.status.pgbouncer.reports.borrow().clone();
     let body = patroni::metrics(&snapshot, &api.settings.get(), last_contact, now())
-        + &patroni::pgbouncer_metrics(&pgbouncers, &api.settings.get());
+        + &patroni::pgbouncer_metrics(&pgbouncers, &api.settings.get())
+        + &patroni::warming_metrics(*api.status.warming.report.borrow(), &api.settings.get());
     ApiResponse::metrics(body)
 }
 

@@ -49,11 +49,13 @@ pub(super) async fn run(api: &Api, body: &[u8]) -> ApiResult {
     }
     let candidate = request.candidate.as_deref();
     let Some(at) = request.at else {
-        let settings = api.settings.get();
-        let leader = Some(request.leader.as_str());
-        let answer =
-            execute(&settings, &api.status, &api.directory, leader, candidate, Requested::Switchover);
-        return Ok(answer.await.into());
+        let (api, settings) = (api.clone(), api.settings.get());
+        // A separate task continues even if the client disconnects while the candidate warms its cache.
+        let task = tokio::spawn(async move {
+            let (leader, candidate) = (Some(request.leader.as_str()), request.candidate.as_deref());
+            execute(&settings, &api.status, &api.directory, leader, candidate, Requested::Switchover).await
+        });
+        return Ok(task.await.map_err(|_| ApiResponse::exiting())?.into());
     };
     if at < Timestamp::now() {
         return Err(ApiResponse::text(

@@ -62,6 +62,9 @@ pub async fn execute(
     if let Err(reason) = pooled_clients::check(settings, status, directory, candidate).await {
         return requested.impossible(&reason);
     }
+    if requested == Requested::Switchover {
+        crate::warming::before_switchover(settings, status, directory, candidate).await;
+    }
     if current_leader(status, directory) != before {
         return Answer::new(StatusCode::PRECONDITION_FAILED, "leader name does not match");
     }

@@ -37,6 +37,7 @@ pub(super) fn new_cluster(scope: &str, locale: &str) -> anyhow::Result<Section> 
         "bootstrap": {
             "dcs": {
                 "synchronous_mode": "quorum",
+                "primacy": {"warm_standbys": true},
                 "postgresql": {
                     "use_pg_rewind": true,
                     "pg_hba": ["local all all peer", "hostssl all all all scram-sha-256"],

@@ -133,6 +133,19 @@ pub fn pgbouncer_metrics(reports: &Reports, settings: &Settings) -> String {
     page.text
 }
 
+/// The metrics of cache warming, if it is enabled.
+pub fn warming_metrics(report: crate::status::warming::Report, settings: &Settings) -> String {
+    let mut page = new_page("primacy_warming_", settings);
+    if settings.warming_rate().is_some() {
+        page.put("listed_bytes", "Size of the primary's most used pages", report.listed_bytes);
+        page.put("cached_bytes", "Part of those pages that this standby has cached", report.cached_bytes);
+        page.put("read_bytes_total", "Data that warming has read from storage", report.read_bytes);
+        page.flag("serves_reads", "1 if this standby loads pages only into free memory", report.serves_reads);
+        page.flag("failing", "1 if the last round of warming failed; see the log", report.is_failing);
+    }
+    page.text
+}
+
 fn new_page(prefix: &'static str, settings: &Settings) -> Page {
     Page::new(prefix, &settings.scope, Some(settings.name.as_str()))
 }

@@ -1,0 +1,37 @@
+//! `GET /warming`: the primary's most used pages. `POST /warming`: a standby loads them before a switchover.
+
+use super::request::OptionalBody;
+use super::response::ApiResponse;
+use super::state::Api;
+use crate::host::clock::now;
+use crate::warming::{SWITCHOVER_WAIT, survey};
+use axum::extract::State;
+use axum::http::{StatusCode, Uri};
+use axum::response::{IntoResponse as _, Response};
+use primacy_core::policy::disk_space::Level;
+
+/// Never answers with 503, by which standbys recognize an earlier release.
+pub(super) async fn get(State(api): State<Api>, uri: Uri) -> Response {
+    let may_survey = api.settings.get().warming_rate().is_some()
+        && api.status.disk.get().level < Level::Filling
+        && api
+            .status
+            .node_is(|node| node.is_primary(now()) && !node.is_paused() && !node.is_stopping_postgres());
+    let Some((postgres, runtime)) = api.rotator.postgres().filter(|_| may_survey) else {
+        return StatusCode::NO_CONTENT.into_response();
+    };
+    match runtime.spawn(survey::list(postgres, uri.query() == Some("fresh"))).await {
+        Ok(Ok(list)) => list.into_response(),
+        Ok(Err(reason)) => (StatusCode::INTERNAL_SERVER_ERROR, reason).into_response(),
+        Err(_) => StatusCode::NO_CONTENT.into_response(),
+    }
+}
+
+pub(super) async fn post(State(api): State<Api>, uri: Uri, _: OptionalBody) -> ApiResponse {
+    if api.settings.get().warming_rate().is_some() {
+        let _ =
+            tokio::time::timeout(SWITCHOVER_WAIT, api.status.warming.hurry(uri.query() == Some("chosen")))
+                .await;
+    }
+    ApiResponse::empty(StatusCode::NO_CONTENT)
+}

@@ -1,0 +1,51 @@
+//! Keeps the primary's most used pages in the page cache of the standbys that may replace it.
+//!
+//! The primary's agent lists its buffers on request (`survey`). A thread of each candidate (`worker`) fetches that list (`pages`)
+//! and reads the same parts of its own files (`loader`), within the limits of `policy`. The core knows nothing of this, and none of
+//! its operations waits for it.
+
+mod loader;
+mod pages;
+mod policy;
+pub(crate) mod survey;
+mod worker;
+
+pub(crate) use policy::SWITCHOVER_WAIT;
+pub use worker::start;
+
+use crate::config::Settings;
+use crate::http;
+use crate::status::StatusHandle;
+use crate::store::directory::Directory;
+use futures_util::future::join_all;
+
+/// Lets the possible targets of a switchover load the primary's pages. A failure does not prevent the switchover.
+pub(crate) async fn before_switchover(
+    settings: &Settings,
+    status: &StatusHandle,
+    directory: &Directory,
+    candidate: Option<&str>,
+) {
+    if settings.warming_rate().is_none() {
+        return;
+    }
+    let (view, contents) = (status.view(), directory.get());
+    let Some(leader) = contents.leader_name() else { return };
+    let targets: Vec<_> = (view.members.iter())
+        .filter(|(name, member)| member.priority > 0 && name.as_str() != leader)
+        .filter(|(name, _)| candidate.is_none_or(|it| it == name.as_str()))
+        .filter_map(|(name, _)| Some((name, contents.members.get(name.as_str())?.api_endpoint()?)))
+        .collect();
+    let path = if targets.len() == 1 { "/warming?chosen" } else { "/warming" };
+    let requests = targets.iter().map(|(member, endpoint)| async move {
+        let answer = http::command(&settings.rest, endpoint, path, "", SWITCHOVER_WAIT).await;
+        let reason = match answer {
+            Ok(answer) if answer.code.is_success() => return,
+            Ok(answer) if answer.code == 501 => "its agent is of an earlier release".to_owned(),
+            Ok(answer) => format!("status {}", answer.code),
+            Err(error) => error.to_string(),
+        };
+        tracing::info!(%member, reason, "the switchover proceeds although this candidate's cache may be cold");
+    });
+    let _ = tokio::time::timeout(SWITCHOVER_WAIT, join_all(requests)).await;
+}
