@@ -12,7 +12,7 @@
 //! shared buffers, so the first ones killed would otherwise delay the signals for the rest.
 
 use crate::cgroup::Group;
-use crate::priority::Priority;
+use crate::priority::{Priority, run_when_idle};
 use crate::proc::{Proc, Stat, is_hidden, is_postgres_name};
 use rustix::process::{Pid, PidfdFlags, Signal, kill_process, pidfd_open, pidfd_send_signal};
 use std::collections::{BTreeMap, BTreeSet};
@@ -150,6 +150,19 @@ impl Instance {
     /// Whether any process remains. Also true if the scan was incomplete.
     pub fn any_left(&self) -> bool {
         self.remains().is_some()
+    }
+
+    /// Whether processes remain, but only ones whose memory the kernel is freeing. They cannot change a file, but a new server
+    /// cannot start yet. Such processes get the lowest priority, so that they do not delay the exit of the others.
+    pub fn is_exiting(&self) -> bool {
+        let all_exit = || {
+            let scan = self.scan();
+            let exiting = scan.left.iter().filter(|(_, stat)| stat.exiting);
+            let count = exiting.inspect(|(pid, _)| run_when_idle(*pid)).count();
+            scan.is_complete() && count > 0 && count == scan.count()
+        };
+        // The second scan finds a process that was forked during the first.
+        self.postmaster().is_none() && (0..2).all(|_| all_exit())
     }
 
     fn remains(&self) -> Option<String> {

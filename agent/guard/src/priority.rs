@@ -23,6 +23,13 @@ pub fn favour_thread() {
     Priority { flags: libc::SCHED_FLAG_RESET_ON_FORK as u64, ..Priority::current() }.favour();
 }
 
+/// Lets a process run only while its CPU has nothing else to do. Does nothing if it has exited.
+pub fn run_when_idle(pid: i32) {
+    let idle = Priority { policy: libc::SCHED_IDLE, nice: 19, ..Priority::default() };
+    // SAFETY: the kernel only reads the structure.
+    unsafe { libc::syscall(libc::SYS_sched_setattr, pid, &raw const idle, 0) };
+}
+
 /// The scheduling attributes of a thread: the kernel's `struct sched_attr`.
 #[derive(Clone, Copy, Debug, Default, Serialize, Deserialize)]
 #[repr(C)]

@@ -18,6 +18,9 @@ use std::sync::{Mutex, MutexGuard, PoisonError};
 /// The number of reserved descriptors. Inspecting a process needs two at once, and killing it needs one more.
 const RESERVE: usize = 4;
 
+/// A bit of the flags in `/proc/PID/stat`.
+const PF_EXITING: u32 = 4;
+
 /// An open handle to `/proc`, with descriptors held in reserve for fencing.
 #[derive(Debug)]
 pub struct Proc {
@@ -36,6 +39,8 @@ pub(crate) struct Stat {
     /// The start time in clock ticks since boot. Together with the PID, it identifies a process uniquely.
     pub started: u64,
     pub zombie: bool,
+    /// The process has left its last system call, and the kernel is freeing its memory.
+    pub exiting: bool,
     /// The state letter of `proc_pid_stat(5)`.
     pub state: char,
     pub named_postgres: bool,
@@ -195,6 +200,7 @@ fn parse_stat(stat: &str) -> Option<Stat> {
         parent: fields.get(1)?.parse().ok()?,
         started: fields.get(19)?.parse().ok()?,
         zombie,
+        exiting: fields.get(6)?.parse::<u32>().ok()? & PF_EXITING != 0,
         state: rest.chars().next()?,
         named_postgres: is_postgres_name(name),
     })

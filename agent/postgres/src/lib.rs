@@ -82,6 +82,7 @@ pub use replication::slot_list::{ListedSlot, SlotList};
 pub use replication::slot_retention::{SlotReport, SlotState};
 pub use replication::standby_cluster::SourceHistory;
 pub use replication::unreplicated::UnreplicatedObjects;
+pub use replication::unsent_wal::UnsentWal;
 pub use replication::wal_contents::LocalSegment;
 pub use runner::Runner;
 pub use server::buffers::BufferUse;

@@ -13,8 +13,16 @@ pub trait Runner {
         log: PathBuf,
         primary: bool,
     ) -> impl Future<Output = Result<(), String>>;
-    /// Kills every process of the instance, and returns when none is left.
+    /// Kills every process of the instance, and returns when none is running.
     fn kill_all(&self) -> impl Future<Output = Result<(), String>>;
     /// Whether any process of the instance is running.
     fn any_left(&self) -> impl Future<Output = Result<bool, String>>;
+    /// Gives the lowest priority to a process whose memory the kernel is freeing.
+    fn defer_exit(&self, _pid: u32) {}
+    /// Whether that priority has no effect, because the kernel divides the CPU time among sessions.
+    fn has_autogroups(&self) -> bool {
+        false
+    }
+    /// Records that the server has shut down, although the kernel may still be freeing its memory.
+    fn note_shutdown(&self) {}
 }

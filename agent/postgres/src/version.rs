@@ -48,6 +48,10 @@ pub enum Feature {
     Radius,
     /// The authentication method `oauth`.
     Oauth,
+    /// SIGUSR2 makes the checkpointer write the shutdown checkpoint and exit.
+    ShutdownInOneSignal,
+    /// SIGINT makes the checkpointer write the shutdown checkpoint, and SIGUSR2 makes it exit.
+    ShutdownInTwoSignals,
 }
 
 impl Feature {
@@ -62,6 +66,9 @@ impl Feature {
             | Feature::FailoverSlots
             | Feature::WalSummarizer
             | Feature::SslNegotiation => 17..=NEWEST,
+            // These signals are internal to PostgreSQL, so a version is added only once it has been tested.
+            Feature::ShutdownInOneSignal => OLDEST..=17,
+            Feature::ShutdownInTwoSignals => 18..=18,
             Feature::Radius => OLDEST..=18,
             Feature::ChecksumsByDefault | Feature::Oauth => 18..=NEWEST,
             Feature::LogicalOnDemand

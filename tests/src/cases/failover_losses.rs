@@ -8,6 +8,7 @@ use crate::network::{Action, Peer, Rule};
 
 pub const CASES: &[Case] = &[
     Case::full("crash-keeps-local-commits", crash_keeps_local_commits),
+    Case::quick("crash-delivers-unsent-wal", crash_delivers_unsent_wal),
     Case::full("crash-then-exit", crash_then_exit),
     Case::full("exit-with-stalled-standby", exit_with_stalled_standby),
     Case::full("exit-beside-failing-standby", exit_beside_failing_standby),
@@ -58,6 +59,30 @@ fn wait_recovered(cluster: &Cluster, primary: &Node, reason: &str, count: usize)
     ensure!(!primary.log().contains("failing over to"), "the crash has caused a failover");
     primary.wait_sql("SELECT pg_is_in_recovery()", "f")?;
     ensure!(cluster.wait_healthy()? == *primary, "another member leads");
+    Ok(())
+}
+
+/// With an authenticated REST API, the agent sends the commits that the server has not, so the failover needs no rewind either.
+fn crash_delivers_unsent_wal(cluster: &Cluster) -> Result<()> {
+    cluster.mode("quorum");
+    cluster
+        .configure(json!({ "restapi": { "authentication": { "username": "lab", "password": "lab-rest" } } }));
+    let nodes = cluster.start()?;
+    let primary = &nodes[0];
+    // The unsent WAL then lies in the middle of a segment, which the standbys have.
+    primary.sql("SELECT pg_switch_wal()")?;
+    prepare_crash(cluster, &nodes)?;
+    crash_after_unsent(
+        primary,
+        &["SET synchronous_commit = local", "CREATE TABLE t AS SELECT generate_series(1, 1000)"],
+    )?;
+    wait_until("the leader decides", TIMEOUT, || {
+        Ok(["crash_failover", "crash_recovery"].iter().any(|event| primary.has_logged_event(event)))
+    })?;
+    ensure!(primary.has_logged_event("crash_failover"), "the primary has recovered in place");
+    wait_until("a standby is promoted", TIMEOUT, || Ok(cluster.wait_primary()? != *primary))?;
+    assert_eq!(cluster.wait_healthy()?.sql("SELECT count(*) FROM t")?, "1000");
+    ensure!(!primary.log().contains("pg_rewind"), "the former primary has diverged");
     Ok(())
 }
 

@@ -19,6 +19,7 @@ mod handover;
 pub mod harness;
 mod health;
 mod keys;
+mod large_primary;
 mod live_upgrade;
 mod logs;
 mod managed_etcd;
@@ -72,6 +73,7 @@ pub const AREAS: &[(&str, &[Case])] = &[
     ("election", election::CASES),
     ("failover-losses", failover_losses::CASES),
     ("failover-settings", failover_settings::CASES),
+    ("large-primary", large_primary::CASES),
     ("etcd", etcd::CASES),
     ("managed-etcd", managed_etcd::CASES),
     ("managed-etcd-hosts", managed_etcd_hosts::CASES),

@@ -206,6 +206,7 @@ impl primacy_driver::Postgres for InstanceManager {
         }
         self.reconfigurer.apply().await;
         let observation = self.probe().await;
+        self.executor.note_idle();
         let is_primary = matches!(observation.instance, Instance::Primary { .. });
         if self.monitor.interval() > RETRY_INTERVAL {
             self.check_sessions(is_primary);

@@ -12,6 +12,7 @@
 //! | `manager` | [`InstanceManager`], the driver's entry point; owns the components |
 //! | `operations`, `reconfigure` | perform one operation; apply changed settings between operations |
 //! | [`other_site`] | the servers of another site, for the promotion and demotion of a cluster |
+//! | [`unsent_wal`] | sends the end of a crashed primary's WAL to the standbys |
 //! | `former_primary` | ends the client sessions that stale routes have led to this standby |
 //! | `monitor` | probes, hang detection, storage checks, progress |
 //! | `replication`, [`archive`] | the upstream connection, slots, member addresses; the WAL archive |
@@ -40,6 +41,7 @@ pub mod preflight;
 mod reconfigure;
 mod replication;
 mod timing;
+pub mod unsent_wal;
 
 pub use adapter::{check_config, check_program_names, desired_config, reload_postgres, try_parameters};
 pub use context::CloneRequest;

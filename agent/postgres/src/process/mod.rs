@@ -2,6 +2,7 @@
 
 pub(crate) mod activity;
 pub(crate) mod children;
+pub(crate) mod exit;
 pub(crate) mod log;
 pub(crate) mod ping;
 pub(crate) mod postmaster;

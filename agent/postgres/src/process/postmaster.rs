@@ -28,11 +28,13 @@ pub(crate) struct Postmaster {
     pub(super) settings: Arc<Settings>,
     /// The postmaster's `/proc/PID/stat`. An open file stays bound to its process.
     pub(super) stat: Shared<Option<fs::File>>,
+    /// The agent has stopped the postmaster, to complete its shutdown.
+    pub(crate) is_suspended: Shared<bool>,
 }
 
 impl Postmaster {
     pub(crate) fn new(settings: Arc<Settings>) -> Postmaster {
-        Postmaster { settings, stat: Shared::default() }
+        Postmaster { settings, stat: Shared::default(), is_suspended: Shared::default() }
     }
 
     /// Whether a server is running on a data directory that has an identity file.

@@ -17,4 +17,5 @@ pub(crate) mod slots;
 pub(crate) mod standby_cluster;
 pub(crate) mod sync_mode;
 pub(crate) mod unreplicated;
+pub(crate) mod unsent_wal;
 pub(crate) mod wal_contents;

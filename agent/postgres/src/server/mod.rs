@@ -6,6 +6,7 @@ pub(crate) mod checkpoint;
 pub(crate) mod checksums;
 pub(crate) mod config;
 pub(crate) mod databases;
+mod early_checkpoint;
 pub(crate) mod hooks;
 pub(crate) mod limits;
 pub(crate) mod logins;

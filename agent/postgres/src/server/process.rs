@@ -4,9 +4,14 @@ use crate::error::Error;
 use crate::handle::Postgres;
 use crate::names::SOURCES_CONF;
 use crate::process::activity::Activity;
+use crate::process::children::Kind;
+use crate::process::exit::Exit;
 use crate::process::postmaster::POLL_INTERVAL;
 use crate::process::restore_command::{interrupt_shell, is_interruptible};
+use crate::server::config::sync_standbys::requires_sync_standbys;
 use crate::util::files;
+use rustix::process::Signal;
+use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -62,6 +67,26 @@ impl Postgres {
         !self.postmaster.is_blocked() && self.postmaster.is_overloaded()
     }
 
+    /// A pidfd for a primary's WAL writer. It has little memory, so it is among the first processes to exit after any crash.
+    pub fn wal_writer(&self) -> Option<OwnedFd> {
+        self.postmaster
+            .children_of_kind(Kind::Other)
+            .find(|child| child.title == "walwriter")?
+            .process
+            .pidfd()
+    }
+
+    /// Kills a postmaster that only waits for its children after a crash, and would then exit. Returns whether it did.
+    pub fn end_crashed_postmaster(&self) -> bool {
+        let is_aborted =
+            || self.postmaster.processes().into_iter().flatten().any(|it| it.exit() == Exit::Aborted);
+        // The agent turns `restart_after_crash` off only in synchronous mode.
+        requires_sync_standbys(&self.setup().data_dir)
+            && self.wal_writer().is_none()
+            && is_aborted()
+            && self.postmaster.signal(Signal::KILL).unwrap_or(false)
+    }
+
     /// The process ID of the running `restore_command`, if there is one.
     pub fn running_restore(&self) -> Option<u32> {
         self.postmaster.restore_shell().map(|shell| shell.pid)
@@ -93,9 +118,12 @@ impl Postgres {
         Ok(())
     }
 
-    /// Whether a new connection gets any answer, including a refusal.
+    /// Whether a new connection gets any answer, including a refusal. A postmaster that the agent has suspended is not asked.
     pub async fn is_responsive(&self, deadline: Instant) -> bool {
-        !matches!(self.postmaster.ping(deadline).await, Err(Error::TimedOut(_)))
+        let is_suspended = || *self.postmaster.is_suspended.lock();
+        is_suspended()
+            || !matches!(self.postmaster.ping(deadline).await, Err(Error::TimedOut(_)))
+            || is_suspended()
     }
 
     /// A shortened deadline for a query that has a fallback without SQL. It has already passed if connection

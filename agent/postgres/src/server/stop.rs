@@ -7,7 +7,9 @@ use crate::runner::Runner;
 use crate::settings::Setup;
 use crate::settings::Upstream;
 use rustix::process::Signal;
+use std::convert::Infallible;
 use std::fs;
+use std::future::pending;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout_at};
 
@@ -37,7 +39,7 @@ impl Postgres {
     }
 
     /// Like [`Postgres::stop`], on a primary that one of the members `successors` is going to replace. The grace period lasts
-    /// longer while none of them has confirmed all WAL.
+    /// longer while none of them has confirmed all WAL. The shutdown does not wait for the kernel to free the backends' memory.
     ///
     /// # Errors
     /// As [`Postgres::stop`].
@@ -48,7 +50,9 @@ impl Postgres {
         deadline: Instant,
     ) -> Result<(), Error> {
         let logical = self.logical_senders(deadline).await;
+        let hands_over = !successors.is_empty();
         let successors = self.senders_of(successors, deadline).await;
+        let early = hands_over.then(|| self.plan_early_checkpoint(runner)).flatten();
         let senders: Vec<_> = successors.iter().map(|(sender, _)| *sender).collect();
         // If the postmaster is already gone, its children exit by themselves or are killed below.
         self.request_shutdown()?;
@@ -57,6 +61,12 @@ impl Postgres {
             while self.postmaster.pid().is_some() || !matches!(runner.any_left().await, Ok(false)) {
                 poll.pause().await;
             }
+        };
+        let shortened = async {
+            if let Some(plan) = early {
+                self.checkpoint_early(plan, runner).await;
+            }
+            pending::<Infallible>().await
         };
         let lingering = async {
             loop {
@@ -77,6 +87,7 @@ impl Postgres {
                 biased;
                 () = gone => true,
                 () = lingering => false,
+                never = shortened => match never {},
                 never = self.postmaster.end_slow_senders(&logical, &senders) => match never {},
                 never = self.end_lost_senders() => match never {},
                 error = self.stalled("shut down") => {

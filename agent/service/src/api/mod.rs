@@ -27,6 +27,7 @@ mod state;
 mod status;
 mod switchover;
 mod ui;
+mod wal;
 mod warming;
 pub mod witness;
 

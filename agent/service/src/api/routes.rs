@@ -8,7 +8,7 @@ use super::response::{ApiResponse, ApiResult};
 use super::state::Api;
 use super::{
     audit, auth, diagnostics, dynamic, events, failover, failsafe, health, join, reinitialize, reload,
-    restart, rotation, routing, status, switchover, ui, warming,
+    restart, rotation, routing, status, switchover, ui, wal, warming,
 };
 use crate::http::Outcome;
 use axum::Router;
@@ -43,6 +43,7 @@ pub(super) fn router(api: Api) -> Router {
         ("/join", resource().get(join::get).post(join::post)),
         ("/rotation", resource().post(rotation::post)),
         ("/warming", resource().get(warming::get).post(warming::post)),
+        ("/wal", resource().post(wal::post)),
     ];
     let mut router = Router::new();
     for (path, methods) in resources {
@@ -189,6 +190,14 @@ mod tests {
     async fn changing_the_config_requires_authentication_to_be_configured() {
         assert_eq!(call(&test_api(""), "PATCH /config", Some("[]"), true).await.0, 403);
         assert_eq!(call(&test_api(CLOSED), "PATCH /config", Some("[]"), true).await.0, 400);
+    }
+
+    #[tokio::test]
+    async fn wal_is_accepted_only_from_an_authenticated_leader() {
+        let body = r#"{"scope":"x","member":"a","nonce":1,"wal":{"timeline":1,"lsn":0,"segment_size":0,"bytes":""}}"#;
+        for (restapi, authenticated, code) in [("", true, 403), (CLOSED, false, 401), (CLOSED, true, 409)] {
+            assert_eq!(call(&test_api(restapi), "POST /wal", Some(body), authenticated).await.0, code);
+        }
     }
 
     #[tokio::test]

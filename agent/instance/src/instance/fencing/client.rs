@@ -35,6 +35,12 @@ const DISMISS_TIMEOUT: Duration = Duration::from_secs(2);
 /// The interval between checks whether killed processes have exited.
 const EXIT_POLL: Duration = Duration::from_millis(20);
 
+/// How long a verified shutdown is relied on. An operator could start PostgreSQL later.
+const SHUTDOWN_VALIDITY: Duration = Duration::from_secs(1);
+
+/// How often the wait for exiting processes is repeated.
+const EXIT_ROUNDS: u32 = 4;
+
 /// A client of the guard. It starts a guard on demand if none is running.
 pub struct GuardClient {
     /// How to find or start the guard. The watchdog timing in it follows the configuration.
@@ -54,6 +60,7 @@ pub struct GuardClient {
     degraded: RefCell<Option<String>>,
     /// A postmaster has exited since [`GuardClient::postmaster_exit`] last returned.
     postmaster_exited: Cell<bool>,
+    shut_down_at: Cell<Option<Instant>>,
     exits: Notify,
     /// The agent has sent itself SIGTERM because a required watchdog is missing.
     shutdown_requested: Cell<bool>,
@@ -82,6 +89,7 @@ impl GuardClient {
             state_changed: Notify::new(),
             degraded: RefCell::default(),
             postmaster_exited: Cell::new(false),
+            shut_down_at: Cell::default(),
             exits: Notify::new(),
             shutdown_requested: Cell::new(false),
         })
@@ -203,6 +211,7 @@ impl GuardClient {
     /// a server that an operator starts. In maintenance mode the leader's guard stays, because it has no deadline and lets the
     /// next agent take such a server over.
     pub async fn dismiss(&self) {
+        self.wait_for_exits().await;
         let Some(client) = self.connected() else { return };
         if client.armed().is_some_and(|(_, until)| until == NEVER) || self.has_processes().await {
             return;
@@ -264,6 +273,7 @@ impl GuardClient {
             self.retire_outdated_guard().await;
         }
         self.postmaster_exited.set(false);
+        self.shut_down_at.set(None);
         let started = self.client(by).await?.request(Request::Start(start), by).await;
         if let Err(Error::Refused(why)) = &started {
             self.handle_refusal(why);
@@ -282,14 +292,13 @@ impl GuardClient {
         self.degraded.replace(weak);
     }
 
-    /// Kills all PostgreSQL processes and waits for them to exit, as a restart requires. Returns whether all
-    /// have exited.
+    /// Kills all PostgreSQL processes and waits until none is running. Returns whether that succeeded.
     pub async fn kill(&self) -> bool {
         let end = Instant::now() + BUSY_TIMEOUT;
         let mut signalled = false;
         while Instant::now() < end {
             signalled = signalled || self.signal_all().await;
-            if signalled && !self.has_processes().await {
+            if signalled && !self.has_running_processes().await {
                 return true;
             }
             tokio::time::sleep(EXIT_POLL).await;
@@ -356,6 +365,38 @@ impl GuardClient {
         let processes = self.processes();
         // If the search fails, assume that processes remain.
         tokio::task::spawn_blocking(move || processes.any_left()).await.unwrap_or(true)
+    }
+
+    /// Like [`has_processes`](Self::has_processes), without those whose memory the kernel is freeing.
+    pub(crate) async fn has_running_processes(&self) -> bool {
+        self.shut_down_at.get().is_none_or(|at| at.elapsed() >= SHUTDOWN_VALIDITY)
+            && self.has_processes().await
+            && !self.is_exiting().await
+    }
+
+    /// Records a verified shutdown, which saves the next probe a scan of the exiting processes.
+    pub(super) fn note_shutdown(&self) {
+        self.shut_down_at.set(Some(Instant::now()));
+    }
+
+    async fn is_exiting(&self) -> bool {
+        let processes = self.processes();
+        tokio::task::spawn_blocking(move || processes.is_exiting()).await.unwrap_or(false)
+    }
+
+    /// Waits until the kernel has freed the memory of a server that has ended. No other one can start before that.
+    pub(crate) async fn wait_for_exits(&self) {
+        // The guard notices the last exit a little later than a scan does.
+        for _ in 0..EXIT_ROUNDS {
+            if !self.has_processes().await {
+                return;
+            }
+            let (end, is_exiting) = (Instant::now() + BUSY_TIMEOUT, self.is_exiting().await);
+            tokio::time::sleep(EXIT_POLL).await;
+            while is_exiting && Instant::now() < end && self.has_processes().await {
+                tokio::time::sleep(EXIT_POLL).await;
+            }
+        }
     }
 
     fn processes(&self) -> Processes {

@@ -43,7 +43,19 @@ impl Runner for GuardRunner<'_> {
     }
 
     async fn any_left(&self) -> Result<bool, String> {
-        Ok(self.guard.has_processes().await)
+        Ok(self.guard.has_running_processes().await)
+    }
+
+    fn defer_exit(&self, pid: u32) {
+        primacy_guard::priority::run_when_idle(pid.cast_signed());
+    }
+
+    fn has_autogroups(&self) -> bool {
+        crate::host::priority::has_autogroups()
+    }
+
+    fn note_shutdown(&self) {
+        self.guard.note_shutdown();
     }
 }
 

@@ -26,8 +26,10 @@ use primacy_core::{Lsn, Name, Span, Time};
 use primacy_postgres::{Error, ServerStatus};
 use std::cell::{Cell, RefCell};
 use std::collections::BTreeMap;
+use std::os::fd::OwnedFd;
 use std::rc::Rc;
 use std::sync::Arc;
+use tokio::io::unix::AsyncFd;
 use tokio::sync::Notify;
 
 /// The longest interval between probes of a running server; `loop_wait` can shorten it.
@@ -45,6 +47,9 @@ const STOPPED_INTERVAL: Span = Span::secs(10);
 /// The timeout for reading the files of a known primary. The core treats a late report as a hang.
 const REFRESH_TIMEOUT: Span = Span::millis(500);
 
+/// How long a probe waits for the processes of a postmaster that has exited.
+const CRASH_WAIT: Span = Span::secs(1);
+
 /// Probes the instance and remembers the last result.
 pub struct Monitor {
     ctx: Context,
@@ -56,6 +61,7 @@ pub struct Monitor {
     coverage: CoverageWatch,
     details: Shared<Details>,
     exits: RefCell<Exits>,
+    wal_writer: RefCell<Option<Rc<AsyncFd<OwnedFd>>>>,
     /// Notified when an operation begins.
     operations: Arc<Notify>,
     last: RefCell<Instance>,
@@ -86,6 +92,7 @@ impl Monitor {
             guard,
             follower,
             exits: RefCell::default(),
+            wal_writer: RefCell::default(),
             last: RefCell::new(Instance::Unknown),
             last_is_outdated: Cell::new(false),
             changed_at: Cell::new(now()),
@@ -166,10 +173,28 @@ impl Monitor {
 
     /// Sleeps until the next probe is due.
     pub async fn wait(&self) {
-        match self.interval() {
-            IDLE_INTERVAL => tick(duration(IDLE_INTERVAL)).await,
-            interval => sleep(interval).await,
+        let due = async {
+            match self.interval() {
+                IDLE_INTERVAL => tick(duration(IDLE_INTERVAL)).await,
+                interval => sleep(interval).await,
+            }
+        };
+        tokio::select! {
+            () = due => {}
+            Some(()) = self.wal_writer_exit() => self.mark_changed(),
         }
+    }
+
+    /// Waits for the first sign of a primary's crash. The guard reports it only once all processes have exited.
+    async fn wal_writer_exit(&self) -> Option<()> {
+        if self.wal_writer.borrow().is_none() && matches!(*self.last.borrow(), Instance::Primary { .. }) {
+            let process = self.ctx.postgres.wal_writer()?;
+            // SAFETY: the descriptor is open, and owned by the `AsyncFd` from here on.
+            self.wal_writer.replace(unsafe { AsyncFd::register(process) }.ok().map(Rc::new));
+        }
+        let process = self.wal_writer.borrow().clone()?;
+        drop(process.readable().await);
+        self.wal_writer.take().map(drop)
     }
 
     /// Probes the instance. Returns what the core needs, and publishes the details in the status.
@@ -234,7 +259,7 @@ impl Monitor {
         let was_running = self.last.borrow().is_running();
         let answer = if was_running { Some(query().await) } else { None };
         let answered = matches!(answer, Some(Ok(_)));
-        if !answered && !self.guard.has_processes().await {
+        if !answered && self.has_ended().await {
             self.report_exit();
             let found = postgres.inspect(by).await?;
             let is_new = self.last.borrow().data().is_some() || *self.last.borrow() == Instance::Unknown;
@@ -264,6 +289,23 @@ impl Monitor {
                 self.examine_without_sql(&error).await
             }
         }
+    }
+
+    /// Whether no process can change the data directory any more. Those of a crashed server get a moment to end.
+    async fn has_ended(&self) -> bool {
+        let (postgres, end) = (&self.ctx.postgres, now() + CRASH_WAIT);
+        let leads = self.ctx.with_node(|node| node.lease().is_some() && !node.is_paused()) == Some(true);
+        let is_killed = leads && postgres.end_crashed_postmaster();
+        while self.guard.has_running_processes().await {
+            // After a kill by the agent, the release of the lease needs no more than the signals.
+            let has_crashed =
+                is_killed || postgres.postmaster_pid().is_none() && !self.last_is_outdated.get();
+            if !has_crashed || now() >= end {
+                return false;
+            }
+            sleep(RETRY_INTERVAL).await;
+        }
+        true
     }
 
     fn report_exit(&self) {

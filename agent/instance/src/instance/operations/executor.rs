@@ -6,6 +6,7 @@ use super::report::OperationReporter;
 use super::rewind::{self, Rewinder};
 use super::script::Failures;
 use super::set_aside::{set_aside, set_aside_leftovers};
+use super::stop_lease::StopLease;
 use super::{bootstrap, hooks, standby_cluster};
 use crate::host::clock::{instant, now, sleep};
 use crate::instance::archive::Archiver;
@@ -39,6 +40,7 @@ pub struct Executor {
     follower: Rc<Follower>,
     slots: Rc<SlotManager>,
     primary: PrimarySetup,
+    stop_lease: StopLease,
     archiver: Archiver,
     rewinder: Rewinder,
     replicas: ReplicaCreator,
@@ -65,6 +67,7 @@ impl Executor {
         rewind::kill_leftover_programs(&ctx).await;
         Executor {
             primary: PrimarySetup::new(ctx.clone(), guard.clone(), archiver.clone()),
+            stop_lease: StopLease::new(ctx.clone()),
             archiver,
             rewinder: Rewinder::new(ctx.clone()),
             replicas: ReplicaCreator::new(ctx.clone()),
@@ -96,6 +99,11 @@ impl Executor {
                 tokio::spawn(last_seen::save(self.ctx.clone()));
             }
         }
+    }
+
+    /// Records that the core has requested no operation for a while, so any planned stop is over or cancelled.
+    pub fn note_idle(&self) {
+        self.stop_lease.restore();
     }
 
     /// Publishes that `op` is in progress, until the returned value is dropped.
@@ -150,6 +158,12 @@ impl Executor {
         let has_password = ctx.settings().postgres.replication.password.is_some();
         let runner =
             GuardRunner { guard: &self.guard, epoch: operation.epoch, until: operation.until, has_password };
+        if matches!(operation.op, Op::StartStandby | Op::StartInPlace | Op::Rewind(_) | Op::SetAside) {
+            self.guard.wait_for_exits().await;
+        }
+        if !matches!(operation.op, Op::Checkpoint | Op::Stop) {
+            self.stop_lease.restore();
+        }
         match &operation.op {
             Op::Look => Ok(()),
             Op::Initdb => {
@@ -239,6 +253,7 @@ impl Executor {
         if is_primary && written.is_ok() && postgres.switch_wal_for_promotion(by).await.unwrap_or(false) {
             written = postgres.checkpoint(by).await;
         }
+        self.stop_lease.extend(&self.guard).await;
         if is_primary && ctx.status.pgbouncer.drain().await.was_long() {
             return postgres.checkpoint_until_short(by).await.map_err(failure);
         }

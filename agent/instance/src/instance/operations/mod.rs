@@ -13,6 +13,7 @@ mod rewind;
 mod script;
 mod set_aside;
 mod standby_cluster;
+mod stop_lease;
 
 pub use crash::examine;
 pub use executor::Executor;

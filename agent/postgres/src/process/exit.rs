@@ -1,0 +1,122 @@
+//! The exit of the postmaster's children.
+//!
+//! Without huge pages, each process has page tables of its own for the shared buffers that it has used. The kernel frees them after
+//! the last instruction of the process, but before it closes the sockets and notifies the postmaster.
+
+use crate::process::Postmaster;
+use crate::process::children::{Process, children_of, field};
+use rustix::process::{Pid, PidfdFlags, PidfdGetfdFlags, pidfd_getfd, pidfd_open};
+use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
+use std::fs;
+use std::net::TcpStream;
+use std::os::fd::OwnedFd;
+use std::os::unix::net::UnixStream;
+
+/// A backend inherits its client's socket before it opens files, so the descriptor is below this number.
+const INHERITED_FDS: i32 = 32;
+
+/// How far a process is with its exit.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Exit {
+    Running,
+    /// It has ended with status 0 or 1, or the postmaster has already judged its status.
+    Normal,
+    /// It has ended with status 2, as after the crash of another process.
+    Aborted,
+    Crashed,
+}
+
+impl Process {
+    /// A process whose state cannot be read counts as running.
+    pub fn exit(self) -> Exit {
+        match fs::read_to_string(format!("/proc/{}/stat", self.pid)) {
+            Ok(stat) => parse_exit(&stat).unwrap_or(Exit::Running),
+            Err(error) if error.kind() == std::io::ErrorKind::NotFound => Exit::Normal,
+            Err(_) => Exit::Running,
+        }
+    }
+
+    pub fn pidfd(self) -> Option<OwnedFd> {
+        pidfd_open(Pid::from_raw(self.pid.cast_signed())?, PidfdFlags::empty()).ok()
+    }
+
+    /// A duplicate of this backend's connection to its client. That needs the permission to trace the backend.
+    pub fn client_socket(self, port: u16) -> Option<OwnedFd> {
+        let (process, name) = (self.pidfd()?, format!(".s.PGSQL.{port}"));
+        (3..INHERITED_FDS).find_map(|number| {
+            let tcp = TcpStream::from(pidfd_getfd(&process, number, PidfdGetfdFlags::empty()).ok()?);
+            if let Ok(address) = tcp.local_addr() {
+                return (address.port() == port).then(|| tcp.into());
+            }
+            let unix = UnixStream::from(OwnedFd::from(tcp));
+            unix.local_addr().ok()?.as_pathname()?.ends_with(&name).then(|| unix.into())
+        })
+    }
+
+    /// Keeps the process off the last of its CPUs. Unlike a priority, that also works if the kernel divides the time among sessions.
+    pub fn leave_one_cpu(self) {
+        let Some(pid) = Pid::from_raw(self.pid.cast_signed()) else { return };
+        if let Ok(mut cpus) = sched_getaffinity(Some(pid))
+            && let Some(last) = (0..CpuSet::MAX_CPU).rfind(|cpu| cpus.is_set(*cpu))
+        {
+            cpus.unset(last);
+            // The kernel rejects an empty set.
+            sched_setaffinity(Some(pid), &cpus).unwrap_or_default();
+        }
+    }
+}
+
+impl Postmaster {
+    /// All children, including those that have no title yet or any more.
+    pub(crate) fn processes(&self) -> Option<Vec<Process>> {
+        children_of(self.pid()?.unsigned_abs()).ok()?
+    }
+
+    /// The sum of the shared memory that each child has mapped, in bytes. Reserved huge pages do not count.
+    pub(crate) fn mapped_bytes(&self) -> u64 {
+        let kilobytes =
+            |it: Process| field(it.pid, "status", "RssShmem")?.strip_suffix(" kB")?.parse::<u64>().ok();
+        self.processes().into_iter().flatten().filter_map(kilobytes).sum::<u64>() << 10
+    }
+}
+
+/// The kernel sets the exit status before it detaches the memory, whose size it then shows as zero.
+fn parse_exit(stat: &str) -> Option<Exit> {
+    /// Unlike the status, this flag is visible without the permission to inspect the process.
+    const PF_SIGNALED: u64 = 0x400;
+    let fields: Vec<_> = stat.rsplit_once(") ")?.1.split_whitespace().collect();
+    // The numbers are those of proc_pid_stat(5).
+    let number = |field: usize| fields.get(field - 3)?.parse::<u64>().ok();
+    Some(match (number(23)?, number(9)? & PF_SIGNALED, number(52)?) {
+        (1.., ..) => Exit::Running,
+        (0, 0, 0 | 0x100) => Exit::Normal,
+        (0, 0, 0x200) => Exit::Aborted,
+        (0, ..) => Exit::Crashed,
+    })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::{Exit, parse_exit};
+    use rustix::process::{Pid, WaitId, WaitIdOptions, waitid};
+    use std::process::Command;
+
+    #[test]
+    fn status_is_known_before_the_parent_has_it() {
+        let exit = |pid: u32| parse_exit(&std::fs::read_to_string(format!("/proc/{pid}/stat")).unwrap());
+        assert_eq!(exit(std::process::id()), Some(Exit::Running));
+        for (script, expected) in [
+            ("exit 0", Exit::Normal),
+            ("exit 1", Exit::Normal),
+            ("exit 2", Exit::Aborted),
+            ("exit 3", Exit::Crashed),
+            ("kill -9 $$", Exit::Crashed),
+        ] {
+            let mut child = Command::new("sh").args(["-c", script]).spawn().unwrap();
+            waitid(WaitId::Pid(Pid::from_child(&child)), WaitIdOptions::EXITED | WaitIdOptions::NOWAIT)
+                .unwrap();
+            assert_eq!(exit(child.id()), Some(expected), "{script}");
+            child.wait().unwrap();
+        }
+    }
+}

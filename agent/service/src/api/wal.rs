@@ -1,0 +1,32 @@
+//! `POST /wal`: accepts the WAL that the leader's server had not sent when it crashed.
+
+use super::request::CLIENT_TIMEOUT;
+use super::response::{ApiResponse, ApiResult};
+use super::state::Api;
+use crate::instance::unsent_wal::Delivery;
+use axum::body::{Body, to_bytes};
+use axum::extract::State;
+use axum::http::StatusCode;
+use primacy_postgres::UnsentWal;
+use primacy_tls::ClientAuth;
+use tokio::time::timeout;
+
+pub(super) async fn post(State(api): State<Api>, body: Body) -> ApiResult {
+    let settings = api.settings.get();
+    if settings.rest.authentication.is_none() && settings.rest.clients == ClientAuth::Anybody {
+        let text =
+            "receiving WAL requires authentication: set restapi.authentication or restapi.verify_client";
+        return Err(ApiResponse::text(StatusCode::FORBIDDEN, text));
+    }
+    let body =
+        timeout(CLIENT_TIMEOUT, to_bytes(body, 2 * UnsentWal::BYTES_MAX)).await.ok().and_then(Result::ok);
+    let delivery: Delivery = body.and_then(|body| serde_json::from_slice(&body).ok()).ok_or_else(|| {
+        ApiResponse::bad_request(
+            "expected a JSON object with scope, member, nonce and wal, as agents send it",
+        )
+    })?;
+    match delivery.accept(&settings, api.status.clone()).await {
+        Ok(()) => Ok(ApiResponse::text(StatusCode::OK, "written")),
+        Err(error) => Err(ApiResponse::text(StatusCode::CONFLICT, error.to_string())),
+    }
+}
