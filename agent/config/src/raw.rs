@@ -331,6 +331,7 @@ postgresql_sections! {
         pub Lenient.env().reload(Agent): pgpass;
         pub Authentication.reload(Agent): authentication;
     } without fields {
+        TextMap.reload(Postgres): default_parameters;
         Ignored: use_slots;
     }
 }

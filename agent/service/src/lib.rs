@@ -13,6 +13,7 @@
 //! | [`pki`] | the cluster CA, certificate renewal and join tokens |
 //! | [`control`] | switchovers, restarts, maintenance mode and their schedules |
 //! | [`pgbouncer`] | pausing, repointing and resuming PgBouncer |
+//! | `memory` | the host's memory, and PostgreSQL's use of it |
 //! | [`warming`] | loading the primary's most used pages on standbys |
 
 #![allow(missing_docs, rustdoc::private_intra_doc_links, reason = "only the agent uses this crate")]
@@ -22,6 +23,7 @@ pub mod control;
 pub mod doctor;
 #[cfg(test)]
 mod fuzz;
+mod memory;
 pub mod pgbouncer;
 pub mod pki;
 pub mod proxy;

@@ -7,8 +7,8 @@ use super::terminal::print;
 use crate::config::Section;
 use crate::host::account::Account;
 use crate::pki::Token;
-use crate::setup::Options;
 use crate::setup::init::{self, NewCluster};
+use crate::setup::{Options, Sizing};
 use crate::store::snapshot::Snapshot;
 use jiff::Timestamp;
 use serde_json::json;
@@ -27,6 +27,9 @@ pub struct InitArgs {
     /// How long the printed join token is valid
     #[arg(long, default_value = "1h", value_name = "DURATION", value_parser = duration)]
     token_ttl: Duration,
+    /// Keep PostgreSQL's default memory settings and WAL size, instead of sizing them for this host
+    #[arg(long)]
+    no_sizing: bool,
     #[command(flatten)]
     member: Options,
     /// Use this external etcd instead of running one
@@ -52,7 +55,8 @@ pub async fn run(args: &InitArgs) -> Result<(), Failure> {
         shared.insert("etcd3".to_owned(), etcd);
     }
     let cluster = NewCluster { scope: args.scope.clone(), locale: args.locale.clone(), shared };
-    let installed = init::prepare(&Account::service()?, &args.member, cluster).await?;
+    let sizing = if args.no_sizing { Sizing::Off } else { Sizing::ForHost };
+    let installed = init::prepare_sized(&Account::service()?, &args.member, cluster, sizing).await?;
     let provisioned = Provisioned::start(&installed, &args.start).await?;
     // No token of a new cluster has been revoked, so etcd need not be running.
     let token = Token::issue(&installed.authority()?, 0, Timestamp::now(), args.token_ttl)?;

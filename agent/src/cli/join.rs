@@ -7,8 +7,8 @@ use super::terminal::print;
 use crate::config::{Endpoint, Settings};
 use crate::host::account::Account;
 use crate::pki::Token;
-use crate::setup::Options;
 use crate::setup::join::{self, Application};
+use crate::setup::{Options, Sizing};
 use crate::store::etcd::etcd_health;
 use std::path::PathBuf;
 
@@ -31,6 +31,9 @@ pub struct JoinArgs {
     /// Take over the name of a member that is down and will not return, as after rebuilding its host
     #[arg(long)]
     replace: bool,
+    /// Keep PostgreSQL's default memory settings and WAL size, instead of sizing them for this host
+    #[arg(long)]
+    no_sizing: bool,
     #[command(flatten)]
     member: Options,
     #[command(flatten)]
@@ -42,7 +45,8 @@ pub async fn run(args: &JoinArgs) -> Result<(), Failure> {
     let token = Token::parse(&text.map_or_else(ask_token, Ok)?)?;
     let application =
         Application { members: args.members.clone(), token, witness: args.witness, replace: args.replace };
-    let installed = join::prepare(&Account::service()?, &args.member, &application).await?;
+    let sizing = if args.no_sizing { Sizing::Off } else { Sizing::ForHost };
+    let installed = join::prepare_sized(&Account::service()?, &args.member, &application, sizing).await?;
     installed.finish()?;
     let provisioned = Provisioned::start(&installed, &args.start).await?;
     if args.start.output == Format::Json {

@@ -20,6 +20,7 @@ pub const CASES: &[Case] = &[
     Case::full("doctor-rest", rest),
     Case::full("doctor-renewed-certificate", renewed_certificate),
     Case::full("doctor-missing-software", missing_software),
+    Case::full("doctor-huge-pages", huge_pages),
 ];
 
 /// Skips the checks that depend on this machine: on its disk, and on its support for cgroups.
@@ -419,4 +420,25 @@ fn missing_software(cluster: &Cluster) -> Result<()> {
     let output = primary.cli(&["switchover", "--force"])?;
     ensure!(output.success && problems.iter().all(|it| output.text.contains(it)), "{}", output.text);
     Ok(())
+}
+
+/// Sessions that have read from all over the buffers cause a finding with the number of huge pages that PostgreSQL needs.
+fn huge_pages(cluster: &Cluster) -> Result<()> {
+    cluster.parameters(json!({ "shared_buffers": "512MB", "max_connections": 320, "huge_pages": "off" }));
+    let [node] = cluster.start()?;
+    // With this fill factor, each row occupies one page.
+    node.sql("CREATE UNLOGGED TABLE wide (t text) WITH (fillfactor = 10); INSERT INTO wide SELECT repeat('x', 500) FROM generate_series(1, 60000)")?;
+    let found = findings(&doctor(&node, "", "")?);
+    ensure!(!found.iter().any(|finding| finding.contains("huge_pages")), "{found:?}");
+    std::fs::write(
+        node.home().join("touch.sql"),
+        "SELECT count(*) FROM wide TABLESAMPLE SYSTEM (1);\n\\sleep 600 s\n",
+    )?;
+    let _sessions = node.spawn(&["pgbench", "-n", "-c", "300", "-f", "touch.sql", "postgres"])?;
+    // PostgreSQL 14 lacks the setting.
+    let pages = node.sql(
+        "SELECT coalesce(current_setting('shared_memory_size_in_huge_pages', true)::int, \
+         sum(allocated_size)::bigint / 2097152 + 1) FROM pg_shmem_allocations",
+    )?;
+    expect(&node, &[("warning postgres.huge_pages h1", &format!("reserve {pages} huge pages"))]).map(drop)
 }

@@ -4,6 +4,7 @@
 use super::response::ApiResponse;
 use super::state::Api;
 use crate::doctor::collect::{host, routes, software};
+use crate::memory::ServerMemory;
 use axum::extract::State;
 use axum::http::{StatusCode, Uri};
 use primacy_postgres::Instant;
@@ -21,12 +22,19 @@ pub(super) async fn get(State(api): State<Api>, uri: Uri) -> ApiResponse {
         return ApiResponse::json(StatusCode::OK, &serde_json::json!(report));
     }
     let settings = api.settings.get();
-    let (mut report, routes) =
-        tokio::join!(host::diagnostics(&settings), routes::inspect(&settings, &api.status, &api.directory));
-    report.host.scheduling = Some(host::scheduling(&settings, api.status.overview().details.postmaster));
+    let postmaster = api.status.overview().details.postmaster;
+    let (mut report, routes, memory) = tokio::join!(
+        host::diagnostics(&settings),
+        routes::inspect(&settings, &api.status, &api.directory),
+        host::memory(postmaster)
+    );
+    report.host.scheduling = Some(host::scheduling(&settings, postmaster));
     (report.host.routes, report.finished_ms) = (Some(routes), jiff::Timestamp::now().as_millisecond());
     match serde_json::to_value(report) {
-        Ok(document) => ApiResponse::json(StatusCode::OK, &document),
+        Ok(mut document) => {
+            document[ServerMemory::FIELD] = serde_json::json!(memory);
+            ApiResponse::json(StatusCode::OK, &document)
+        }
         Err(error) => ApiResponse::text(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()),
     }
 }

@@ -56,6 +56,10 @@ pub(super) fn shared(mut document: Value, settings: &Settings, for_witness: bool
             section.retain(|key, _| !keys.contains(&key.as_str()));
         }
     }
+    // The empty section tells the new member to size PostgreSQL for its own host.
+    if let Some(Value::Object(sizes)) = document.pointer_mut("/postgresql/default_parameters") {
+        sizes.clear();
+    }
     if let Some(names) = document.pointer_mut("/primacy/tls/names").and_then(Value::as_array_mut) {
         let own = [settings.name.as_str(), &settings.rest.connect.host, &settings.postgres.connect.host];
         names.retain(|name| name.as_str().is_some_and(|name| !own.contains(&name)));

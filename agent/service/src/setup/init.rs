@@ -3,6 +3,7 @@
 use super::install::{Installed, Origin, Plan};
 use super::member::{Cluster, Options, is_plain};
 use super::protocol::Ports;
+use super::sizing::{self, Sizing};
 use super::{address, document, render};
 use crate::config::{Section, patch};
 use crate::host::account::Account;
@@ -28,6 +29,19 @@ pub struct NewCluster {
 /// # Errors
 /// If the host is unsuitable, or already has a member or data.
 pub async fn prepare(account: &Account, options: &Options, new: NewCluster) -> anyhow::Result<Installed> {
+    prepare_sized(account, options, new, Sizing::Off).await
+}
+
+/// Like [`prepare`], and can size PostgreSQL.
+///
+/// # Errors
+/// As for [`prepare`].
+pub async fn prepare_sized(
+    account: &Account,
+    options: &Options,
+    new: NewCluster,
+    sizing: Sizing,
+) -> anyhow::Result<Installed> {
     let config = options.config_path(account)?;
     if let Some(installed) = Installed::read(account, &config)? {
         return resume(installed, options, &new.scope);
@@ -46,11 +60,12 @@ pub async fn prepare(account: &Account, options: &Options, new: NewCluster) -> a
     let mut shared = document::new_cluster(&new.scope, &new.locale)?;
     patch(&mut shared, new.shared);
     let document = document::complete(&shared, &member, ip);
-    let plan = Plan { account: account.clone(), config, member, ip, document };
+    let mut plan = Plan { account: account.clone(), config, member, ip, document };
     plan.check().await?;
     if plan.member.etcd.is_none() {
         account.block_on(async || check_external_etcd(&plan.document).await)?;
     }
+    sizing::apply(&mut plan, sizing);
     plan.write(&Authority::generate(Timestamp::now())?, Origin::Init)
 }
 

@@ -4,6 +4,7 @@ use super::client::{Refusal, Session};
 use super::install::{Installed, Origin, Plan};
 use super::member::{Cluster, Options};
 use super::protocol::{EtcdPeer, Offer, Request};
+use super::sizing::{self, Sizing};
 use super::{address, document, programs};
 use crate::config::{Address, Endpoint, Section, patch};
 use crate::host::account::Account;
@@ -37,6 +38,19 @@ pub async fn prepare(
     options: &Options,
     application: &Application,
 ) -> anyhow::Result<Installed> {
+    prepare_sized(account, options, application, Sizing::Off).await
+}
+
+/// Like [`prepare`], and can size PostgreSQL if the admitting member is sized.
+///
+/// # Errors
+/// As for [`prepare`].
+pub async fn prepare_sized(
+    account: &Account,
+    options: &Options,
+    application: &Application,
+    sizing: Sizing,
+) -> anyhow::Result<Installed> {
     let config = options.config_path(account)?;
     if let Some(installed) = Installed::read(account, &config)? {
         return resume(installed, options, application);
@@ -66,12 +80,13 @@ pub async fn prepare(
         inherit_root_certificates(account, path, &offer.ca, &mut document);
     }
     let authority = Authority::from_pem(&offer.ca, &offer.ca_key)?;
-    let plan = Plan { account: account.clone(), config, member, ip, document };
+    let mut plan = Plan { account: account.clone(), config, member, ip, document };
     plan.check().await?;
     request.claim = true;
     if let Err(Refusal::Final(error) | Refusal::Unavailable(error)) = session.request(&request).await {
         return Err(error.context(format!("{} did not reserve the name", session.endpoint.address)));
     }
+    sizing::apply(&mut plan, if sizing::is_offered(&offer.shared) { sizing } else { Sizing::Off });
     plan.write(&authority, Origin::Join)
 }
 

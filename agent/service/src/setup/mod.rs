@@ -27,6 +27,8 @@ pub mod protocol;
 pub mod proxy;
 mod render;
 pub mod service;
+mod sizing;
 
 pub use install::Installed;
 pub use member::Options;
+pub use sizing::Sizing;

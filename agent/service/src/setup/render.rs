@@ -13,6 +13,7 @@ const COMMENTS: &[(&str, &str)] = &[
     ("restapi", "Health checks are public. Requests that change something need the password."),
     ("restapi.mask_config", "Without the password, GET /config hides the values that may contain a secret."),
     ("etcd3.hosts", "The agent discovers further etcd members."),
+    ("postgresql.default_parameters", "Sized for this host. `primacy edit-config` overrides them."),
     ("postgresql.parameters", "For this member only. Use `primacy edit-config` for the whole cluster."),
     (
         "postgresql.authentication",

@@ -45,9 +45,9 @@ impl Member {
         self.node.try_run(&[prefix, &[&self.node.program()], words, &["--dir", &dir]].concat())
     }
 
-    /// Runs `init`, and returns the token.
+    /// Runs `init`, and returns the token. PostgreSQL is not sized, because the hosts share the machine's memory.
     pub fn init(&self, options: &[&str]) -> Result<String> {
-        let output = json(self.set_up(&[], &[&["init", "-o", "json"], options].concat())?)?;
+        let output = json(self.set_up(&[], &[&["init", "--no-sizing", "-o", "json"], options].concat())?)?;
         Ok(output["token"].as_str().context("no token")?.to_owned())
     }
 

@@ -5,6 +5,7 @@ mod lifecycle;
 mod member;
 mod playground;
 mod proxy;
+mod sizing;
 
 use super::harness::Case;
 
@@ -14,6 +15,8 @@ pub const CASES: &[Case] = &[
     Case::full("certificate-renewal", lifecycle::renewal),
     Case::full("init-rename", lifecycle::rename),
     Case::full("replace-ca", lifecycle::replace_ca),
+    Case::full("init-sizing", sizing::for_each_host),
+    Case::full("init-no-sizing", sizing::turned_off),
     Case::full("init-refusals", bad_input::init_refusals),
     Case::full("join-refusals", bad_input::join_refusals),
     Case::full("init-join-interrupted", bad_input::interrupted),

@@ -3,9 +3,10 @@
 use super::limits::{HOST_TIMEOUT, read_files};
 use super::{certificates, services};
 use crate::config::Settings;
-use crate::doctor::facts::{HostReport, Scheduling, Volume};
+use crate::doctor::facts::{Fact, HostReport, Scheduling, Volume};
 use crate::host::clock::{WAKE_UP_DELAY, now};
 use crate::host::{machine, priority};
+use crate::memory::ServerMemory;
 use crate::store::{WRITE_LATENCY, bootstrap_edits};
 use crate::telemetry::standing;
 use futures_util::future::join_all;
@@ -89,6 +90,12 @@ pub fn scheduling(settings: &Settings, postmaster: Option<i32>) -> Scheduling {
         write_latency_ms: WRITE_LATENCY.get().0 / 1_000,
         ttl_ms: settings.core.ttl.0 / 1_000,
     }
+}
+
+/// Measures the memory of the server, if it runs.
+pub(crate) async fn memory(postmaster: Option<i32>) -> Option<Fact<ServerMemory>> {
+    let postmaster = postmaster?;
+    Some(read_files(move || ServerMemory::read(postmaster).map_err(|error| error.to_string())).await)
 }
 
 /// The volumes of PostgreSQL's data, WAL and tablespaces and of managed etcd, each once.

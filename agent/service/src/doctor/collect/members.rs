@@ -3,8 +3,9 @@
 use super::host::{self, Diagnostics};
 use super::limits::no_answer;
 use crate::config::{Endpoint, Rest, STORE, Section, Settings};
-use crate::doctor::facts::{Fact, Host, HostReport, Member};
+use crate::doctor::facts::{Fact, Host, HostReport, Member, MemberStatus};
 use crate::http::{self, Connection};
+use crate::memory::ServerMemory;
 use crate::store::snapshot::Snapshot;
 use crate::store::{addresses, hosts};
 use futures_util::future::join_all;
@@ -138,6 +139,15 @@ fn add_local_report(hosts: &mut Vec<Host>, me: &str, local: HostReport) {
     }
 }
 
+/// The whole body of `GET /diagnostics`.
+#[derive(serde::Deserialize)]
+struct Report {
+    #[serde(flatten)]
+    answer: Diagnostics,
+    #[serde(default)]
+    memory: Value,
+}
+
 async fn ask(
     rest: &Rest,
     name: String,
@@ -145,17 +155,22 @@ async fn ask(
     is_registered: Option<bool>,
 ) -> (Member, Host) {
     let endpoint = endpoint.ok_or_else(|| format!("its agent is not running or cannot reach {STORE}"));
-    let status = async { get(rest, endpoint.as_ref()?, "/patroni").await };
+    let status = async { get::<MemberStatus>(rest, endpoint.as_ref()?, "/patroni").await };
     let diagnostics = async {
         let sent = host::clock_ms();
-        let answer: Diagnostics = get(rest, endpoint.as_ref()?, "/diagnostics").await?;
+        let Report { answer, memory } = get(rest, endpoint.as_ref()?, "/diagnostics").await?;
         // The agent read its clock after the request was sent, and again before the response arrived.
         let offset = (answer.finished_ms - host::clock_ms(), answer.started_ms - sent);
-        Ok::<_, String>((answer.host, offset))
+        Ok::<_, String>((answer.host, offset, memory))
     };
-    let (status, diagnostics) = tokio::join!(status, diagnostics);
-    let clock_offset_ms = diagnostics.clone().map(|(_, offset)| offset);
-    let host = Host { name: name.clone(), report: diagnostics.map(|(report, _)| report), clock_offset_ms };
+    let (mut status, diagnostics) = tokio::join!(status, diagnostics);
+    if let (Ok(MemberStatus { primacy: Value::Object(fields), .. }), Ok((.., memory))) =
+        (&mut status, &diagnostics)
+    {
+        fields.insert(ServerMemory::FIELD.to_owned(), memory.clone());
+    }
+    let clock_offset_ms = diagnostics.clone().map(|(_, offset, _)| offset);
+    let host = Host { name: name.clone(), report: diagnostics.map(|(report, ..)| report), clock_offset_ms };
     (Member { name, is_registered, status }, host)
 }
 

@@ -5,6 +5,7 @@ mod cluster;
 mod etcd;
 mod etcd_storage;
 mod host;
+mod memory;
 mod postgres;
 mod routes;
 mod scheduling;
@@ -39,6 +40,7 @@ const CHECKS: &[(&str, Rule)] = &[
     ("postgres.restart", postgres::restart),
     ("postgres.versions", postgres::versions),
     ("postgres.software", postgres::software),
+    ("postgres.huge_pages", memory::huge_pages),
     ("route.proxy", routes::proxy),
     ("route.pgbouncer", routes::pgbouncer),
     ("route.access", routes::access),

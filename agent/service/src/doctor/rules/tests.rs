@@ -472,3 +472,21 @@ fn a_version_that_differs_from_the_primarys_is_a_finding() {
     };
     assert_eq!(["2.36", "2.27"].map(with_standby), ["", "WARNING postgres.software"]);
 }
+
+#[test]
+fn large_page_tables_need_huge_pages() {
+    let with = |tables: u64, uses_huge_pages: bool, page: u64| {
+        after(|facts| {
+            status(facts, 0).primacy["memory"] = json!({"Ok": {"processes": 200, "page_table_bytes": tables,
+                "shared_bytes": 3 * GB + 1, "uses_huge_pages": uses_huge_pages, "huge_page_bytes": page, "huge_pages_taken": 100}});
+        })
+    };
+    let remedy = with(GB, false, 2 << 20).remove(0).remedy.expect("a remedy");
+    assert!(
+        remedy.contains("reserve 1537 huge pages") && remedy.contains("vm.nr_hugepages=1637"),
+        "{remedy}"
+    );
+    assert!(
+        [with(GB / 8, false, 2 << 20), with(GB, true, 2 << 20), with(GB, false, 0)].iter().all(Vec::is_empty)
+    );
+}

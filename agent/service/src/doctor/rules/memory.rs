@@ -1,0 +1,51 @@
+//! The rule for PostgreSQL's page tables.
+
+use super::subjects::each_member;
+use crate::doctor::facts::{Fact, Facts};
+use crate::doctor::outcome::Outcome;
+use crate::memory::ServerMemory;
+use primacy_postgres::Bytes;
+use serde::Deserialize as _;
+
+/// Bytes of page tables from which huge pages are recommended. With pages of 4 kB, 128 sessions that have each read from
+/// all over 1 GB of buffers reach it.
+const LARGE_PAGE_TABLES: u64 = 256 << 20;
+
+pub(super) fn huge_pages(facts: &Facts) -> Vec<Outcome> {
+    each_member(facts, |_, status| {
+        match Fact::<ServerMemory>::deserialize(&status.primacy[ServerMemory::FIELD]) {
+            Ok(Ok(memory)) => judge(&memory),
+            Ok(Err(reason)) => Outcome::unknown(format!("cannot measure PostgreSQL's memory: {reason}")),
+            Err(_) => Outcome::skipped("PostgreSQL is stopped, or its agent does not report its memory"),
+        }
+    })
+}
+
+fn judge(memory: &ServerMemory) -> Outcome {
+    let tables = format!(
+        "PostgreSQL's {} processes have {} of page tables",
+        memory.processes,
+        Bytes(memory.page_table_bytes)
+    );
+    if memory.uses_huge_pages {
+        return Outcome::ok(format!("{tables}, and use huge pages"));
+    }
+    // PostgreSQL rounds shared_memory_size_in_huge_pages in the same way.
+    let Some(needed) =
+        memory.shared_bytes.checked_div(memory.huge_page_bytes).map(|whole| whole.saturating_add(1))
+    else {
+        return Outcome::skipped(format!("{tables}, and the kernel has no huge pages"));
+    };
+    let pages = format!("{needed} huge pages of {}", Bytes(memory.huge_page_bytes));
+    if memory.page_table_bytes < LARGE_PAGE_TABLES {
+        return Outcome::ok(format!("{tables}; its shared memory would need {pages}"));
+    }
+    Outcome::warning(
+        format!("{tables}, which take memory from the cache and slow down every stop"),
+        format!(
+            "reserve {pages} with `sysctl vm.nr_hugepages={}` and in /etc/sysctl.d, leave huge_pages at `try`, and restart \
+             PostgreSQL; `primacy doctor -v` has the other members' numbers (docs/operations/sizing.md)",
+            needed.saturating_add(memory.huge_pages_taken)
+        ),
+    )
+}

@@ -1,0 +1,127 @@
+//! Reads from `/proc` how much memory the host has, and how PostgreSQL uses it. Sizes are in bytes.
+
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::fs::{self, read_to_string};
+use std::io;
+use std::path::Path;
+
+/// The memory of a running server. Agents of different releases exchange it, so a new field needs a default.
+#[derive(Debug, Serialize, Deserialize)]
+pub(crate) struct ServerMemory {
+    pub processes: usize,
+    /// The sum over all of its processes.
+    pub page_table_bytes: u64,
+    /// The main shared memory segment, which has the buffers.
+    pub shared_bytes: u64,
+    pub uses_huge_pages: bool,
+    /// The kernel's default size of a huge page; 0 if it has none.
+    pub huge_page_bytes: u64,
+    /// The number of huge pages that any program on the host uses or has been promised.
+    pub huge_pages_taken: u64,
+}
+
+impl ServerMemory {
+    /// Its key in `GET /diagnostics`, and in the member's `primacy` object among the facts of `doctor`.
+    pub const FIELD: &str = "memory";
+
+    /// Needs no SQL, because PostgreSQL reports the size of its shared memory only from version 15.
+    pub fn read(postmaster: i32) -> io::Result<ServerMemory> {
+        let own = |file: &str| {
+            fs::read(format!("/proc/{postmaster}/{file}")).map(|it| String::from_utf8_lossy(&it).into_owned())
+        };
+        let (status, host) = (own("status")?, read_to_string("/proc/meminfo")?);
+        let is_own =
+            |status: &String| ["Pid", "PPid"].iter().any(|key| field(status, key) == postmaster as u64);
+        let tables: Vec<u64> = statuses().filter(is_own).map(|status| field(&status, "VmPTE")).collect();
+        let [total, free, promised] =
+            ["Total", "Free", "Rsvd"].map(|key| field(&host, &format!("HugePages_{key}")));
+        Ok(ServerMemory {
+            processes: tables.len(),
+            page_table_bytes: tables.iter().sum(),
+            shared_bytes: largest_shared_mapping(&own("maps")?)
+                .ok_or_else(|| io::Error::other("it has no shared memory"))?,
+            uses_huge_pages: field(&status, "HugetlbPages") > 0,
+            huge_page_bytes: field(&host, "Hugepagesize"),
+            huge_pages_taken: (total + promised).saturating_sub(free),
+        })
+    }
+}
+
+/// The host's memory, or the limit of this process's cgroup if that is lower.
+pub(crate) fn limit() -> io::Result<u64> {
+    let total = field(&read_to_string("/proc/meminfo")?, "MemTotal");
+    let groups = read_to_string("/proc/self/cgroup").unwrap_or_default();
+    Ok(cgroup_limit(Path::new("/sys/fs/cgroup"), &groups).map_or(total, |limit| limit.min(total)))
+}
+
+/// The address space of all running postmasters. It consists mostly of their buffers, whether those are filled yet or not.
+pub(crate) fn of_running_servers() -> u64 {
+    let is_postgres =
+        |status: &String| matches!(status.lines().next(), Some("Name:\tpostgres" | "Name:\tpostmaster"));
+    let sizes = statuses()
+        .filter(is_postgres)
+        .map(|it| (field(&it, "Pid"), (field(&it, "PPid"), field(&it, "VmSize"))));
+    let all: BTreeMap<_, _> = sizes.collect();
+    all.values().filter(|(parent, _)| !all.contains_key(parent)).map(|(_, size)| size).sum()
+}
+
+/// The `status` file of each visible process.
+fn statuses() -> impl Iterator<Item = String> {
+    let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
+    entries
+        .filter(|entry| entry.file_name().to_string_lossy().parse::<u32>().is_ok())
+        .filter_map(|entry| read_to_string(entry.path().join("status")).ok())
+}
+
+/// The count or size in the line `KEY: VALUE`; 0 if there is none.
+fn field(text: &str, key: &str) -> u64 {
+    let value =
+        text.lines().find_map(|line| line.strip_prefix(key)?.strip_prefix(':')).unwrap_or_default().trim();
+    let (number, unit) = value.strip_suffix(" kB").map_or((value, 1), |number| (number, 1_024));
+    number.parse::<u64>().unwrap_or_default() * unit
+}
+
+fn largest_shared_mapping(maps: &str) -> Option<u64> {
+    let size = |line: &str| {
+        let (start, end) = line.split_once(" rw-s ")?.0.split_once('-')?;
+        u64::from_str_radix(end, 16).ok()?.checked_sub(u64::from_str_radix(start, 16).ok()?)
+    };
+    maps.lines().filter_map(size).max()
+}
+
+/// The lowest limit of the cgroups in `groups`, the text of `/proc/self/cgroup`, and of their ancestors.
+fn cgroup_limit(mount: &Path, groups: &str) -> Option<u64> {
+    let of_line = |line: &str| {
+        let (controllers, group) = line.split_once(':')?.1.split_once(":/")?;
+        let files: &[&str] =
+            if controllers.is_empty() { &["memory.max", "memory.high"] } else { &["memory.limit_in_bytes"] };
+        let directories = Path::new(group).ancestors().map(|group| mount.join(controllers).join(group));
+        let paths = directories.flat_map(|directory| files.iter().map(move |file| directory.join(file)));
+        paths.filter_map(|path| read_to_string(path).ok()?.trim().parse::<u64>().ok()).min()
+    };
+    groups.lines().filter_map(of_line).min()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_lowest_cgroup_limit_applies() {
+        let mount = tempfile::tempdir().unwrap();
+        for (file, limit) in [
+            ("a/b/memory.max", "max"),
+            ("a/memory.max", "900"),
+            ("a/c/memory.high", "700"),
+            ("memory/memory.limit_in_bytes", "500"),
+        ] {
+            let path = mount.path().join(file);
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            fs::write(path, format!("{limit}\n")).unwrap();
+        }
+        let limits = ["0::/a/b", "0::/a/c", "4:memory:/docker/1\n1:cpu:/\n0::/", "0::/"]
+            .map(|groups| cgroup_limit(mount.path(), groups));
+        assert_eq!(limits, [Some(900), Some(700), Some(500), None]);
+    }
+}
