@@ -19,8 +19,9 @@ use crate::bench::load::{ROLE, connect, pgbench, quorum_primary, wait_caught_up}
 use crate::client::in_namespace;
 use crate::cluster::Cluster;
 use crate::cluster::size::TOUCHED_PAGES;
-use crate::lab::shell::{Job, poll};
+use crate::lab::shell::{Job, poll, poll_until};
 use crate::network::Host;
+use crate::system::processes::{Signal, children_of, send};
 
 /// The share of the former throughput at which a run ends.
 const RECOVERED: f64 = 0.8;
@@ -82,9 +83,7 @@ impl Production {
             wait_for_throughput(resumed, former)
         });
         if row == Row::HostLossProduction {
-            cluster.lab().power(old, false)?;
-            cluster.lab().set_rules(Vec::new())?;
-            cluster.lab().power(old, true)?;
+            reboot(cluster, old)?;
         }
         let (mut sample, (ramp, later)) = result?;
         let figures = [
@@ -184,6 +183,19 @@ impl Pool {
         })?;
         Ok(Pool { opened, _close: close })
     }
+}
+
+/// Restarts a frozen host. Its backends exit a few at a time, because all at once would starve the other hosts' agents.
+fn reboot(cluster: &Cluster, host: Host) -> Result<()> {
+    let backends = cluster.node(host).processes()?.postmaster.map(children_of).unwrap_or_default();
+    for batch in backends.chunks(4) {
+        batch.iter().for_each(|pid| drop(send(*pid, Signal::Kill)));
+        let has_exited = |pid: &i32| fs::read_link(format!("/proc/{pid}/cwd")).is_err();
+        poll_until("the backends exit", outage::TIMEOUT.as_secs(), || Ok(batch.iter().all(has_exited)))?;
+    }
+    cluster.lab().power(host, false)?;
+    cluster.lab().set_rules(Vec::new())?;
+    cluster.lab().power(host, true)
 }
 
 fn drop_page_cache(directory: &Path) -> Result<()> {
