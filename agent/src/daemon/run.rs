@@ -119,8 +119,7 @@ async fn run_member(
     let (node, journal) = create_node(&settings, &instance, &run_dir)?;
     let restarts = RestartScheduler::load(status.clone(), &run_dir);
     tokio::spawn(restarts.clone().run());
-    tokio::spawn(pki::keep_renewed(live.clone(), Some(instance.postgres())));
-    tokio::spawn(crate::warming::start(live.clone(), status.clone(), directory.clone(), instance.postgres()));
+    spawn_upkeep(&handles, &instance);
 
     let credentials = watch::Sender::new(Credentials::load(&settings.rest));
     let peers = PeerClient::new(&settings.scope, credentials.subscribe());
@@ -222,6 +221,13 @@ fn spawn_schedulers(agent: &Handles, run_dir: &Path, dynamic: Option<&Section>) 
     tokio::spawn(pause::run(agent.clone(), settings.core.paused));
     tokio::spawn(SwitchoverScheduler { agent: agent.clone(), me: settings.name.clone() }.run());
     stopped_demotion::start(agent, run_dir, dynamic)
+}
+
+/// Starts the tasks that renew the certificates and warm the cache.
+fn spawn_upkeep(agent: &Handles, instance: &InstanceManager) {
+    let Handles { settings: live, status, directory, .. } = agent.clone();
+    tokio::spawn(pki::keep_renewed(live.clone(), Some(instance.postgres())));
+    tokio::spawn(crate::warming::start(live, status, directory, instance.postgres()));
 }
 
 /// Undoes an earlier `primacy forget` of this member, as soon as etcd answers.

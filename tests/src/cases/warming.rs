@@ -10,6 +10,9 @@ use super::harness::{Case, Cluster, Node, TIMEOUT, wait_until};
 
 pub const CASES: &[Case] = &[Case::full("warm-standbys", warm_standbys)];
 
+/// The cached percentage from which a table is warm. The kernel may reclaim single pages at any time.
+const WARM: u64 = 90;
+
 const OBJECTS: &str =
     "SELECT (SELECT count(*) FROM pg_proc), (SELECT count(*) FROM pg_namespace), is_called FROM fired";
 
@@ -55,7 +58,7 @@ fn set(node: &Node, setting: &str) -> Result<()> {
 
 fn wait_warm(node: &Node, table: &str, seconds: u64) -> Result<()> {
     wait_until(&format!("{} has cached {table}", node.name()), seconds, || {
-        Ok(cached_percent(node, table)? == 100)
+        Ok(cached_percent(node, table)? >= WARM)
     })
 }
 
@@ -95,7 +98,7 @@ fn warm_standbys(cluster: &Cluster) -> Result<()> {
     first.sql("SELECT count(*) FROM cold")?;
     first.wait_sql(&format!("SELECT pg_stat_get_buf_alloc() > {allocations} + 1500"), "t")?;
     cluster.switchover(&first, &second)?;
-    ensure!(cached_percent(&second, "cold")? == 100, "the switchover did not warm its candidate");
+    ensure!(cached_percent(&second, "cold")? >= WARM, "the switchover did not warm its candidate");
 
     second.sql("SELECT count(*) FROM hot")?;
     cluster.wait_healthy()?;
@@ -103,7 +106,7 @@ fn warm_standbys(cluster: &Cluster) -> Result<()> {
     evict(&first)?;
     wait_until("a routine round begins", TIMEOUT, || Ok(cached_percent(&first, "hot")? > 0))?;
     sleep(Duration::from_secs(1));
-    ensure!(cached_percent(&first, "hot")? < 100, "the rate is not limited");
+    ensure!(cached_percent(&first, "hot")? < WARM, "the rate is not limited");
     second.crash()?;
     first.wait_ok("/primary")?;
     wait_warm(&first, "hot", 5)?;
