@@ -10,8 +10,8 @@ pub(super) const INTERVAL: Duration = Duration::from_secs(30);
 /// The longest delay of a switchover. With the 20 s for its outcome, it stays below [`crate::http::RESPONSE_TIMEOUT`].
 pub(crate) const SWITCHOVER_WAIT: Duration = Duration::from_secs(4);
 
-/// The part of that delay in which a new list may arrive.
-pub(super) const FRESH_LIST_WAIT: Duration = Duration::from_secs(2);
+/// The part of that delay in which a standby finds out whether it serves reads.
+pub(super) const READERS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The longest time for which the primary lists its buffers, and so holds back `VACUUM`.
 pub(super) const SURVEY_TIMEOUT: Duration = Duration::from_secs(60);
@@ -86,10 +86,17 @@ impl Readers {
 /// Whether a survey that `took` this long may be repeated at this `age`. Routine ones occupy a session for 0.5 % of the time.
 pub(super) fn may_repeat(age: Duration, took: Duration, for_switchover: bool) -> bool {
     if for_switchover {
-        took < FRESH_LIST_WAIT && age >= Duration::from_secs(1)
+        took < SWITCHOVER_WAIT && age >= Duration::from_secs(1)
     } else {
         age >= (took * 200).max(INTERVAL)
     }
+}
+
+/// Whether the buffers are still filling, as after a start or a promotion, so that a list of `listed` pages lacks a third of them.
+/// It is then renewed ten times as often.
+pub(super) fn is_filling(listed: u64, old: &BufferUse, new: &BufferUse) -> bool {
+    let added = old.allocations.abs_diff(new.allocations).min(new.buffers.saturating_sub(listed));
+    added > listed / 2
 }
 
 /// Whether enough buffers have other pages to justify a new survey, and the WAL that it writes.
@@ -130,6 +137,15 @@ mod tests {
             let mut usage = BufferUse::default();
             (usage.accesses, usage.has_clients) = (accesses, has_clients);
             assert_eq!(readers.observe(start + Duration::from_secs(second), usage), expected, "{second}");
+        }
+    }
+
+    #[test]
+    fn full_buffers_are_not_filling_however_often_they_are_replaced() {
+        for (listed, allocations, expected) in [(100, 800, true), (100, 20, false), (990, 90_000, false)] {
+            let mut new = BufferUse::default();
+            (new.buffers, new.allocations) = (1000, allocations);
+            assert_eq!(is_filling(listed, &BufferUse::default(), &new), expected, "{listed}");
         }
     }
 

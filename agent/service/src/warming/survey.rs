@@ -1,5 +1,6 @@
 //! The primary's part: one list of its buffers, which all standbys share.
 
+use super::pages::PageList;
 use super::policy::{self, SURVEY_TIMEOUT};
 use bytes::Bytes;
 use primacy_postgres::{BufferUse, Instant, Postgres};
@@ -16,6 +17,8 @@ struct Survey {
     usage: BufferUse,
     ended: Instant,
     took: Duration,
+    /// The size of the list, in pages of 8 kB.
+    pages: u64,
     list: Result<Bytes, String>,
 }
 
@@ -29,18 +32,22 @@ pub(crate) async fn list(postgres: Postgres, for_switchover: bool) -> Result<Byt
     if let Some(old) = last.as_ref().filter(|old| old.usage.started == usage.started) {
         let retries = old.list.is_err() && (for_switchover || old.ended.elapsed() >= RETRY_INTERVAL);
         let is_outdated = retries || policy::has_changed(&old.usage, &usage);
-        if !is_outdated || !policy::may_repeat(old.ended.elapsed(), old.took, for_switchover) {
+        let is_urgent =
+            !for_switchover && old.list.is_ok() && policy::is_filling(old.pages, &old.usage, &usage);
+        let age = old.ended.elapsed() * if is_urgent { 10 } else { 1 };
+        if !is_outdated || !policy::may_repeat(age, old.took, for_switchover) {
             return old.list.clone();
         }
     }
     *last = None;
     let began = Instant::now();
     let list = postgres.list_hot_pages(usage.buffers, began + SURVEY_TIMEOUT).await;
+    let pages = list.as_ref().ok().cloned().and_then(PageList::parse).map_or(0, |list| list.size() >> 13);
     let (list, took) = (list.map(Bytes::from).map_err(|error| error.to_string()), began.elapsed());
     tracing::debug!(
         duration_ms = took.as_millis(),
         size_bytes = list.as_ref().map_or(0, Bytes::len),
         "listed the pages in the buffers"
     );
-    last.insert(Survey { usage, ended: Instant::now(), took, list }).list.clone()
+    last.insert(Survey { usage, ended: Instant::now(), took, pages, list }).list.clone()
 }

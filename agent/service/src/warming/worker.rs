@@ -2,7 +2,7 @@
 
 use super::loader;
 use super::pages::PageList;
-use super::policy::{self, FRESH_LIST_WAIT, INTERVAL, Occasion, Readers, SURVEY_TIMEOUT};
+use super::policy::{self, INTERVAL, Occasion, READERS_TIMEOUT, Readers, SURVEY_TIMEOUT};
 use crate::config::live::LiveSettings;
 use crate::host::clock::now;
 use crate::host::page_cache::Room;
@@ -146,13 +146,19 @@ impl Worker {
                 return self.load(state, occasion, false, None).await;
             };
             let is_routine = occasion == Occasion::Routine;
-            let (path, limit) = match &state.list {
-                _ if is_routine => ("/warming", SURVEY_TIMEOUT + INTERVAL),
-                Some(_) => ("/warming?fresh", FRESH_LIST_WAIT),
-                None => ("/warming?fresh", occasion.time_limit()),
+            let serves_reads = self.serves_reads(&mut state.readers).await;
+            let path = if is_routine { "/warming" } else { "/warming?fresh" };
+            // A busy primary can need most of a switchover's wait for a new list, so the old one is loaded meanwhile.
+            let meanwhile = async {
+                if !is_routine {
+                    drop(self.load(state, occasion, serves_reads, None).await);
+                }
+                std::future::pending().await
             };
-            let (fetched, serves_reads) =
-                tokio::join!(timeout(limit, self.fetch(leader, path)), self.serves_reads(&mut state.readers));
+            let fetched = tokio::select! {
+                fetched = timeout(SURVEY_TIMEOUT + INTERVAL, self.fetch(leader, path)) => fetched,
+                never = meanwhile => never,
+            };
             let fetched = (fetched.context("no answer").flatten())
                 .with_context(|| format!("no list of pages from {leader}"))
                 .map(|list| state.list = list.map(|list| (Instant::now(), list)).or(state.list.take()));
@@ -175,7 +181,7 @@ impl Worker {
         if self.status.details.get().rejects_connections {
             return false;
         }
-        let (postgres, deadline) = (self.postgres.clone(), Instant::now() + FRESH_LIST_WAIT);
+        let (postgres, deadline) = (self.postgres.clone(), Instant::now() + READERS_TIMEOUT);
         match self.sessions.spawn(async move { postgres.buffer_use(deadline).await }).await {
             Ok(Ok(usage)) => readers.observe(Instant::now(), usage),
             _ => true,
