@@ -82,7 +82,7 @@ fn crash_delivers_unsent_wal(cluster: &Cluster) -> Result<()> {
     ensure!(primary.has_logged_event("crash_failover"), "the primary has recovered in place");
     wait_until("a standby is promoted", TIMEOUT, || Ok(cluster.wait_primary()? != *primary))?;
     assert_eq!(cluster.wait_healthy()?.sql("SELECT count(*) FROM t")?, "1000");
-    ensure!(!primary.log().contains("pg_rewind"), "the former primary has diverged");
+    ensure!(!primary.has_logged_event("rewinds"), "the former primary has diverged");
     Ok(())
 }
 

@@ -9,6 +9,8 @@ pub const CASES: &[Case] = &[
     Case::quick("large-switchover", switchover),
     Case::full("large-stop-keeps-lease", stop_keeps_lease),
     Case::full("large-stop-with-crash", stop_with_crash),
+    Case::full("large-stop-with-sender-crash", stop_with_sender_crash),
+    Case::full("large-stop-with-agent-crash", stop_with_agent_crash),
 ];
 
 const SESSIONS: usize = 45;
@@ -31,11 +33,11 @@ fn start(cluster: &Cluster) -> Result<([Node; 2], Vec<Job>)> {
     Ok(([primary, standby], sessions))
 }
 
-/// Commits a row asynchronously, and begins a switchover whose shutdown waits for the returned backend, which is stopped.
+/// Commits a row, and begins a switchover whose shutdown waits for the returned backend, which is stopped.
 fn begin_blocked_switchover(primary: &Node) -> Result<(Job, String)> {
     let pid = primary.sql("SELECT min(pid) FROM pg_stat_activity WHERE wait_event = 'PgSleep'")?;
     primary.sh(&format!("kill -STOP {pid}"))?;
-    primary.sql("SET synchronous_commit = off; INSERT INTO t VALUES ('last')")?;
+    primary.sql("INSERT INTO t VALUES ('last')")?;
     let command =
         primary.spawn(&[&primary.program(), "switchover", "-c", &primary.config_file(), "--force"])?;
     wait_until("the shutdown begins", TIMEOUT, || {
@@ -51,7 +53,7 @@ fn check_handover(cluster: &Cluster, [primary, standby]: &[Node; 2]) -> Result<(
     ensure!(primary.log().contains("after a clean shutdown"), "the shutdown was not clean");
     standby.wait_ok("/primary")?;
     assert_eq!(cluster.wait_healthy()?.sql("SELECT count(*) FROM t")?, "15001");
-    ensure!(!primary.log().contains("pg_rewind"), "the former primary has diverged");
+    ensure!(!primary.has_logged_event("rewinds"), "the former primary has diverged");
     Ok(())
 }
 
@@ -65,7 +67,8 @@ fn switchover(cluster: &Cluster) -> Result<()> {
     nodes[0].sh(&format!("kill -CONT {pid}"))?;
     check_handover(cluster, &nodes)?;
     assert_eq!(checkpoints(), 1);
-    ensure!(nodes[0].log().contains(SHORTENED), "the shutdown was left to the postmaster");
+    let version: u32 = nodes[1].sql("SHOW server_version_num")?.parse()?;
+    assert_eq!(nodes[0].log().contains(SHORTENED), version < 190_000, "the agent completes the shutdown");
     ensure!(
         sessions.iter().all(|session| session.text().contains("administrator command")),
         "an error is missing"
@@ -88,12 +91,48 @@ fn stop_keeps_lease(cluster: &Cluster) -> Result<()> {
 fn stop_with_crash(cluster: &Cluster) -> Result<()> {
     let (nodes, _sessions) = start(cluster)?;
     let (_command, pid) = begin_blocked_switchover(&nodes[0])?;
-    nodes[0].sh(&format!("kill -KILL {pid}"))?;
-    check_handover(cluster, &nodes)?;
+    kill_and_recover(cluster, &nodes, &pid)?;
     ensure!(
         nodes[0].postgres_log().contains("automatic recovery in progress"),
         "there was no crash recovery"
     );
     ensure!(!nodes[0].log().contains(SHORTENED), "the agent has completed the shutdown");
     Ok(())
+}
+
+/// Begins a switchover whose shutdown checkpoint waits for the returned WAL sender, while the postmaster is suspended.
+fn block_checkpoint(primary: &Node) -> Result<(Job, String)> {
+    let sender = primary.sql("SELECT pid FROM pg_stat_replication")?;
+    let (command, pid) = begin_blocked_switchover(primary)?;
+    primary.sh(&format!("kill -STOP {sender}; kill -CONT {pid}"))?;
+    wait_until("the checkpoint begins", TIMEOUT, || {
+        Ok(primary.postgres_log().contains("LOG:  shutting down"))
+    })?;
+    Ok((command, sender))
+}
+
+/// Crashes one process. The switchover may be refused after the recovery, so either member may lead.
+fn kill_and_recover(cluster: &Cluster, nodes: &[Node; 2], pid: &str) -> Result<()> {
+    nodes[0].sh(&format!("kill -KILL {pid}"))?;
+    wait_until("the postmaster notices the crash", TIMEOUT, || {
+        Ok(nodes[0].postgres_log().contains("by signal 9"))
+    })?;
+    ensure!(!nodes[0].log().contains("killing PostgreSQL;"), "the shutdown has stalled");
+    wait_until("a primary has all rows", TIMEOUT, || {
+        Ok(cluster.wait_healthy()?.sql("SELECT count(*) FROM t")? == "15001")
+    })
+}
+
+fn stop_with_sender_crash(cluster: &Cluster) -> Result<()> {
+    let (nodes, _sessions) = start(cluster)?;
+    let (_command, sender) = block_checkpoint(&nodes[0])?;
+    kill_and_recover(cluster, &nodes, &sender)
+}
+
+fn stop_with_agent_crash(cluster: &Cluster) -> Result<()> {
+    let (nodes, _sessions) = start(cluster)?;
+    let (_command, sender) = block_checkpoint(&nodes[0])?;
+    nodes[0].signal(&[Target::Agent], Signal::Kill)?;
+    nodes[0].wait_log("reattached to the running PostgreSQL")?;
+    kill_and_recover(cluster, &nodes, &sender)
 }

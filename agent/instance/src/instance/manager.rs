@@ -138,6 +138,9 @@ impl InstanceManager {
         // The storage may hang if the last probe has failed.
         if self.monitor.last().data().is_some() {
             let _ = tokio::time::timeout(limit, last_seen::save(self.ctx.clone())).await;
+            if !self.guard.has_processes().await {
+                self.ctx.postgres.remove_stale_pid_file();
+            }
         }
     }
 

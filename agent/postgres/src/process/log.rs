@@ -71,7 +71,10 @@ fn fatal_line(text: &str) -> Option<&str> {
             if line[..at].split(is_separator).any(|number| reported.contains(&number)) {
                 return Some(line);
             }
-            last.get_or_insert(line);
+            // That is the answer to the agent's own probe after a crash.
+            if !line.contains("the database system is in recovery mode") {
+                last.get_or_insert(line);
+            }
         } else if let Some((_, rest)) = line.split_once("PID ") {
             reported.extend(rest.split(is_separator).next().filter(|pid| !pid.is_empty()));
         }

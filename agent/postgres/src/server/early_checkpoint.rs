@@ -15,12 +15,15 @@ use std::collections::BTreeMap;
 use std::net::{Shutdown, TcpStream};
 use std::os::fd::OwnedFd;
 use std::time::Duration;
-use tokio::time::{Instant, sleep};
+use tokio::time::{Instant, sleep, timeout};
 
 /// Processes that have mapped less than this in total exit within a fraction of a second.
 const SLOW_EXIT_BYTES: u64 = 4 << 30;
 
 const CONTROL_TIMEOUT: Duration = Duration::from_secs(1);
+
+/// How long the postmaster stays suspended for children that are only rejecting a new client.
+const REJECTION_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// What must be known before the shutdown is requested.
 pub(super) struct EarlyCheckpoint {
@@ -34,6 +37,20 @@ impl Postgres {
     /// Whether the exit of the server's processes would keep the host's CPUs busy for a noticeable time.
     pub fn exits_slowly(&self) -> bool {
         self.postmaster.mapped_bytes() >= SLOW_EXIT_BYTES
+    }
+
+    /// Resumes a postmaster that an earlier agent may have suspended during its shutdown.
+    pub fn resume_shutdown(&self) {
+        if self.postmaster.is_stopping() {
+            drop(self.postmaster.signal(Signal::CONT));
+        }
+    }
+
+    /// Removes the `postmaster.pid` that such a shutdown leaves, which disturbs `pg_upgrade`. No process may be left.
+    pub fn remove_stale_pid_file(&self) {
+        if self.postmaster.is_stopping() && self.postmaster.pid().is_none() {
+            drop(std::fs::remove_file(self.setup().data_dir.join("postmaster.pid")));
+        }
     }
 
     /// Prepares the shutdown of a primary; `None` if that is left to the postmaster.
@@ -64,24 +81,26 @@ impl Postgres {
     /// has failed. Dropping the future does the same.
     pub(super) async fn checkpoint_early(&self, plan: EarlyCheckpoint, runner: &impl Runner) -> Option<()> {
         let (postmaster, began) = (&self.postmaster, Instant::now());
-        // A child that is forked after this only rejects its client.
         while !postmaster.is_stopping() {
             sleep(POLL_INTERVAL).await;
         }
-        let (mut backends, mut others) = (postmaster.processes()?, postmaster.children().ok()?);
-        others.retain(outlasts_checkpoint);
-        backends.retain(|process| others.iter().all(|other| other.process != *process));
-        await_exits(backends, plan.sockets, runner).await?;
-        // A postmaster that sleeps has reacted to every crash whose status it has collected.
-        while state(postmaster.pid()?.unsigned_abs())? != 'S' {
-            sleep(POLL_INTERVAL / 4).await;
-        }
-        let (_suspension, sessions) = (Suspension::begin(postmaster)?, began.elapsed());
+        await_exits(divide_children(postmaster)?.0, plan.sockets, runner).await?;
+        // The kernel's list of children can have gaps while the postmaster reaps, so only that of a suspended one is proof.
+        let (_suspension, others) = loop {
+            let suspension = Suspension::begin(postmaster).await?;
+            let (backends, others) = divide_children(postmaster)?;
+            match timeout(REJECTION_TIMEOUT, await_exits(backends, BTreeMap::new(), runner)).await {
+                Ok(ended) => break ended.map(|()| (suspension, others))?,
+                Err(_) => drop(suspension),
+            }
+            sleep(REJECTION_TIMEOUT).await;
+        };
+        let sessions = began.elapsed();
         let checkpointer = others.iter().find(|child| child.kind == Kind::Checkpointer)?.process;
         checkpointer.signal(plan.request);
-        self.await_checkpoint(checkpointer).await?;
+        self.await_checkpoint(checkpointer, &others).await?;
         let checkpoint = began.elapsed().saturating_sub(sessions);
-        let readers = postmaster.children().ok()?.into_iter().filter(reads_wal).map(|child| child.process);
+        let readers = others.into_iter().filter(reads_wal).map(|child| child.process);
         for group in [readers.collect(), vec![checkpointer]] {
             group.iter().for_each(|process| process.signal(Signal::USR2));
             await_exits(group, BTreeMap::new(), runner).await?;
@@ -94,9 +113,11 @@ impl Postgres {
         postmaster.signal(Signal::KILL).ok().map(|_| runner.note_shutdown())
     }
 
-    async fn await_checkpoint(&self, checkpointer: Process) -> Option<()> {
+    async fn await_checkpoint(&self, checkpointer: Process, others: &[Child]) -> Option<()> {
         loop {
-            let has_ended = checkpointer.exit() != Exit::Running;
+            // The checkpointer would wait forever for a WAL sender that has crashed.
+            let has_failed = |child: &Child| matches!(child.process.exit(), Exit::Aborted | Exit::Crashed);
+            let has_ended = checkpointer.exit() != Exit::Running || others.iter().any(has_failed);
             match self.setup().control(Instant::now() + CONTROL_TIMEOUT).await {
                 Ok(control) if control.clean_primary => return Some(()),
                 _ if has_ended => return None,
@@ -104,6 +125,14 @@ impl Postgres {
             }
         }
     }
+}
+
+/// The children that must have ended before the shutdown checkpoint, and the others.
+fn divide_children(postmaster: &Postmaster) -> Option<(Vec<Process>, Vec<Child>)> {
+    let (mut backends, mut others) = (postmaster.processes()?, postmaster.children().ok()?);
+    others.retain(outlasts_checkpoint);
+    backends.retain(|process| others.iter().all(|other| other.process != *process));
+    Some((backends, others))
 }
 
 fn is_auxiliary(child: &Child, name: &str) -> bool {
@@ -150,10 +179,19 @@ async fn await_exits(
 struct Suspension<'a>(&'a Postmaster);
 
 impl Suspension<'_> {
-    fn begin(postmaster: &Postmaster) -> Option<Suspension<'_>> {
+    async fn begin(postmaster: &Postmaster) -> Option<Suspension<'_>> {
+        let reach = async |wanted| {
+            while state(postmaster.pid()?.unsigned_abs())? != wanted {
+                sleep(POLL_INTERVAL / 4).await;
+            }
+            Some(())
+        };
+        // A postmaster that sleeps has reacted to every crash whose status it has collected.
+        reach('S').await?;
         postmaster.signal(Signal::STOP).ok()?;
         *postmaster.is_suspended.lock() = true;
-        Some(Suspension(postmaster))
+        let suspension = Suspension(postmaster);
+        timeout(CONTROL_TIMEOUT, reach('T')).await.ok()?.map(|()| suspension)
     }
 }
 

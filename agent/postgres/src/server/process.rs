@@ -82,6 +82,7 @@ impl Postgres {
             || self.postmaster.processes().into_iter().flatten().any(|it| it.exit() == Exit::Aborted);
         // The agent turns `restart_after_crash` off only in synchronous mode.
         requires_sync_standbys(&self.setup().data_dir)
+            && !self.postmaster.is_stopping()
             && self.wal_writer().is_none()
             && is_aborted()
             && self.postmaster.signal(Signal::KILL).unwrap_or(false)

@@ -35,6 +35,7 @@ pub async fn take_over(ctx: &Context, guard: &GuardClient) -> bool {
         let armed_epoch = status.armed.map(|(epoch, _)| epoch);
         if running {
             tracing::info!(armed_epoch, "reattached to the running PostgreSQL and its guard");
+            ctx.postgres.resume_shutdown();
             if let Err(error) = ctx.postgres.adopt_sync_mode(probe_deadline()).await {
                 tracing::warn!(%error, "could not apply the synchronous mode to the running PostgreSQL");
             }

@@ -35,7 +35,13 @@ pub async fn examine(ctx: &Context, inquiry: Inquiry) -> Result<Answer, Error> {
             }
             let mut with_all_wal = known.clone();
             with_all_wal.flushed.values_mut().for_each(|lsn| *lsn = end.lsn);
-            if known.loss(&quorum).is_some() && with_all_wal.loss(&quorum).is_none() {
+            // With such sessions, the missing commits have probably been acknowledged. Recovery keeps the primary's copy of them.
+            let has_asynchronous_sessions =
+                Option::as_ref(&ctx.status.unreplicated.get()).is_some_and(|it| !it.opted_out.is_empty());
+            if !has_asynchronous_sessions
+                && known.loss(&quorum).is_some()
+                && with_all_wal.loss(&quorum).is_none()
+            {
                 complete_standbys(ctx, &quorum, wal_position(end), &mut known).await;
             }
             Answer::Inventory(known)

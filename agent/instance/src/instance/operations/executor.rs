@@ -150,6 +150,13 @@ impl Executor {
         if operation.op.enables_writes() && !self.guard.is_armed(operation.epoch).await {
             return Err(Failure::TooLate);
         }
+        // This wait may outlast `start_by`. The guard checks its deadline again when it starts a primary.
+        if matches!(operation.op, Op::StartStandby | Op::StartInPlace | Op::Rewind(_) | Op::SetAside) {
+            self.guard.wait_for_exits().await;
+        }
+        if !matches!(operation.op, Op::Checkpoint | Op::Stop) {
+            self.stop_lease.restore();
+        }
         self.reporter.log(operation, self.dispatch(operation)).await
     }
 
@@ -158,12 +165,6 @@ impl Executor {
         let has_password = ctx.settings().postgres.replication.password.is_some();
         let runner =
             GuardRunner { guard: &self.guard, epoch: operation.epoch, until: operation.until, has_password };
-        if matches!(operation.op, Op::StartStandby | Op::StartInPlace | Op::Rewind(_) | Op::SetAside) {
-            self.guard.wait_for_exits().await;
-        }
-        if !matches!(operation.op, Op::Checkpoint | Op::Stop) {
-            self.stop_lease.restore();
-        }
         match &operation.op {
             Op::Look => Ok(()),
             Op::Initdb => {
