@@ -100,8 +100,14 @@ fn measure_system(
         }
         System::Patroni => vec![Route::haproxy(cluster)?],
     };
-    let stage =
-        Stage { cluster, system, scale: 0, warm_up: Duration::from_secs(2), faults_etcd_leader: false };
+    let stage = Stage {
+        cluster,
+        system,
+        scale: 0,
+        warm_up: Duration::from_secs(2),
+        faults_etcd_leader: false,
+        groups: Default::default(),
+    };
     for run in 1..=arguments.runs {
         for (row, title) in FAULTS {
             eprintln!("{}, run {run}: {title}", system.title());

@@ -2,15 +2,16 @@
 //!
 //! | Module | Purpose |
 //! |---|---|
-//! | `outage`, `production`, `bare`, `rejoin`, `cpu` | One run of a row |
+//! | `outage`, `production`, `bare`, `rejoin`, `cpu`, `warming` | One run of a row |
 //! | `clients` | The outages of real drivers and pools, as a separate command |
-//! | `stage` | The state of the cluster before a run |
+//! | `stage`, `cpu_groups` | The state of the cluster before a run |
 //! | `probe`, `timeline` | The client that measures outages, and the times of logged events |
 //! | `row`, `results`, `table`, `plot` | The results as JSON, Markdown and SVG |
 
 mod bare;
 pub mod clients;
 mod cpu;
+mod cpu_groups;
 mod outage;
 mod plot;
 mod probe;
@@ -21,6 +22,7 @@ mod row;
 mod stage;
 mod table;
 mod timeline;
+mod warming;
 
 use std::fs;
 use std::path::PathBuf;
@@ -31,6 +33,7 @@ use clap::ValueEnum;
 use serde_json::json;
 
 use self::bare::BareCluster;
+use self::cpu_groups::CpuGroups;
 use self::production::Production;
 use self::results::{Results, Sample, Series};
 use self::row::Row;
@@ -59,7 +62,7 @@ pub struct Arguments {
     size: Size,
     /// The rows to measure: netsplit-idle, netsplit-pgbench, switchover-idle, switchover-pgbench, crash-pgbench,
     /// crash-restart, switchover-direct, crash-direct, rejoin-agent, rejoin-direct, cpu, or the first word of a name.
-    /// At production size: switchover, host-loss, crash.
+    /// At production size: switchover, host-loss, crash, warming.
     #[arg(long, value_name = "ROW", value_delimiter = ',', value_parser = Row::parse_filter)]
     only: Vec<String>,
     /// Measures one system only.
@@ -77,9 +80,6 @@ pub struct Arguments {
     /// At production size, the number of pooled sessions.
     #[arg(long, default_value_t = SESSIONS, value_parser = clap::value_parser!(u32).range(..=10_000))]
     sessions: u32,
-    /// At production size, the time between dropping the standbys' page cache and the fault. It includes the warm-up.
-    #[arg(long, value_name = "SECONDS", default_value_t = 30)]
-    settle: u64,
     /// The time for which pgbench runs between a checkpoint and the fault.
     #[arg(long, value_name = "SECONDS", default_value_t = 8)]
     warm_up: u64,
@@ -140,7 +140,7 @@ impl Arguments {
     }
 
     fn production(&self) -> Production {
-        Production { sessions: self.sessions, settle: Duration::from_secs(self.settle) }
+        Production { sessions: self.sessions }
     }
 
     /// The rows to measure on a system. The idle ones come first, because they need no data.
@@ -204,6 +204,10 @@ impl Comparison<'_> {
             scale: arguments.scale(),
             warm_up: Duration::from_secs(arguments.warm_up),
             faults_etcd_leader: arguments.fault_etcd_leader,
+            groups: match arguments.size {
+                Size::Small => CpuGroups::default(),
+                Size::Production => CpuGroups::create(cluster)?,
+            },
         };
         let (mut passed, mut is_loaded) = (true, false);
         self.bare = None;
@@ -238,6 +242,7 @@ impl Comparison<'_> {
             let started = Instant::now();
             let result = match series.row {
                 Row::Cpu => cpu::measure(stage, run == 1),
+                Row::Warming => warming::measure(stage),
                 Row::RejoinAgent => rejoin::by_agent(stage),
                 Row::RejoinDirect => rejoin::directly(stage),
                 row @ (Row::SwitchoverDirect | Row::CrashDirect) => self.measure_bare(stage, row),
@@ -269,9 +274,10 @@ impl Comparison<'_> {
     }
 
     fn conditions(&self, version: &str, settings: &serde_json::Value, sizes: &str) -> Result<String> {
-        let Arguments { size, sessions, settle, warm_up, fault_etcd_leader, .. } = self.arguments;
+        let Arguments { size, sessions, warm_up, fault_etcd_leader, .. } = self.arguments;
         let scale = self.arguments.scale();
-        let pool = size.choose(String::new(), format!("; {sessions} sessions; {settle} s of settling"));
+        let groups = if CpuGroups::are_available() { "with" } else { "without" };
+        let pool = size.choose(String::new(), format!("; {sessions} sessions; {groups} CPU cgroups"));
         let (major, cores) = (postgres::major()?, std::thread::available_parallelism()?);
         let place = if *fault_etcd_leader { "on" } else { "not on" };
         Ok(format!(

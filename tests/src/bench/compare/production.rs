@@ -1,10 +1,10 @@
-//! One run of a fault at production size: filled buffers, a pool of sessions, and standbys with a cold page cache.
+//! One run of a fault at production size: filled buffers, a pool of sessions, and standbys that have cached only what their agents load.
 
 use std::fs::{self, File};
 use std::path::Path;
 use std::sync::mpsc;
 use std::thread::sleep;
-use std::time::{Duration, Instant};
+use std::time::Instant;
 
 use anyhow::{Context, Result, ensure};
 use rustix::fs::{Advice, fadvise};
@@ -13,12 +13,13 @@ use tokio::sync::oneshot;
 
 use super::outage::{self, Observers};
 use super::results::{Sample, median};
-use super::row::{FORMER_RATE, RAMP, RAMP_UNFINISHED, Row, SETTLING};
+use super::row::{FORMER_RATE, RAMP, RAMP_UNFINISHED, Row};
 use super::stage::Stage;
 use crate::bench::load::{ROLE, connect, pgbench, quorum_primary, wait_caught_up};
+use crate::bench::system::System;
 use crate::client::in_namespace;
-use crate::cluster::Cluster;
 use crate::cluster::size::TOUCHED_PAGES;
+use crate::cluster::{Cluster, Node};
 use crate::lab::shell::{Job, poll, poll_until};
 use crate::network::Host;
 use crate::system::processes::{Signal, children_of, send};
@@ -34,12 +35,13 @@ const READ_MOSTLY: &str = "-M prepared -b select-only@99 -b simple-update@1";
 /// The number of sessions that read their pages at the same time.
 const OPENERS: u32 = 4;
 
+/// The cached share of the data from which a standby is warm. The kernel may reclaim single pages at any time.
+const WARM: f64 = 0.97;
+
 /// The options that only this size has.
 pub struct Production {
     /// The number of pooled sessions.
     pub sessions: u32,
-    /// The time from dropping the standbys' page cache to the fault.
-    pub settle: Duration,
 }
 
 /// A primary under load, just before the fault.
@@ -50,8 +52,6 @@ struct Prepared {
     load: Job,
     /// Transactions a second.
     former: f64,
-    /// The time since the standbys' page cache was dropped.
-    settling: Duration,
 }
 
 /// Creates pgbench's tables, and restarts the standbys, whose buffers have all the data after replaying it.
@@ -71,26 +71,33 @@ pub fn create_tables(cluster: &Cluster, scale: u32) -> Result<()> {
     Ok(())
 }
 
+/// Writes checkpoints, and loads the accounts into the primary's buffers.
+pub fn fill_buffers(stage: &Stage, primary: Host) -> Result<()> {
+    stage.reset(primary)?;
+    let load = "SELECT pg_prewarm('pgbench_accounts'), pg_prewarm('pgbench_accounts_pkey')";
+    stage.cluster.node(primary).query(load).map(drop)
+}
+
 impl Production {
     /// Measures the outage, and the time until the throughput is back. The caller repairs the network.
     pub fn measure(&self, stage: &Stage, row: Row) -> Result<Sample> {
         let cluster = stage.cluster;
-        let Prepared { old, _pool, observers, load, former, settling } =
+        let Prepared { old, _pool, observers, load, former } =
             stage.until_undisturbed(|primary| self.prepare(stage, row, primary))?;
         let result = observers.measure(stage, row, |new| {
+            if new != old {
+                stage.groups.set_aside(old)?;
+            }
             let resumed = start_load(cluster, new, row)?;
             drop(load);
             wait_for_throughput(resumed, former)
         });
+        stage.groups.reset(cluster)?;
         if row == Row::HostLossProduction {
             reboot(cluster, old)?;
         }
         let (mut sample, (ramp, later)) = result?;
-        let figures = [
-            (RAMP, ramp.unwrap_or(RAMP_LIMIT as f64)),
-            (FORMER_RATE, former),
-            (SETTLING, settling.as_secs_f64()),
-        ];
+        let figures = [(RAMP, ramp.unwrap_or(RAMP_LIMIT as f64)), (FORMER_RATE, former)];
         sample.details.extend(figures.map(|(name, value)| (name.to_owned(), value)));
         sample.details.extend(ramp.is_none().then(|| (RAMP_UNFINISHED.to_owned(), 1.0)));
         sample.note += &format!("; transactions a second afterwards: {later:.0?}");
@@ -99,53 +106,61 @@ impl Production {
 
     fn prepare(&self, stage: &Stage, row: Row, old: Host) -> Result<Prepared> {
         let (cluster, healthy) = (stage.cluster, Instant::now());
-        stage.reset(old)?;
-        cluster
-            .node(old)
-            .query("SELECT pg_prewarm('pgbench_accounts'), pg_prewarm('pgbench_accounts_pkey')")?;
+        fill_buffers(stage, old)?;
         let filled = healthy.elapsed();
         let pool = Pool::open(stage, old, self.sessions)?;
-        let dropped = self.drop_caches_while_opening(stage, old, &pool)?;
-        eprintln!("  buffers filled after {filled:.0?}, sessions open after {:.0?}", healthy.elapsed());
+        for _ in 0..self.sessions {
+            pool.opened.recv_timeout(outage::TIMEOUT).context("wait for a pooled session")??;
+        }
+        let opened = healthy.elapsed();
+        for standby in old.others() {
+            drop_page_cache(&cluster.node(standby).data().join("base"))?;
+        }
+        if stage.system == System::Primacy {
+            warm_standbys(cluster, old)?;
+        }
+        eprintln!(
+            "  buffers filled after {filled:.0?}, sessions open after {opened:.0?}, ready after {:.0?}",
+            healthy.elapsed()
+        );
         cluster.etcd().place_leader(old, stage.faults_etcd_leader)?;
-        let due = (dropped + self.settle)
-            .max(healthy + stage.system.settling_time())
-            .max(Instant::now() + stage.warm_up);
+        let due = (healthy + stage.system.settling_time()).max(Instant::now() + stage.warm_up);
         let sleep_until = |time: Instant| sleep(time.saturating_duration_since(Instant::now()));
         // The load runs for the same time in each run, because it determines the WAL to recover.
         sleep_until(due - stage.warm_up);
         let (observers, mut load) = (Observers::start(stage, old)?, start_load(cluster, old, row)?);
-        // The check takes longer with TLS, which must not lengthen the settling time.
+        // The check takes longer with TLS, which must not lengthen the load.
         sleep_until(due - stage.warm_up / 4);
         ensure!(quorum_primary(cluster)? == old, "{old} is no longer the primary");
         sleep_until(due);
-        let settling = dropped.elapsed();
         stage.wait_randomly();
         ensure!(load.is_running(), "pgbench ended: {}", load.text());
         let former = median(rates(&load.text()).map(|(_, rate)| rate)).filter(|rate| *rate > 0.0);
         let former = former.context("pgbench reported no throughput before the fault; raise --warm-up")?;
-        Ok(Prepared { old, _pool: pool, observers, load, former, settling })
+        Ok(Prepared { old, _pool: pool, observers, load, former })
     }
+}
 
-    /// Waits for the sessions. To save time, the caches are dropped as soon as the remaining sessions would open within the
-    /// settling time even at half their speed. Returns the time of the drop.
-    fn drop_caches_while_opening(&self, stage: &Stage, primary: Host, pool: &Pool) -> Result<Instant> {
-        let drop_caches = || {
-            for standby in primary.others() {
-                drop_page_cache(&stage.cluster.node(standby).data().join("base"))?;
-            }
-            anyhow::Ok(Instant::now())
-        };
-        let (started, mut dropped) = (Instant::now(), None);
-        for open in 1..=self.sessions {
-            pool.opened.recv_timeout(outage::TIMEOUT).context("wait for a pooled session")??;
-            let remaining = started.elapsed() / open * (self.sessions - open);
-            if dropped.is_none() && 2 * remaining + stage.warm_up <= self.settle {
-                dropped = Some(drop_caches()?);
-            }
-        }
-        dropped.map_or_else(drop_caches, Ok)
+/// Has the standbys load at full speed what their routine rounds would load within minutes. Without warming, nothing happens.
+pub fn warm_standbys(cluster: &Cluster, primary: Host) -> Result<()> {
+    for standby in primary.others().into_iter().map(|host| cluster.node(host)) {
+        poll_until("the standby is warm", outage::TIMEOUT.as_secs(), || {
+            let response = standby.call("/warming", Some(&json!({})), outage::TIMEOUT)?;
+            ensure!(response.code == 204, "POST /warming returned {}: {}", response.code, response.text);
+            let is_enabled = standby.get("/metrics")?.text.contains("primacy_warming_");
+            Ok(!is_enabled || cached_share(standby)? >= WARM)
+        })?;
     }
+    Ok(())
+}
+
+/// The share of the large relations that is in the page cache.
+fn cached_share(node: &Node) -> Result<f64> {
+    let list = "-type f -size +100M -exec fincore --bytes --noheadings --output RES,SIZE {} +";
+    let sizes = node.sh(&format!("find {}/base {list}", node.data().display()))?;
+    let sizes: Vec<f64> = sizes.split_whitespace().map(str::parse).collect::<Result<_, _>>()?;
+    let sum = |column: usize| sizes.iter().skip(column).step_by(2).sum::<f64>();
+    Ok(if sizes.is_empty() { 1.0 } else { sum(0) / sum(1) })
 }
 
 /// Idle sessions whose page tables cover the buffers. Dropping the pool closes them.
@@ -214,7 +229,8 @@ fn drop_page_cache(directory: &Path) -> Result<()> {
     Ok(())
 }
 
-fn start_load(cluster: &Cluster, host: Host, row: Row) -> Result<Job> {
+/// Starts the row's pgbench, which reports each second.
+pub fn start_load(cluster: &Cluster, host: Host, row: Row) -> Result<Job> {
     let scripts = if row == Row::CrashProduction { "-b tpcb-like" } else { READ_MOSTLY };
     pgbench(cluster, host, &format!("{} -P 1 {scripts}", outage::PGBENCH))
 }
@@ -237,7 +253,7 @@ fn ramp(output: &str, former: f64) -> Option<f64> {
 }
 
 /// The end in seconds and the transactions a second of each interval in pgbench's progress report.
-fn rates(output: &str) -> impl Iterator<Item = (f64, f64)> {
+pub fn rates(output: &str) -> impl Iterator<Item = (f64, f64)> {
     output.lines().filter_map(|line| {
         let (end, rest) = line.strip_prefix("progress: ")?.split_once(" s, ")?;
         Some((end.parse().ok()?, rest.split_once(" tps")?.0.parse().ok()?))

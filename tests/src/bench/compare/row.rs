@@ -24,6 +24,7 @@ pub enum Row {
     RejoinAgent,
     RejoinDirect,
     Cpu,
+    Warming,
 }
 
 /// The phases of an outage.
@@ -41,14 +42,13 @@ pub const RAMP_UNFINISHED: &str = "ramp unfinished";
 /// The detail with the transactions a second before the fault.
 pub const FORMER_RATE: &str = "former tps";
 
-/// The detail with the seconds from dropping the standbys' page cache to the random delay before the fault.
-pub const SETTLING: &str = "settling";
-
 impl Row {
     /// The size of the cluster on which the row is measured.
     pub fn size(self) -> Size {
         match self {
-            Row::SwitchoverProduction | Row::HostLossProduction | Row::CrashProduction => Size::Production,
+            Row::SwitchoverProduction | Row::HostLossProduction | Row::CrashProduction | Row::Warming => {
+                Size::Production
+            }
             _ => Size::Small,
         }
     }
@@ -75,12 +75,18 @@ impl Row {
             Row::RejoinAgent => "Rejoin after a netsplit in a bulk load",
             Row::RejoinDirect => "The same steps, run directly",
             Row::Cpu => "Idle agent CPU",
+            Row::Warming => "Throughput with warm standbys, relative to that without",
         }
     }
 
     /// Whether the row measures a write outage.
     pub fn is_outage(self) -> bool {
         self <= Row::CrashProduction
+    }
+
+    /// Whether the row also measures the time until the throughput is back.
+    pub fn has_ramp(self) -> bool {
+        self.is_outage() && self.size() == Size::Production
     }
 
     /// For a row that times PostgreSQL's steps of an outage without agents, the row that times the agents.
@@ -101,9 +107,11 @@ impl Row {
     pub fn applies_to(self, system: System) -> bool {
         match self {
             Row::CrashRestart => system == System::Patroni,
-            Row::SwitchoverDirect | Row::CrashDirect | Row::RejoinAgent | Row::RejoinDirect => {
-                system == System::Primacy
-            }
+            Row::SwitchoverDirect
+            | Row::CrashDirect
+            | Row::RejoinAgent
+            | Row::RejoinDirect
+            | Row::Warming => system == System::Primacy,
             _ => true,
         }
     }

@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 
+use super::cpu_groups::CpuGroups;
 use crate::bench::load::{quorum_primary, wait_caught_up};
 use crate::bench::system::System;
 use crate::cluster::Cluster;
@@ -23,6 +24,8 @@ pub struct Stage<'a> {
     pub warm_up: Duration,
     /// Whether etcd's leader is on the faulted host.
     pub faults_etcd_leader: bool,
+    /// The hosts' CPU cgroups. Small clusters have none.
+    pub groups: CpuGroups,
 }
 
 impl Stage<'_> {
@@ -64,6 +67,7 @@ impl Stage<'_> {
     /// Places etcd's leader, and writes checkpoints.
     pub fn reset(&self, primary: Host) -> Result<()> {
         let cluster = self.cluster;
+        self.groups.reset(cluster)?;
         cluster.etcd().wait_until_complete()?;
         cluster.etcd().place_leader(primary, self.faults_etcd_leader)?;
         // The standbys write restartpoints, so that a run does not depend on earlier ones.

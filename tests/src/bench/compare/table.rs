@@ -2,11 +2,10 @@
 
 use std::collections::BTreeMap;
 
-use super::cpu;
 use super::results::{Results, Sample, Series};
-use super::row::{FORMER_RATE, OUTAGE_PHASES, RAMP, RAMP_UNFINISHED, REJOIN_PHASES, Row, SETTLING};
+use super::row::{FORMER_RATE, OUTAGE_PHASES, RAMP, RAMP_UNFINISHED, REJOIN_PHASES, Row};
+use super::{cpu, warming};
 use crate::bench::system::System;
-use crate::cluster::size::Size;
 
 /// All tables, followed by the conditions of the measurements.
 pub fn markdown(results: &Results) -> String {
@@ -19,13 +18,12 @@ pub fn markdown(results: &Results) -> String {
         details(results, "Outage of the median run, in seconds", &OUTAGE_PHASES, |row| {
             row.is_outage() || row.with_agents().is_some()
         }),
-        details(results, "Before the fault of the median run", &[FORMER_RATE, SETTLING], |row| {
-            row.size() == Size::Production
-        }),
+        details(results, "Before the fault of the median run", &[FORMER_RATE], |row| row.has_ramp()),
         details(results, "Median rejoin, in seconds", &REJOIN_PHASES, |row| {
             matches!(row, Row::RejoinAgent | Row::RejoinDirect)
         }),
         details(results, "Percent of one core, per host", &cpu::DETAILS, |row| row == Row::Cpu),
+        details(results, "The median run", &warming::DETAILS, |row| row == Row::Warming),
         notes(results),
     ];
     sections.into_iter().filter(|section| !section.is_empty()).collect::<Vec<_>>().join("\n")
@@ -64,7 +62,7 @@ fn summary(results: &Results) -> String {
 /// Compares the `seconds` of the runs at production size. Their median can be from another run than that of the outage.
 fn throughput(results: &Results, title: &str, seconds: fn(&Sample) -> f64) -> String {
     let mut lines = String::new();
-    for row in results.rows().into_iter().filter(|row| row.size() == Size::Production) {
+    for row in results.rows().into_iter().filter(|row| row.has_ramp()) {
         let [(patroni, other), (primacy, own)] = [System::Patroni, System::Primacy].map(|system| {
             let Some(mut series) = results.get(row, system).cloned() else { return (String::new(), 0.0) };
             series.samples.iter_mut().for_each(|run| run.value = seconds(run));
@@ -90,7 +88,7 @@ fn throughput(results: &Results, title: &str, seconds: fn(&Sample) -> f64) -> St
 /// The median and the range of a series.
 pub fn cell(series: &Series) -> String {
     let (median, (min, max)) = (series.median().unwrap_or_default().value, series.range());
-    let unit = if series.row == Row::Cpu { "%" } else { "s" };
+    let unit = if matches!(series.row, Row::Cpu | Row::Warming) { "%" } else { "s" };
     format!("{} {unit} ({} to {})", figure(median), figure(min), figure(max))
 }
 
