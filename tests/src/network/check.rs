@@ -1,5 +1,8 @@
 //! `cargo lab check`: tests that the switch drops and delays packets as its rules specify, between two
 //! namespaces.
+//!
+//! No check limits how long a packet takes, because a busy machine can stall any thread. The switch's unit test
+//! checks the exact length of a delay.
 
 use std::io::ErrorKind;
 use std::net::UdpSocket;
@@ -16,6 +19,12 @@ const FROM: Host = Host(1);
 const TO: Host = Host(2);
 const PORT: u16 = 4_000;
 
+/// How long to wait for a packet that must arrive.
+const TIMEOUT: Duration = Duration::from_secs(10);
+
+/// How long to wait for a packet that must not arrive.
+const SILENCE: Duration = Duration::from_millis(400);
+
 /// A network of two hosts with a socket on each.
 struct TestNetwork {
     switch: Switch,
@@ -27,11 +36,12 @@ struct TestNetwork {
 /// A check and its name.
 type Check = (&'static str, fn(&TestNetwork) -> Result<()>);
 
-const CHECKS: [Check; 5] = [
+const CHECKS: [Check; 6] = [
     ("packets pass without rules", passes),
     ("a cut link drops packets in one direction only", cuts_one_way),
     ("a rule can be limited to a port", cuts_a_port),
     ("a delay is applied and preserves packet order", delays),
+    ("a delay applies in one direction only", delays_one_way),
     ("a cleared rule has no effect", heals),
 ];
 
@@ -61,12 +71,19 @@ impl TestNetwork {
         Ok(TestNetwork { switch, sockets, _namespaces: [first, second] })
     }
 
-    /// Sends one byte from host `from` to the other host. Returns the latency, or `None` if the packet was
-    /// lost.
-    fn send(&self, from: usize, number: u8) -> Result<Option<Duration>> {
-        let start = Instant::now();
+    /// Sends one byte from host `from` to the other host, and returns whether it arrived.
+    fn delivers(&self, from: usize, number: u8) -> Result<bool> {
         self.transmit(from, number)?;
-        Ok(self.receive(1 - from)?.map(|_| start.elapsed()))
+        Ok(self.receive(1 - from, TIMEOUT)? == Some(number))
+    }
+
+    /// Checks that a packet from the first host does not arrive, while a later one from the second host does.
+    fn check_blocked_one_way(&self) -> Result<()> {
+        self.transmit(0, 1)?;
+        // When this packet arrives, the switch has also applied the current rules to the earlier one.
+        ensure!(self.delivers(1, 2)?, "the rule affects the other direction, too");
+        ensure!(self.receive(1, SILENCE)?.is_none(), "a packet passed despite the rule");
+        Ok(())
     }
 
     fn transmit(&self, from: usize, number: u8) -> Result<()> {
@@ -75,8 +92,9 @@ impl TestNetwork {
         Ok(())
     }
 
-    fn receive(&self, at: usize) -> Result<Option<u8>> {
+    fn receive(&self, at: usize, timeout: Duration) -> Result<Option<u8>> {
         let mut buffer = [0];
+        self.sockets[at].set_read_timeout(Some(timeout))?;
         match self.sockets[at].recv(&mut buffer) {
             Ok(_) => Ok(Some(buffer[0])),
             Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::TimedOut) => Ok(None),
@@ -90,9 +108,7 @@ fn socket(namespace: &Namespace, host: Host) -> Result<UdpSocket> {
     let path = namespace.path();
     let open = move || {
         enter(&path)?;
-        let socket = UdpSocket::bind((host.address(), PORT)).context("bind")?;
-        socket.set_read_timeout(Some(Duration::from_millis(400)))?;
-        Ok(socket)
+        UdpSocket::bind((host.address(), PORT)).context("bind")
     };
     std::thread::spawn(open).join().expect("opening a socket does not panic")
 }
@@ -102,23 +118,20 @@ fn one_way(action: Action, ports: Vec<u16>) -> Vec<Rule> {
 }
 
 fn passes(network: &TestNetwork) -> Result<()> {
-    ensure!(network.send(0, 1)?.is_some() && network.send(1, 2)?.is_some(), "a packet was lost");
+    ensure!(network.delivers(0, 1)? && network.delivers(1, 2)?, "a packet was lost");
     Ok(())
 }
 
 fn cuts_one_way(network: &TestNetwork) -> Result<()> {
     network.switch.set_rules(one_way(Action::Drop, Vec::new()));
-    ensure!(network.send(0, 1)?.is_none(), "a packet passed the cut");
-    ensure!(network.send(1, 2)?.is_some(), "the other direction is cut, too");
-    Ok(())
+    network.check_blocked_one_way()
 }
 
 fn cuts_a_port(network: &TestNetwork) -> Result<()> {
     network.switch.set_rules(one_way(Action::Drop, vec![PORT + 1]));
-    ensure!(network.send(0, 1)?.is_some(), "another port is cut, too");
+    ensure!(network.delivers(0, 1)?, "another port is cut, too");
     network.switch.set_rules(one_way(Action::Drop, vec![PORT]));
-    ensure!(network.send(0, 1)?.is_none(), "a packet passed the cut");
-    Ok(())
+    network.check_blocked_one_way()
 }
 
 fn delays(network: &TestNetwork) -> Result<()> {
@@ -128,15 +141,17 @@ fn delays(network: &TestNetwork) -> Result<()> {
         network.transmit(0, number)?;
     }
     for number in 1..=3 {
-        ensure!(network.receive(1)? == Some(number), "packets were reordered or lost");
+        ensure!(network.receive(1, TIMEOUT)? == Some(number), "packets were reordered or lost");
+        let took = start.elapsed().as_millis();
+        ensure!(took >= 200, "a delay of 200 ms took only {took} ms");
     }
-    let took = start.elapsed().as_millis();
-    ensure!((200..350).contains(&took), "a delay of 200 ms took {took} ms");
-    ensure!(
-        network.send(1, 4)?.is_some_and(|took| took < Duration::from_millis(100)),
-        "the reverse direction is delayed, too"
-    );
     Ok(())
+}
+
+fn delays_one_way(network: &TestNetwork) -> Result<()> {
+    // The delay outlasts the checks, so a packet that arrives was not delayed.
+    network.switch.set_rules(one_way(Action::Delay { millis: 3_600_000 }, Vec::new()));
+    network.check_blocked_one_way()
 }
 
 fn heals(network: &TestNetwork) -> Result<()> {

@@ -65,7 +65,7 @@ impl Forwarder {
             for index in self.wait() {
                 self.drain(index, &mut buffer);
             }
-            self.deliver_due();
+            self.deliver_due(Instant::now());
         }
     }
 
@@ -105,8 +105,7 @@ impl Forwarder {
         self.delayed.push(Reverse(delayed));
     }
 
-    fn deliver_due(&mut self) {
-        let now = Instant::now();
+    fn deliver_due(&mut self, now: Instant) {
         while self.delayed.peek().is_some_and(|Reverse(next)| next.due <= now) {
             let Reverse(packet) = self.delayed.pop().expect("peeked");
             self.deliver(packet.to, &packet.bytes);
@@ -118,5 +117,57 @@ impl Forwarder {
         if let Some((_, tun)) = self.devices.iter().find(|(host, _)| *host == to) {
             let _ = rustix::io::write(tun, bytes);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::net::UnixDatagram;
+
+    use super::super::rules::{Action, Peer};
+    use super::*;
+
+    /// A substitute for a TUN device: the host's end and the switch's end.
+    fn device() -> (UnixDatagram, OwnedFd) {
+        let (host, switch) = UnixDatagram::pair().unwrap();
+        host.set_nonblocking(true).unwrap();
+        switch.set_nonblocking(true).unwrap();
+        (host, switch.into())
+    }
+
+    /// An IPv4 header from host 1 to host 2, followed by `number`.
+    fn packet(number: u8) -> [u8; 21] {
+        let mut bytes = [0; 21];
+        (bytes[0], bytes[20]) = (0x45, number);
+        bytes[12..20].copy_from_slice(&[192, 0, 2, 1, 192, 0, 2, 2]);
+        bytes
+    }
+
+    #[test]
+    fn packets_are_due_in_order_one_delay_after_their_arrival() {
+        let ((sender, first), (receiver, second)) = (device(), device());
+        let (action, delay) = (Action::Delay { millis: 200 }, Duration::from_millis(200));
+        let rule = Rule { from: Peer::Any, to: Peer::Any, ports: Vec::new(), action };
+        let mut forwarder = Forwarder {
+            devices: vec![(Host(1), first), (Host(2), second)],
+            rules: Arc::new(Mutex::new(vec![rule])),
+            delayed: BinaryHeap::new(),
+            sequence: 0,
+        };
+        let received = || {
+            let mut bytes = [0; 21];
+            std::iter::from_fn(|| receiver.recv(&mut bytes).ok().map(|_| bytes[20])).collect::<Vec<_>>()
+        };
+        for number in [3, 1, 2] {
+            sender.send(&packet(number)).unwrap();
+        }
+
+        let before = Instant::now();
+        forwarder.drain(0, &mut [0; 64]);
+        let after = Instant::now();
+        forwarder.deliver_due(before + delay - Duration::from_nanos(1));
+        assert!(received().is_empty(), "a packet was delivered early");
+        forwarder.deliver_due(after + delay);
+        assert_eq!(received(), [3, 1, 2]);
     }
 }
