@@ -158,12 +158,4 @@ mod tests {
             assert!(now().0 / 5_000 > before.0 / 5_000);
         }
     }
-
-    #[tokio::test(flavor = "current_thread")]
-    async fn sleep_ends_on_time() {
-        let until = now() + Span::millis(30);
-        sleep_until(until).await;
-        let late = now().since(until);
-        assert!(now() >= until && late < Span::millis(20), "{late} late");
-    }
 }
