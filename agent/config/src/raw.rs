@@ -147,6 +147,12 @@ sections! {
         Text: restore_stall_timeout = "10min";
         Count: disk_reserve_mb = 0;
         Flag: require_proxy_source = false;
+        BackupSecrets: backup_secrets;
+    }
+
+    #[non_exhaustive]
+    struct BackupSecrets {
+        pub Text: encryption_key, s3_key, s3_secret;
     }
 
     struct ManagedEtcd {
@@ -234,6 +240,7 @@ sections! {
         pub Dcs: dcs;
     } without fields {
         Text: post_init, method = "initdb";
+        Lenient: from_backup;
         Ignored: users;
     }
 
@@ -262,6 +269,16 @@ sections! {
         Text: stale_route_timeout = "10s";
         Flag: warm_standbys = false;
         Count: warm_rate_mb = 32;
+        Backup: backup;
+    }
+
+    #[non_exhaustive]
+    struct Backup {
+        pub Text: repository, stanza, s3_endpoint, s3_region = "us-east-1", s3_ca_file;
+        pub Flag: encrypted = false;
+        pub Text: start = "02:00", full_every = "7d", incremental_every = "1d", verify_every = "off";
+        pub Text: retention = "14d";
+        pub TextMap: options;
     }
 
     struct Authentication {

@@ -302,6 +302,66 @@ tests:
               description: "Read archive in GET /patroni."
               manual: docs/operations/backups.md#monitoring
   - input_series:
+      - series: 'primacy_backup_overdue{job="primacy",instance="db1:8008",scope="main",name="db1"}'
+        values: 0x19 1x70
+    interval: 1m
+    alert_rule_test:
+      - alertname: PrimacyBackupOverdue
+        eval_time: 79m
+      - alertname: PrimacyBackupOverdue
+        eval_time: 80m
+        exp_alerts:
+          - exp_labels: {job: primacy, scope: main, severity: critical}
+            exp_annotations:
+              summary: "Cluster main has no recent backup"
+              description: "Run primacy backup run."
+              manual: docs/operations/backups.md#monitoring
+  - input_series:
+      - series: 'primacy_backup_failures{job="primacy",instance="db1:8008",scope="main",name="db1"}'
+        values: 0x19 1x70
+    interval: 1m
+    alert_rule_test:
+      - alertname: PrimacyBackupFailing
+        eval_time: 34m
+      - alertname: PrimacyBackupFailing
+        eval_time: 35m
+        exp_alerts:
+          - exp_labels: {job: primacy, scope: main, severity: warning}
+            exp_annotations:
+              summary: "The last backup of cluster main has failed"
+              description: "Run primacy doctor for the cause."
+              manual: docs/operations/backups.md#monitoring
+  - input_series:
+      - series: 'primacy_backup_repository_error{job="primacy",instance="db1:8008",scope="main",name="db1"}'
+        values: 0x19 1x70
+    interval: 1m
+    alert_rule_test:
+      - alertname: PrimacyBackupRepositoryError
+        eval_time: 34m
+      - alertname: PrimacyBackupRepositoryError
+        eval_time: 35m
+        exp_alerts:
+          - exp_labels: {job: primacy, instance: "db1:8008", scope: main, name: db1, severity: warning}
+            exp_annotations:
+              summary: "main/db1 cannot use the backup repository"
+              description: "Mount the repository or repair the access."
+              manual: docs/operations/backups.md#monitoring
+  - input_series:
+      - series: 'primacy_backup_verification_failures{job="primacy",instance="db1:8008",scope="main",name="db1"}'
+        values: 0x19 1x70
+    interval: 1m
+    alert_rule_test:
+      - alertname: PrimacyBackupVerificationFailed
+        eval_time: 24m
+      - alertname: PrimacyBackupVerificationFailed
+        eval_time: 25m
+        exp_alerts:
+          - exp_labels: {job: primacy, scope: main, severity: critical}
+            exp_annotations:
+              summary: "A test restore of cluster main has failed"
+              description: "Run primacy doctor for the cause."
+              manual: docs/operations/backups.md#monitoring
+  - input_series:
       - series: 'primacy_etcd_has_quorum{job="primacy",instance="db1:8008",scope="main",name="db1"}'
         values: 1x19 0x40
       - series: 'primacy_etcd_has_quorum{job="primacy",instance="db2:8008",scope="main",name="db2"}'

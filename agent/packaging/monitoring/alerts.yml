@@ -197,6 +197,42 @@ groups:
           summary: "WAL archiving fails on {{ $labels.scope }}/{{ $labels.name }}"
           description: "Read archive in GET /patroni."
           manual: docs/operations/backups.md#monitoring
+      - alert: PrimacyBackupOverdue
+        expr: min by (job, scope) (primacy_backup_overdue) == 1
+        for: 1h
+        labels:
+          severity: critical
+        annotations:
+          summary: "Cluster {{ $labels.scope }} has no recent backup"
+          description: "Run primacy backup run."
+          manual: docs/operations/backups.md#monitoring
+      - alert: PrimacyBackupFailing
+        expr: max by (job, scope) (primacy_backup_failures) > 0
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The last backup of cluster {{ $labels.scope }} has failed"
+          description: "Run primacy doctor for the cause."
+          manual: docs/operations/backups.md#monitoring
+      - alert: PrimacyBackupRepositoryError
+        expr: primacy_backup_repository_error == 1
+        for: 15m
+        labels:
+          severity: warning
+        annotations:
+          summary: "{{ $labels.scope }}/{{ $labels.name }} cannot use the backup repository"
+          description: "Mount the repository or repair the access."
+          manual: docs/operations/backups.md#monitoring
+      - alert: PrimacyBackupVerificationFailed
+        expr: max by (job, scope) (primacy_backup_verification_failures) > 0
+        for: 5m
+        labels:
+          severity: critical
+        annotations:
+          summary: "A test restore of cluster {{ $labels.scope }} has failed"
+          description: "Run primacy doctor for the cause."
+          manual: docs/operations/backups.md#monitoring
   - name: primacy-managed-etcd
     rules:
       - alert: PrimacyEtcdNoQuorum

@@ -21,7 +21,7 @@ impl fmt::Display for Position {
 }
 
 /// Parses an LSN such as `0/30000A0`.
-pub(crate) fn parse_lsn(text: &str) -> Option<u64> {
+pub fn parse_lsn(text: &str) -> Option<u64> {
     let (high, low) = text.split_once('/')?;
     Some(u64::from(u32::from_str_radix(high, 16).ok()?) << 32 | u64::from(u32::from_str_radix(low, 16).ok()?))
 }
@@ -33,7 +33,7 @@ pub(crate) fn parse_named_lsns(text: &str) -> BTreeMap<String, u64> {
 }
 
 /// Formats an LSN as `0/30000A0`.
-pub(crate) fn format_lsn(lsn: u64) -> String {
+pub fn format_lsn(lsn: u64) -> String {
     format!("{:X}/{:X}", lsn >> 32, lsn & 0xffff_ffff)
 }
 
@@ -53,12 +53,12 @@ pub(crate) mod lsn_as_text {
 }
 
 /// The name of the segment file that contains `lsn`. `segment` is the segment size in bytes.
-pub(crate) fn segment_name(timeline: u32, lsn: u64, segment: u64) -> String {
+pub fn segment_name(timeline: u32, lsn: u64, segment: u64) -> String {
     format!("{timeline:08X}{}", segment_suffix(lsn, segment))
 }
 
 /// The first LSN of the segment with this file name; `None` if it is not a segment name.
-pub(crate) fn segment_start_lsn(name: &str, segment: u64) -> Option<u64> {
+pub fn segment_start_lsn(name: &str, segment: u64) -> Option<u64> {
     let (_, rest) = name.split_at_checked(8).filter(|_| name.len() == 24)?;
     let (high, low) = rest.split_at_checked(8)?;
     let number = |digits| u32::from_str_radix(digits, 16).ok().map(u64::from);

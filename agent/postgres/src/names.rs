@@ -85,6 +85,8 @@ pub const SPOOL_SUFFIX: &str = ".unarchived";
 pub const SPOOL_DIVERGED: &str = "diverged";
 /// The directory with temporary files of archive commands.
 pub const ARCHIVING_SUFFIX: &str = ".archiving";
+/// The directory with the copies that `primacy restore` and `primacy backup verify` have made.
+pub const COPIES_SUFFIX: &str = ".copies";
 /// A staging directory for `initdb` or a clone. A number follows.
 pub const STAGING_SUFFIX: &str = ".new-";
 /// In a staging directory: marks it as the agent's, and lists the tablespace locations of the clone.

@@ -9,6 +9,7 @@
 //! | [`api`] | the REST API |
 //! | [`setup`] | the files of a new member |
 //! | [`doctor`] | health checks of hosts, cluster and etcd |
+//! | [`backup`] | managed backups, and restores beside the cluster |
 //! | [`rotation`] | replacing the CA and the passwords |
 //! | [`pki`] | the cluster CA, certificate renewal and join tokens |
 //! | [`control`] | switchovers, restarts, maintenance mode and their schedules |
@@ -19,6 +20,7 @@
 #![allow(missing_docs, rustdoc::private_intra_doc_links, reason = "only the agent uses this crate")]
 
 pub mod api;
+pub mod backup;
 pub mod control;
 pub mod doctor;
 #[cfg(test)]

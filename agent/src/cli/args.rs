@@ -34,7 +34,7 @@ pub enum Command {
     ///
     /// Writes a configuration with generated passwords, a cluster CA and quorum commit. As root on a systemd host, it
     /// also enables the service and waits for the primary. It can be repeated after an error or an interruption.
-    Init(super::init::InitArgs),
+    Init(Box<super::init::InitArgs>),
     /// Add this host to a cluster, as a standby or a witness
     ///
     /// `primacy init` and `primacy token` print the complete command. It can be repeated at any time.
@@ -133,6 +133,13 @@ pub enum Command {
     Upgrade(UpgradeArgs),
     /// Re-clone a standby and quarantine its old data directory [default: this configuration's member]
     Reinit(ReinitArgs),
+    /// Set up, take, list and verify backups with pgBackRest
+    #[command(subcommand)]
+    Backup(super::backup_args::BackupCommand),
+    /// Restore a copy of the database on this host, beside the running cluster
+    ///
+    /// The copy is a separate server with a private socket. It changes nothing in the cluster or in the repository.
+    Restore(super::backup_args::RestoreArgs),
     /// Show and administer etcd
     #[command(subcommand)]
     Etcd(EtcdCommand),

@@ -4,9 +4,11 @@ use super::connecting::Routes;
 use super::failure::Failure;
 use super::provision::{Format, Invitation, Provisioned, StartArgs, duration, read_secret};
 use super::terminal::print;
+use crate::backup::target::Target;
 use crate::config::Section;
 use crate::host::account::Account;
 use crate::pki::Token;
+use crate::setup::from_backup::Source;
 use crate::setup::init::{self, NewCluster};
 use crate::setup::{Options, Sizing};
 use crate::store::snapshot::Snapshot;
@@ -43,6 +45,14 @@ pub struct InitArgs {
     etcd_password_file: Option<PathBuf>,
     #[command(flatten)]
     start: StartArgs,
+    /// Restore the data and the dynamic configuration from this repository: a directory, or s3://BUCKET/PATH
+    #[arg(long, value_name = "LOCATION", help_heading = "Restoring from a backup")]
+    from_backup: Option<String>,
+    /// Stop at this time, which needs its zone, or at this LSN [default: the end of the archive]
+    #[arg(long, value_name = "TIME|LSN", requires = "from_backup", help_heading = "Restoring from a backup")]
+    to: Option<Target>,
+    #[command(flatten, next_help_heading = "Restoring from a backup")]
+    access: super::backup_args::Access,
 }
 
 pub async fn run(args: &InitArgs) -> Result<(), Failure> {
@@ -56,7 +66,18 @@ pub async fn run(args: &InitArgs) -> Result<(), Failure> {
     }
     let cluster = NewCluster { scope: args.scope.clone(), locale: args.locale.clone(), shared };
     let sizing = if args.no_sizing { Sizing::Off } else { Sizing::ForHost };
-    let installed = init::prepare_sized(&Account::service()?, &args.member, cluster, sizing).await?;
+    let (repository, secrets) = (args.access.section(args.from_backup.as_deref()), args.access.secrets()?);
+    if args.from_backup.is_none() && !(repository.is_empty() && secrets.is_empty()) {
+        return Err(Failure::not_done(
+            "the options for a repository need --from-backup; for new backups, run `primacy backup setup` afterwards",
+        ));
+    }
+    let backups = args
+        .from_backup
+        .as_ref()
+        .map(|_| Source::new(repository, secrets, args.to.clone().unwrap_or(Target::Latest)));
+    let installed =
+        init::prepare_from(&Account::service()?, &args.member, cluster, sizing, backups.as_ref()).await?;
     let provisioned = Provisioned::start(&installed, &args.start).await?;
     // No token of a new cluster has been revoked, so etcd need not be running.
     let token = Token::issue(&installed.authority()?, 0, Timestamp::now(), args.token_ttl)?;

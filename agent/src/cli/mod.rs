@@ -5,6 +5,8 @@ mod adopt;
 mod adopt_args;
 mod args;
 pub mod arguments;
+mod backup;
+mod backup_args;
 mod cluster;
 mod connecting;
 mod doctor;
@@ -99,6 +101,8 @@ pub async fn run(command: Command) -> Code {
         Command::Restart(args) => restart::run(&args).await,
         Command::Upgrade(args) => upgrade::run(&args).await,
         Command::Reinit(args) => reinit::run(&args).await,
+        Command::Backup(command) => backup::run(&command).await,
+        Command::Restore(args) => backup::restore::run(&args).await,
         Command::Etcd(command) => etcd::run(&command).await,
         Command::RebuildStore(args) => rebuild::run(&args).await,
         Command::Forget(args) => forget::run(&args).await,

@@ -6,6 +6,7 @@ use super::signals::{Signals, shut_down_on};
 use super::startup::{self, HostResources};
 use super::upgrade::{Held, Member, Upgrader};
 use crate::api::{self, Api};
+use crate::backup::Backups;
 use crate::config::live::LiveSettings;
 use crate::config::{Section, Settings, Source, StoreKind};
 use crate::control::restart::RestartScheduler;
@@ -108,6 +109,7 @@ async fn run_member(
     etcd.connect(&client, &status);
     let handles = Handles::new(&client, &live, &status, &directory);
     spawn_schedulers(&handles, &run_dir, dynamic.as_ref())?;
+    let backups = Backups::configure(handles.clone(), source.clone()).await;
     let resumed = before.as_ref().map(|before| before.role());
     let member =
         before.map_or_else(|| patroni::member(&status.overview(), &settings, now()), |before| before.key);
@@ -118,8 +120,7 @@ async fn run_member(
             .await?;
     let (node, journal) = create_node(&settings, &instance, &run_dir)?;
     let restarts = RestartScheduler::load(status.clone(), &run_dir);
-    tokio::spawn(restarts.clone().run());
-    spawn_upkeep(&handles, &instance);
+    spawn_upkeep(&handles, &instance, restarts.clone(), backups);
 
     let credentials = watch::Sender::new(Credentials::load(&settings.rest));
     let peers = PeerClient::new(&settings.scope, credentials.subscribe());
@@ -223,8 +224,10 @@ fn spawn_schedulers(agent: &Handles, run_dir: &Path, dynamic: Option<&Section>) 
     stopped_demotion::start(agent, run_dir, dynamic)
 }
 
-/// Starts the tasks that renew the certificates and warm the cache.
-fn spawn_upkeep(agent: &Handles, instance: &InstanceManager) {
+/// Starts the tasks that run scheduled restarts, renew the certificates, warm the cache and take backups.
+fn spawn_upkeep(agent: &Handles, instance: &InstanceManager, restarts: RestartScheduler, backups: Backups) {
+    tokio::spawn(restarts.run());
+    tokio::spawn(backups.run(instance.postgres()));
     let Handles { settings: live, status, directory, .. } = agent.clone();
     tokio::spawn(pki::keep_renewed(live.clone(), Some(instance.postgres())));
     tokio::spawn(crate::warming::start(live, status, directory, instance.postgres()));

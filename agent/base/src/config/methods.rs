@@ -117,6 +117,10 @@ impl Method {
 }
 
 impl BootstrapMethod {
+    pub(super) fn new(name: &str, keys: Section) -> BootstrapMethod {
+        BootstrapMethod(Method { name: name.to_owned(), keys })
+    }
+
     /// The command line. `standard` are the options that `no_params` omits.
     ///
     /// # Errors

@@ -3,6 +3,7 @@
 
 mod address;
 mod allowlist;
+pub mod backup;
 mod client;
 mod commands;
 mod consul;

@@ -1,6 +1,7 @@
 //! The agent's validated settings, built from the file, the dynamic configuration and the environment.
 
 use super::address::Endpoint;
+use super::backup::{self, Backup};
 use super::client::{self, ClientOptions};
 use super::commands::{self, CallbackCommands};
 use super::errors::{Errors, Invalid};
@@ -122,6 +123,11 @@ impl Settings {
     /// The bytes per second at which a candidate routinely loads the primary's pages; `None` without `primacy.warm_standbys`.
     pub fn warming_rate(&self) -> Option<u64> {
         warming_rate(self.dynamic.get("primacy")?, &mut Errors::default())
+    }
+
+    /// The repository and the schedule of managed backups; `None` without `primacy.backup`.
+    pub fn backup(&self) -> Option<Backup> {
+        Backup::parse(self.dynamic.get("primacy")?.get("backup")?, &self.scope).ok()?
     }
 
     /// The settings of the failover protocol that are not part of [`core`](Settings::core).
@@ -267,10 +273,11 @@ fn build(
     let watchdog = watchdog::device(&file.watchdog, &core, &mut errors);
     let mut warnings = file.tags.contradictions();
     let watchdog_policy = watchdog::policy(&file.watchdog, &mut warnings, &mut errors);
-    let methods = methods::config(document, &mut errors);
+    let mut methods = methods::config(document, &mut errors);
     let postgres = postgres::config(file.postgresql, &file.bootstrap, &mut errors, &mut notes);
     let mut postgres = storage::config(&file.primacy, postgres, &mut errors);
     postgres.disk_reserve = storage::reserve(&document["primacy"]["disk_reserve_mb"], &mut errors);
+    backup::apply(document, &scope, (&mut postgres, &mut methods), &mut warnings, &mut errors);
     let slots = slots::config(&file.bootstrap.dcs, core.acks > 0, &mut postgres, &mut ignored, &mut errors);
     let standby_cluster = super::standby_cluster::config(document, &mut postgres, &mut errors);
     stale_route_timeout(&document["bootstrap"]["dcs"]["primacy"], &mut errors);

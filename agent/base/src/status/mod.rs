@@ -6,6 +6,7 @@
 
 pub mod advice;
 pub mod archive;
+pub mod backup;
 pub mod disk;
 pub mod elections;
 pub mod etcd;
@@ -61,6 +62,8 @@ pub struct StatusHandle {
     pub proxies: proxies::Proxies,
     /// The results of cache warming, and the requests to hurry it.
     pub warming: warming::Warming,
+    /// The state of managed backups, if they are set up. Only the backup thread writes it.
+    pub backup: Shared<Option<backup::Report>>,
     /// The extent to which commits reach the archive, while PostgreSQL reports it. Only the coverage watch writes it.
     pub archive_coverage: Shared<Option<primacy_postgres::archive::Coverage>>,
     /// The records to publish in the store. Each key has one writer, and all run on the event loop's thread.
@@ -359,6 +362,7 @@ impl StatusHandle {
             pgbouncer: pgbouncer::PgBouncers::default(),
             proxies: proxies::Proxies::default(),
             warming: warming::Warming::default(),
+            backup: Shared::default(),
             archive_coverage: Shared::default(),
             notes: Shared::default(),
             topics: Arc::default(),

@@ -40,7 +40,10 @@ pub fn check_program_names(settings: &Settings) -> anyhow::Result<()> {
 }
 
 /// The directory of PostgreSQL's programs. This also declares their names to the adapter.
-pub(super) fn bin_dir(settings: &Settings) -> anyhow::Result<PathBuf> {
+///
+/// # Errors
+/// If a required program is missing.
+pub fn bin_dir(settings: &Settings) -> anyhow::Result<PathBuf> {
     let dir = settings.postgres.find_bin_dir()?;
     programs::set_names(&dir, program_names::usable(&dir, &settings.postgres.programs.names).0);
     Ok(dir)

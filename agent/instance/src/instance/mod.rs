@@ -43,9 +43,11 @@ mod replication;
 mod timing;
 pub mod unsent_wal;
 
-pub use adapter::{check_config, check_program_names, desired_config, reload_postgres, try_parameters};
+pub use adapter::{
+    bin_dir, check_config, check_program_names, desired_config, reload_postgres, try_parameters,
+};
 pub use context::CloneRequest;
 pub use datadir::{losses, offline, previous_cluster, space, state_file};
-pub use fencing::GuardClient;
+pub use fencing::{GuardClient, environment};
 pub use manager::InstanceManager;
 pub use parameters::{skipped_by, skipped_parameters};

@@ -136,6 +136,11 @@ impl Archive {
         !self.library && !self.command.is_empty()
     }
 
+    /// The value of `archive_command`.
+    pub fn command(&self) -> &str {
+        &self.command
+    }
+
     /// The size of a WAL segment in bytes.
     pub fn segment_size(&self) -> u64 {
         self.segment

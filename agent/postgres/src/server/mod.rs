@@ -1,6 +1,7 @@
 //! Operates the local server: start, stop, status, roles and configuration changes.
 
 pub(crate) mod admission;
+mod backup_points;
 pub(crate) mod buffers;
 pub(crate) mod checkpoint;
 pub(crate) mod checksums;

@@ -1,7 +1,7 @@
 //! Quoting of values for configuration files, SQL and connection strings.
 
 /// Quotes a value for a configuration file, in which a backslash escapes and a value cannot span lines.
-pub(crate) fn quoted(value: &str) -> String {
+pub fn quoted(value: &str) -> String {
     format!("'{}'", value.replace('\\', "\\\\").replace('\'', "''").replace('\n', "\\n"))
 }
 

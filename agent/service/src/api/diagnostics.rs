@@ -23,16 +23,18 @@ pub(super) async fn get(State(api): State<Api>, uri: Uri) -> ApiResponse {
     }
     let settings = api.settings.get();
     let postmaster = api.status.overview().details.postmaster;
-    let (mut report, routes, memory) = tokio::join!(
+    let (mut report, routes, memory, copies) = tokio::join!(
         host::diagnostics(&settings),
         routes::inspect(&settings, &api.status, &api.directory),
-        host::memory(postmaster)
+        host::memory(postmaster),
+        host::copies(settings.clone())
     );
     report.host.scheduling = Some(host::scheduling(&settings, postmaster));
     (report.host.routes, report.finished_ms) = (Some(routes), jiff::Timestamp::now().as_millisecond());
     match serde_json::to_value(report) {
         Ok(mut document) => {
             document[ServerMemory::FIELD] = serde_json::json!(memory);
+            document["copies"] = serde_json::json!(copies);
             ApiResponse::json(StatusCode::OK, &document)
         }
         Err(error) => ApiResponse::text(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()),

@@ -7,8 +7,8 @@ use super::request::{OptionalBody, Params};
 use super::response::{ApiResponse, ApiResult};
 use super::state::Api;
 use super::{
-    audit, auth, diagnostics, dynamic, events, failover, failsafe, health, join, reinitialize, reload,
-    restart, rotation, routing, status, switchover, ui, wal, warming,
+    audit, auth, backup, diagnostics, dynamic, events, failover, failsafe, health, join, reinitialize,
+    reload, restart, rotation, routing, status, switchover, ui, wal, warming,
 };
 use crate::http::Outcome;
 use axum::Router;
@@ -43,6 +43,7 @@ pub(super) fn router(api: Api) -> Router {
         ("/join", resource().get(join::get).post(join::post)),
         ("/rotation", resource().post(rotation::post)),
         ("/warming", resource().get(warming::get).post(warming::post)),
+        ("/backup", resource().post(backup::post)),
         ("/wal", resource().post(wal::post)),
     ];
     let mut router = Router::new();

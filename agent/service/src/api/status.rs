@@ -35,6 +35,9 @@ pub(super) fn document(api: &Api, snapshot: &Overview, now: Time) -> Value {
             "unarchived_seconds": coverage.unarchived_since.map_or(0, |since| unix_seconds().saturating_sub(since)),
         });
     }
+    if let Some(report) = &*api.status.backup.get() {
+        document["primacy"]["backup"] = json!(report);
+    }
     document
 }
 
@@ -65,6 +68,11 @@ pub(super) async fn metrics(State(api): State<Api>) -> ApiResponse {
     let pgbouncers = api.status.pgbouncer.reports.borrow().clone();
     let body = patroni::metrics(&snapshot, &api.settings.get(), last_contact, now())
         + &patroni::pgbouncer_metrics(&pgbouncers, &api.settings.get())
+        + &patroni::backup_metrics(
+            Option::as_ref(&api.status.backup.get()),
+            &api.settings.get(),
+            unix_seconds().cast_signed(),
+        )
         + &patroni::warming_metrics(*api.status.warming.report.borrow(), &api.settings.get());
     ApiResponse::metrics(body)
 }

@@ -2,6 +2,7 @@
 
 use super::document;
 use super::protocol::{Hello, Offer, Ports, Request};
+use crate::backup::secrets::Secrets;
 use crate::config::{Settings, Source, is_member_name};
 use crate::instance::preflight;
 use crate::peer::contact::Contacts;
@@ -117,8 +118,12 @@ pub async fn admit(
 
     let source = source.clone();
     let file = spawn_blocking(move || source.read(None)).await.map_err(unavailable)?;
-    let (_, file) =
+    let (_, mut file) =
         file.map_err(|_| unavailable("its configuration file is invalid; run `primacy validate` there"))?;
+    if let Some(backup) = settings.backup() {
+        let secrets = Secrets::load(settings, &file, &backup).map_err(unavailable)?;
+        file.as_object_mut().into_iter().for_each(|file| crate::config::patch(file, secrets.section()));
+    }
     let (_, version) = preflight::check_version(settings).await.map_err(unavailable)?;
     if request.claim {
         reserve(settings, store, request, revision).await?;

@@ -83,7 +83,7 @@ pub(super) fn shared(mut document: Value, settings: &Settings, for_witness: bool
     }
     if for_witness {
         shared.retain(|key, _| key != "postgresql" && key != "bootstrap");
-        patch(&mut shared, section(json!({"primacy": {"pgbouncer": null}})));
+        patch(&mut shared, section(json!({"primacy": {"pgbouncer": null, "backup_secrets": null}})));
     }
     shared
 }

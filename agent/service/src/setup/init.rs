@@ -42,6 +42,20 @@ pub async fn prepare_sized(
     new: NewCluster,
     sizing: Sizing,
 ) -> anyhow::Result<Installed> {
+    prepare_from(account, options, new, sizing, None).await
+}
+
+/// Like [`prepare_sized`]. With `backups`, the cluster is restored instead of being created empty.
+///
+/// # Errors
+/// As for [`prepare`], and if the backups cannot be read.
+pub async fn prepare_from(
+    account: &Account,
+    options: &Options,
+    new: NewCluster,
+    sizing: Sizing,
+    backups: Option<&super::from_backup::Source>,
+) -> anyhow::Result<Installed> {
     let config = options.config_path(account)?;
     if let Some(installed) = Installed::read(account, &config)? {
         return resume(installed, options, &new.scope);
@@ -55,10 +69,14 @@ pub async fn prepare_sized(
     let given = options.address.clone().map_or_else(|| address::detect().map(|ip| ip.to_string()), Ok)?;
     let (address, ip) = address::check(&given)?;
     let managed_etcd = (!new.shared.contains_key("etcd3")).then(Vec::new);
-    let cluster = Cluster { scope: &new.scope, ports: Ports::default(), version: None, managed_etcd };
+    let restored =
+        backups.map(|backups| account.block_on(async || backups.choose(&new.scope).await)).transpose()?;
+    let version = restored.as_ref().map(|choice| choice.version);
+    let cluster = Cluster { scope: &new.scope, ports: Ports::default(), version, managed_etcd };
     let member = options.resolve(account, address, cluster, false)?;
     let mut shared = document::new_cluster(&new.scope, &new.locale)?;
     patch(&mut shared, new.shared);
+    restored.into_iter().for_each(|choice| choice.apply(&mut shared));
     let document = document::complete(&shared, &member, ip);
     let mut plan = Plan { account: account.clone(), config, member, ip, document };
     plan.check().await?;

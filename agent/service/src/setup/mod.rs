@@ -16,6 +16,7 @@ pub mod admission;
 mod client;
 pub mod connection_string;
 mod document;
+pub mod from_backup;
 pub mod init;
 mod install;
 pub mod join;

@@ -24,6 +24,8 @@ const COMMENTS: &[(&str, &str)] = &[
         "Kept for etcd and for deleting data. Writes stop when only this much is left.",
     ),
     ("primacy.require_proxy_source", "A proxy for other hosts must not connect from this member's address."),
+    ("primacy.backup_secrets", "For the backup repository. `primacy backup setup` can override them."),
+    ("bootstrap.from_backup", "The backup from which the cluster was created."),
     ("primacy.witness", "This host runs only etcd."),
     ("primacy.etcd", "The agent runs an etcd member on this host."),
     ("primacy.tls", "The agent renews this member's certificate with the cluster CA in this directory."),

@@ -112,7 +112,8 @@ pub(super) async fn wait_until_ready(
                 state
             }
         };
-        if state == CLONING {
+        ensure!(state != "custom bootstrap failed", "the backup could not be restored");
+        if COPYING.contains(&state.as_str()) {
             since = Instant::now();
             if notice_at.take_if(|at| *at <= since).is_some() {
                 note!("copying the database; Ctrl-C stops waiting, and `primacy list` shows the progress");
@@ -129,8 +130,9 @@ pub(super) async fn wait_until_ready(
     }
 }
 
-/// The `state` of `GET /patroni` during a clone.
-const CLONING: &str = "creating replica";
+/// The `state` of `GET /patroni` during a clone or a restore.
+const COPYING: [&str; 3] =
+    ["creating replica", "running custom bootstrap script", "starting after custom bootstrap"];
 
 enum Unready {
     /// The member's present state.

@@ -146,6 +146,38 @@ pub fn warming_metrics(report: crate::status::warming::Report, settings: &Settin
     page.text
 }
 
+/// The metrics of managed backups, if they are set up. `now` is in Unix seconds.
+pub fn backup_metrics(
+    report: Option<&crate::status::backup::Report>,
+    settings: &Settings,
+    now: i64,
+) -> String {
+    let mut page = new_page("primacy_backup_", settings);
+    let Some(report) = report.filter(|report| report.is_checked) else { return page.text };
+    let age = |since: Option<i64>| since.map(|since| (now - since).max(0));
+    if let Some(age) = age(report.newest) {
+        page.put("age_seconds", "Time since the newest backup ended", age);
+    }
+    page.flag(
+        "overdue",
+        "1 if there is no backup, or the newest is older than twice its interval",
+        report.is_overdue,
+    );
+    page.flag("running", "1 while a member takes a backup", report.backups.running_on.is_some());
+    page.put("failures", "Failed backups since the last successful one", report.backups.failures);
+    page.flag(
+        "repository_error",
+        "1 if this member cannot use the repository",
+        report.repository_error.is_some(),
+    );
+    if let Some(age) = age(report.verifications.succeeded) {
+        page.put("verification_age_seconds", "Time since the last successful verification", age);
+    }
+    let help = "Failed verifications since the last successful one";
+    page.put("verification_failures", help, report.verifications.failures);
+    page.text
+}
+
 fn new_page(prefix: &'static str, settings: &Settings) -> Page {
     Page::new(prefix, &settings.scope, Some(settings.name.as_str()))
 }

@@ -9,7 +9,7 @@ mod status;
 mod sync_role;
 
 pub use cluster::{cluster, history, leader};
-pub use metrics::{metrics, pgbouncer_metrics, warming_metrics, witness_metrics};
+pub use metrics::{backup_metrics, metrics, pgbouncer_metrics, warming_metrics, witness_metrics};
 pub use page::Page;
 pub use status::{member, role, state, status};
 pub use sync_role::is_quorum_mode;

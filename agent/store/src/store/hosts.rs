@@ -130,7 +130,7 @@ fn claim_note(name: &str) -> String {
     format!("hosts/{}", name.to_ascii_lowercase())
 }
 
-async fn read<T: DeserializeOwned>(
+pub(super) async fn read<T: DeserializeOwned>(
     store: &impl Backend,
     key: String,
 ) -> Result<(Option<T>, i64), StoreError> {
@@ -140,7 +140,7 @@ async fn read<T: DeserializeOwned>(
     Ok((Some(record), entry.revision))
 }
 
-async fn write(
+pub(super) async fn write(
     store: &impl Backend,
     key: String,
     record: &impl Serialize,

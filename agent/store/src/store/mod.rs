@@ -16,6 +16,7 @@ mod document;
 pub mod dynamic_config;
 pub mod etcd;
 pub mod hosts;
+pub mod jobs;
 mod kubernetes;
 mod latency;
 mod lease;

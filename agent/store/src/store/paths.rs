@@ -79,8 +79,8 @@ impl Paths {
             Some(("pledge", name)) => Some(Key::Pledge(Name::from(name))),
             Some(("members", name)) => Some(Key::Member(Name::from(name))),
             Some((
-                "addresses" | "bootstrap" | "elections" | "generations" | "hosts" | "losses" | "removed"
-                | "split" | "volumes",
+                "addresses" | "bootstrap" | "elections" | "generations" | "hosts" | "jobs" | "losses"
+                | "removed" | "split" | "volumes",
                 _,
             )) => {
                 return Meaning::Note(relative.to_owned());

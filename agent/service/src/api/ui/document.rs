@@ -5,8 +5,10 @@
 use super::facts::Facts;
 use super::{members, timeline};
 use crate::config::{Section, Settings, pause, tags};
+use crate::status::backup::Report;
 use crate::store::backend::Server;
 use primacy_core::policy::standby_cluster::is_standby_cluster;
+use serde::Deserialize as _;
 use serde_json::{Value, json};
 
 pub(super) fn build(settings: &Settings, facts: &Facts) -> Value {
@@ -31,6 +33,7 @@ pub(super) fn build(settings: &Settings, facts: &Facts) -> Value {
         "maintenance": pause::details(&dynamic).map(|(until, reason)| json!({"until": until, "reason": reason})),
         "scheduled_switchover": scheduled.and_then(|it| Some(json!({"at": it.at?, "to": it.candidate}))),
         "etcd": etcd(settings, facts),
+        "backup": backup(facts),
         "changes": changes,
         "other_losses": other_losses,
     })
@@ -50,6 +53,25 @@ fn replication(facts: &Facts, dynamic: &Section) -> Option<Value> {
         "needed": standbys.needed,
         "standbys": standbys.members,
         "electable": quorum.members.keys().collect::<Vec<_>>(),
+    }))
+}
+
+/// The report of the member that knows the newest backup, and the members that cannot use the repository.
+fn backup(facts: &Facts) -> Option<Value> {
+    let parse = |status: &Value| {
+        Report::deserialize(&status["primacy"]["backup"]).ok().filter(|report| report.is_checked)
+    };
+    let reports: Vec<_> =
+        facts.answers.iter().filter_map(|(name, status)| Some((name, parse(status)?))).collect();
+    let (_, report) = reports.iter().max_by_key(|(_, report)| report.newest)?;
+    let without_access = reports.iter().filter(|(_, report)| report.repository_error.is_some());
+    Some(json!({
+        "newest": report.newest,
+        "is_overdue": report.is_overdue,
+        "running_on": report.backups.running_on,
+        "failures": report.backups.failures,
+        "verification_failures": report.verifications.failures,
+        "without_access": without_access.map(|(name, _)| name).collect::<Vec<_>>(),
     }))
 }
 

@@ -62,6 +62,8 @@ pub struct Rollout<'a> {
     /// A switchover has been requested, or would lose data.
     keeps_primary: bool,
     began: Instant,
+    /// Only members on which this parameter is pending are restarted.
+    parameter: Option<&'a str>,
 }
 
 impl<'a> Rollout<'a> {
@@ -76,6 +78,7 @@ impl<'a> Rollout<'a> {
         let (automatic, keeps_primary) = (false, false);
         Rollout {
             began: Instant::now(),
+            parameter: None,
             store,
             settings,
             selection,
@@ -86,6 +89,12 @@ impl<'a> Rollout<'a> {
             primary_start,
             keeps_primary,
         }
+    }
+
+    /// Leaves out the members that do not wait for a restart for `parameter`.
+    #[must_use]
+    pub fn only_for(self, parameter: &'a str) -> Rollout<'a> {
+        Rollout { parameter: Some(parameter), ..self }
     }
 
     /// Runs to the end, passes each step to `report`, and returns the number of steps.
@@ -204,7 +213,8 @@ impl<'a> Rollout<'a> {
         let restarted = self.first_seen.get(name) != Some(&status["postmaster_start_time"]);
         let need = self.selection.need(name, status, restarted);
         Member {
-            due: need.due,
+            due: need.due
+                && self.parameter.is_none_or(|it| pending_parameters(status).any(|(name, _)| name == it)),
             lowers_limit: need.lowers_limit,
             raises: need.raises,
             attempted: self.attempts.get(name) == Some(&self.reasons(seen, name)),

@@ -98,6 +98,13 @@ pub(crate) async fn memory(postmaster: Option<i32>) -> Option<Fact<ServerMemory>
     Some(read_files(move || ServerMemory::read(postmaster).map_err(|error| error.to_string())).await)
 }
 
+/// Lists the restored copies on this host.
+pub(crate) async fn copies(
+    settings: std::sync::Arc<Settings>,
+) -> Fact<Vec<crate::backup::copy::Description>> {
+    read_files(move || crate::backup::copy::list(&settings).map_err(|error| error.to_string())).await
+}
+
 /// The volumes of PostgreSQL's data, WAL and tablespaces and of managed etcd, each once.
 async fn volumes(settings: &Settings) -> Vec<Volume> {
     let mut paths = Vec::new();

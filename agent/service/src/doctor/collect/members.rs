@@ -146,6 +146,8 @@ struct Report {
     answer: Diagnostics,
     #[serde(default)]
     memory: Value,
+    #[serde(default)]
+    copies: Value,
 }
 
 async fn ask(
@@ -158,16 +160,17 @@ async fn ask(
     let status = async { get::<MemberStatus>(rest, endpoint.as_ref()?, "/patroni").await };
     let diagnostics = async {
         let sent = host::clock_ms();
-        let Report { answer, memory } = get(rest, endpoint.as_ref()?, "/diagnostics").await?;
+        let Report { answer, memory, copies } = get(rest, endpoint.as_ref()?, "/diagnostics").await?;
         // The agent read its clock after the request was sent, and again before the response arrived.
         let offset = (answer.finished_ms - host::clock_ms(), answer.started_ms - sent);
-        Ok::<_, String>((answer.host, offset, memory))
+        Ok::<_, String>((answer.host, offset, (memory, copies)))
     };
     let (mut status, diagnostics) = tokio::join!(status, diagnostics);
-    if let (Ok(MemberStatus { primacy: Value::Object(fields), .. }), Ok((.., memory))) =
+    if let (Ok(MemberStatus { primacy: Value::Object(fields), .. }), Ok((.., (memory, copies)))) =
         (&mut status, &diagnostics)
     {
         fields.insert(ServerMemory::FIELD.to_owned(), memory.clone());
+        fields.insert("copies".to_owned(), copies.clone());
     }
     let clock_offset_ms = diagnostics.clone().map(|(_, offset, _)| offset);
     let host = Host { name: name.clone(), report: diagnostics.map(|(report, ..)| report), clock_offset_ms };

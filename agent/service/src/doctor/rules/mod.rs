@@ -1,6 +1,7 @@
 //! Judges the facts. Nothing here performs I/O or reads a clock.
 
 mod agent;
+mod backup;
 mod cluster;
 mod etcd;
 mod etcd_storage;
@@ -41,6 +42,11 @@ const CHECKS: &[(&str, Rule)] = &[
     ("postgres.versions", postgres::versions),
     ("postgres.software", postgres::software),
     ("postgres.huge_pages", memory::huge_pages),
+    ("backup.repository", backup::repository),
+    ("backup.age", backup::age),
+    ("backup.results", backup::results),
+    ("backup.verification", backup::verification),
+    ("backup.copies", backup::copies),
     ("route.proxy", routes::proxy),
     ("route.pgbouncer", routes::pgbouncer),
     ("route.access", routes::access),

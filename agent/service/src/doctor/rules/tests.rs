@@ -408,6 +408,26 @@ fn skip_selects_checks_groups_and_members() {
 }
 
 #[test]
+fn backups_are_judged_by_the_member_that_knows_the_newest() {
+    let with = |own: serde_json::Value| {
+        findings(|facts| {
+            status(facts, 0).primacy["backup"] =
+                json!({"is_checked": true, "newest": NOW - 9 * DAY, "is_overdue": true});
+            status(facts, 1).primacy["backup"] = own;
+        })
+    };
+    assert_eq!(with(json!({"is_checked": true, "newest": NOW})), "");
+    assert_eq!(with(json!(null)), "WARNING backup.repository, CRITICAL backup.age");
+    let failed = json!({"failures": 2, "error": "full"});
+    let all = json!({"newest": NOW, "repository_error": "gone", "backups": failed, "verifications": failed});
+    assert_eq!(with(all), "CRITICAL backup.repository, WARNING backup.results, CRITICAL backup.verification");
+    assert_eq!(
+        findings(|facts| status(facts, 1).primacy["copies"] = json!({"Ok": [{"name": "1"}]})),
+        "WARNING backup.copies"
+    );
+}
+
+#[test]
 fn manual_lists_every_check() {
     let manual = include_str!("../../../../../docs/operations/doctor.md");
     for (id, _) in CHECKS {

@@ -88,6 +88,19 @@ function* ofCluster({ replication, maintenance, scheduled_switchover: scheduled,
 }
 
 /**
+ * @param {State} state
+ * @returns {Generator<Finding>}
+ */
+function* ofBackups({ backup }) {
+  if (!backup) return;
+  const remedy = "Run primacy doctor for the cause.";
+  if (backup.failures > 0) yield ["warning", `The last backup has failed. ${remedy}`];
+  else if (backup.is_overdue && !backup.running_on) yield ["warning", `A backup is overdue. ${remedy}`];
+  if (backup.verification_failures > 0) yield ["warning", `The last test restore has failed. ${remedy}`];
+  for (const name of backup.without_access) yield ["warning", `${name} cannot use the backup repository. ${remedy}`];
+}
+
+/**
  * One sentence about the leader.
  * @param {State} state
  * @returns {Finding}
@@ -120,7 +133,7 @@ export function showVerdict(level, title, subtitle, items) {
  * @param {State} state
  */
 export function showProblems(state) {
-  const findings = [...ofCluster(state), ...ofEtcd(state), ...state.members.flatMap((it) => [...ofMember(it, state)])];
+  const findings = [...ofCluster(state), ...ofEtcd(state), ...ofBackups(state), ...state.members.flatMap((it) => [...ofMember(it, state)])];
   findings.sort(([a], [b]) => SEVERITY.indexOf(a) - SEVERITY.indexOf(b));
   const [own, sentence] = headline(state);
   const has = (/** @type {Level} */ level) => own === level || findings.some(([found]) => found === level);

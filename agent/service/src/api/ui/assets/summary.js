@@ -1,10 +1,10 @@
-// The four tiles below the verdict.
+// The tiles below the verdict.
 
 import { el, show, status } from "./dom.js";
 import { ago, bytes, duration, joined, plural } from "./format.js";
 import { isLagging } from "./members.js";
 import { ARCHIVE_LAG_MAX } from "./problems.js";
-/** @import {Level, State} from "./types.js" */
+/** @import {Backup, Level, State} from "./types.js" */
 /** @typedef {[Level, string, string]} Tile The level, the value and a line of detail. */
 
 /**
@@ -81,6 +81,17 @@ function archive({ members, leader }) {
   return oldest < ARCHIVE_LAG_MAX ? ["ok", "Working", detail] : ["warning", "Behind", detail];
 }
 
+/**
+ * @param {Backup} backup
+ * @param {number} now
+ * @returns {Tile}
+ */
+function backups({ newest, is_overdue: isOverdue, running_on: member, failures }, now) {
+  const age = newest === null ? "None" : `${duration(now / 1000 - newest)} ago`;
+  const detail = joined(member && `Running on ${member}`, failures > 0 && plural(failures, "failure"), isOverdue && "Overdue");
+  return [newest === null || isOverdue || failures > 0 ? "warning" : "ok", age, detail || "On schedule"];
+}
+
 /** @param {State} state */
 export function showSummary(state) {
   /** @type {[string, Tile][]} */
@@ -90,6 +101,7 @@ export function showSummary(state) {
     [state.store.name, etcd(state)],
     ["WAL archive", archive(state)],
   ];
+  if (state.backup) tiles.push(["Last backup", backups(state.backup, state.now)]);
   show(
     "summary",
     ...tiles.map(([title, [level, value, detail]]) =>

@@ -17,6 +17,7 @@
  * @property {?{until: ?string, reason: ?string}} maintenance
  * @property {?{at: string, to: ?string}} scheduled_switchover
  * @property {?Etcd} etcd
+ * @property {?Backup} backup
  * @property {Change[]} changes Newest first.
  * @property {LossReport[]} other_losses The reports that belong to no change.
  */
@@ -65,6 +66,16 @@
  * @property {string} [lsn]
  * @property {number} [bytes_per_second]
  * @property {number} [eta_seconds]
+ */
+
+/**
+ * @typedef {object} Backup The state of managed backups.
+ * @property {?number} newest When the newest one ended, in seconds since 1970.
+ * @property {boolean} is_overdue
+ * @property {?string} running_on
+ * @property {number} failures
+ * @property {number} verification_failures
+ * @property {string[]} without_access The members that cannot use the repository.
  */
 
 /**

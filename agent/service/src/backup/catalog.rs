@@ -1,0 +1,291 @@
+//! Reads what a repository contains: the backups, the WAL segments and the timelines.
+
+use super::pgbackrest::{BRIEF, PgBackRest};
+use crate::config::Section;
+use anyhow::{Context as _, bail};
+use base64::Engine as _;
+use base64::prelude::BASE64_URL_SAFE_NO_PAD;
+use primacy_postgres::{Position, parse_lsn, segment_name, segment_start_lsn};
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use std::collections::BTreeMap;
+
+/// The key of the annotation that has a backup's [`Origin`].
+const ANNOTATION: &str = "primacy";
+/// The status codes of `pgbackrest info` for a stanza that exists, and for one that does not.
+const PRESENT: [u64; 2] = [0, 2];
+const ABSENT: [u64; 2] = [1, 3];
+
+/// A stanza, limited to its current database.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct Stanza {
+    pub name: String,
+    /// The system identifier.
+    pub system: u64,
+    /// The major version of PostgreSQL.
+    pub version: String,
+    /// Oldest first.
+    pub backups: Vec<BackupSet>,
+    /// The directory of its WAL.
+    archive_id: String,
+    /// The highest name of an archived segment.
+    pub(super) last_segment: String,
+}
+
+/// A complete backup. Times are in whole seconds since 1970, rounded down.
+#[derive(Clone, Debug, Default)]
+#[non_exhaustive]
+pub struct BackupSet {
+    pub label: String,
+    /// `full`, `diff` or `incr`.
+    pub kind: String,
+    pub began: i64,
+    pub ended: i64,
+    pub timeline: u32,
+    pub start_lsn: u64,
+    pub stop_lsn: u64,
+    /// The size of the database.
+    pub bytes: u64,
+    /// What this backup has added to the repository.
+    pub stored_bytes: u64,
+    pub has_page_errors: bool,
+    pub origin: Option<Origin>,
+    pub(super) start_segment: String,
+}
+
+/// What a new cluster needs besides the data. The newest backup is annotated with the current value.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Origin {
+    /// The name of the superuser.
+    pub superuser: String,
+    /// The dynamic configuration.
+    pub dynamic: Section,
+}
+
+/// The archived WAL of a stanza.
+#[derive(Clone, Debug, Default)]
+pub struct Archive {
+    pub(super) segment_size: u64,
+    /// When each segment was archived, by timeline and number.
+    pub(super) segments: BTreeMap<(u32, u64), i64>,
+    pub(super) histories: BTreeMap<u32, History>,
+}
+
+/// A timeline history file.
+#[derive(Clone, Debug, Default)]
+pub(super) struct History {
+    pub archived: i64,
+    /// Where each ancestor ends, oldest first.
+    pub forks: Vec<Position>,
+    /// A point-in-time recovery has begun this timeline.
+    pub is_recovery: bool,
+}
+
+impl Origin {
+    /// The environment variable with which pgBackRest annotates a backup. Other users can read command lines.
+    pub(super) fn variable(&self) -> (&'static str, String) {
+        let json = primacy_postgres::format::encode(self).expect("an origin is a JSON object");
+        ("PGBACKREST_ANNOTATION", format!("{ANNOTATION}={}", BASE64_URL_SAFE_NO_PAD.encode(json)))
+    }
+}
+
+impl BackupSet {
+    /// `None` for a backup of a stopped server, which has no WAL position.
+    fn parse(entry: &Value) -> Option<BackupSet> {
+        let text = |pointer: &str| entry.pointer(pointer)?.as_str();
+        let annotation =
+            entry["annotation"][ANNOTATION].as_str().and_then(|it| BASE64_URL_SAFE_NO_PAD.decode(it).ok());
+        Some(BackupSet {
+            label: text("/label")?.to_owned(),
+            kind: text("/type")?.to_owned(),
+            began: entry["timestamp"]["start"].as_i64()?,
+            ended: entry["timestamp"]["stop"].as_i64()?,
+            timeline: u32::from_str_radix(text("/archive/start")?.get(..8)?, 16).ok()?,
+            start_lsn: parse_lsn(text("/lsn/start")?)?,
+            stop_lsn: parse_lsn(text("/lsn/stop")?)?,
+            bytes: entry["info"]["size"].as_u64()?,
+            stored_bytes: entry["info"]["repository"]["delta"].as_u64()?,
+            has_page_errors: entry["error"] == true,
+            origin: annotation.and_then(|json| primacy_postgres::format::decode(&json).ok()),
+            start_segment: text("/archive/start")?.to_owned(),
+        })
+    }
+}
+
+impl Stanza {
+    fn parse(entry: &Value) -> Option<Stanza> {
+        let database = entry["db"].as_array()?.iter().max_by_key(|database| database["id"].as_u64())?;
+        let own = |list: &str| {
+            entry[list].as_array().into_iter().flatten().filter(|it| it["database"]["id"] == database["id"])
+        };
+        let version = database["version"].as_str()?.to_owned();
+        Some(Stanza {
+            name: entry["name"].as_str()?.to_owned(),
+            system: database["system-id"].as_u64()?,
+            backups: own("backup").filter_map(BackupSet::parse).collect(),
+            archive_id: format!("{version}-{}", database["id"]),
+            last_segment: own("archive")
+                .find_map(|archive| archive["max"].as_str())
+                .unwrap_or_default()
+                .to_owned(),
+            version,
+        })
+    }
+
+    /// The size with which the positions of all backups agree with their file names. PostgreSQL's default is preferred.
+    pub(super) fn segment_size(&self) -> u64 {
+        let fits = |size: &u64| {
+            self.backups.iter().all(|it| segment_name(it.timeline, it.start_lsn, *size) == it.start_segment)
+        };
+        [24].into_iter().chain(20..=30).map(|bits| 1 << bits).find(fits).unwrap_or(1 << 24)
+    }
+}
+
+impl History {
+    fn parse(text: &str, archived: i64) -> History {
+        let mut history = History { archived, ..History::default() };
+        for mut fields in text.lines().map(|line| line.split('\t')) {
+            if let Some((timeline, lsn)) =
+                fields.next().and_then(|it| it.parse().ok()).zip(fields.next().and_then(parse_lsn))
+            {
+                history.forks.push(Position { timeline, lsn });
+                history.is_recovery =
+                    fields.next().is_some_and(|reason| reason != "no recovery target specified");
+            }
+        }
+        history
+    }
+}
+
+impl PgBackRest {
+    /// The configured stanza; `None` if it has not been created.
+    ///
+    /// # Errors
+    /// If the repository cannot be read.
+    pub async fn stanza(&self) -> anyhow::Result<Option<Stanza>> {
+        let entries = self.info(self.command(&["info", "--output=json", BRIEF])).await?;
+        entries.into_iter().find_map(Result::transpose).transpose()
+    }
+
+    /// All stanzas that can be read. Others may belong to clusters with other keys.
+    ///
+    /// # Errors
+    /// If none can be read because of an error.
+    pub async fn stanzas(&self) -> anyhow::Result<Vec<Stanza>> {
+        let entries = self.info(self.for_all_stanzas(&["info", "--output=json", BRIEF])).await?;
+        let is_any_read = entries.iter().any(|entry| matches!(entry, Ok(Some(_))));
+        entries
+            .into_iter()
+            .filter(|entry| entry.is_ok() || !is_any_read)
+            .filter_map(Result::transpose)
+            .collect()
+    }
+
+    /// pgBackRest reports an unreadable repository in its output, and succeeds.
+    async fn info(
+        &self,
+        command: tokio::process::Command,
+    ) -> anyhow::Result<Vec<anyhow::Result<Option<Stanza>>>> {
+        const UNKNOWN: &str = "the output of `pgbackrest info` has an unknown format";
+        // An error about a file that cannot be decrypted quotes its bytes unescaped.
+        let output = self.output(command).await?.replace(char::is_control, " ");
+        let entries: Vec<Value> = serde_json::from_str(&output).ok().context(UNKNOWN)?;
+        let parse = |entry: &Value| match entry["status"]["code"].as_u64().context(UNKNOWN)? {
+            code if PRESENT.contains(&code) => Stanza::parse(entry).context(UNKNOWN).map(Some),
+            code if ABSENT.contains(&code) => Ok(None),
+            _ => bail!(self.explain(entry["repo"][0]["status"]["message"].as_str().context(UNKNOWN)?)),
+        };
+        Ok(entries.iter().map(parse).collect())
+    }
+
+    /// Lists the WAL of `stanza`, and reads the histories that can matter for its backups.
+    ///
+    /// # Errors
+    /// If the repository cannot be read.
+    pub async fn archive(&self, stanza: &Stanza) -> anyhow::Result<Archive> {
+        #[derive(Deserialize)]
+        struct File {
+            time: Option<i64>,
+        }
+        let dir = format!("archive/{}/{}", stanza.name, stanza.archive_id);
+        let listing =
+            self.output(self.for_all_stanzas(&["repo-ls", "--recurse", "--output=json", &dir])).await?;
+        let files: BTreeMap<String, File> =
+            serde_json::from_str(&listing).context("could not list the archived WAL")?;
+        let mut archive = Archive { segment_size: stanza.segment_size(), ..Archive::default() };
+        let oldest = stanza.backups.iter().map(|backup| backup.timeline).min().unwrap_or(u32::MAX);
+        for (path, time) in files.iter().filter_map(|(path, file)| Some((path, file.time?))) {
+            let name = path.rsplit('/').next().unwrap_or(path);
+            let Some(timeline) = name.get(..8).and_then(|digits| u32::from_str_radix(digits, 16).ok()) else {
+                continue;
+            };
+            if name.ends_with(".history") && timeline >= oldest {
+                let text = self.output(self.for_all_stanzas(&["repo-get", &format!("{dir}/{name}")])).await?;
+                archive.histories.insert(timeline, History::parse(&text, time));
+            }
+            // A checksum follows the name. Partial segments and temporary files do not count.
+            let segment = name.split_once('-').filter(|_| !name.ends_with(".tmp"));
+            if let Some(start) = segment.and_then(|(name, _)| segment_start_lsn(name, archive.segment_size)) {
+                archive.segments.insert((timeline, start / archive.segment_size), time);
+            }
+        }
+        Ok(archive)
+    }
+
+    /// Deletes the files of backups that have not been completed, and applies the retention. No backup may be running.
+    pub(super) async fn free_space(&self) -> anyhow::Result<()> {
+        let dir = format!("backup/{}", self.backup.stanza);
+        let list = async |dir: &str, filter: &str| {
+            self.output(self.for_all_stanzas(&["repo-ls", filter, dir])).await
+        };
+        let stanza = self.stanza().await?.context("the stanza is missing")?;
+        let newest = stanza.backups.last().map_or("", |backup| &backup.label);
+        for label in list(&dir, "--filter=^[0-9]{8}-[0-9]{6}F").await?.lines().filter(|label| *label > newest)
+        {
+            let path = format!("{dir}/{label}");
+            if list(&path, r"--filter=^backup\.manifest$").await?.is_empty() {
+                self.output(self.for_all_stanzas(&["repo-rm", "--recurse", &path])).await?;
+            }
+        }
+        self.output(self.command(&["expire"])).await.map(drop)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn keeps_only_the_current_database_and_reads_its_annotation() {
+        let origin = Origin {
+            superuser: "admin".to_owned(),
+            dynamic: Section::from_iter([("ttl".to_owned(), json!(7))]),
+        };
+        let backup = |database: u64| {
+            json!({"label": "20270101-020000F", "type": "full", "database": {"id": database},
+                "timestamp": {"start": 10, "stop": 20}, "archive": {"start": "000000030000000000000006"},
+                "lsn": {"start": "0/18000028", "stop": "0/18000100"}, "info": {"size": 9, "repository": {"delta": 1}},
+                "annotation": {"primacy": origin.variable().1.strip_prefix("primacy=")}})
+        };
+        let databases =
+            json!([{"id": 1, "system-id": 5, "version": "15"}, {"id": 2, "system-id": 6, "version": "17"}]);
+        let stanza = Stanza::parse(&json!({"name": "x", "db": databases, "backup": [backup(1), backup(2)]}))
+            .expect("valid");
+        assert_eq!((stanza.system, &*stanza.archive_id, stanza.backups.len()), (6, "17-2", 1));
+        assert_eq!((stanza.backups[0].timeline, stanza.segment_size()), (3, 64 << 20));
+        assert_eq!(stanza.backups[0].origin, Some(origin));
+    }
+
+    #[test]
+    fn recognizes_the_timeline_of_a_recovery() {
+        let promoted = "1\t0/3000000\tno recovery target specified\n";
+        assert!(!History::parse(promoted, 0).is_recovery);
+        let recovered =
+            History::parse(&format!("{promoted}\n2\t0/5000100\tbefore 2027-01-01 02:00:00+00\n\n"), 0);
+        assert!(recovered.is_recovery);
+        assert_eq!(recovered.forks[1], Position { timeline: 2, lsn: 0x500_0100 });
+    }
+}

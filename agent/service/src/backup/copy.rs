@@ -1,0 +1,336 @@
+//! The directories and servers of restored copies.
+
+use super::process;
+use crate::config::Settings;
+use crate::host::account::create_all;
+use crate::host::{directories, files};
+use anyhow::{Context as _, ensure};
+use primacy_postgres::{Bytes, format, layout, names, parameters_in, quoted};
+use rustix::process::{Pid, Signal};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+use std::fs::{self, File, Permissions};
+use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+/// The port in the name of a copy's socket.
+pub const PORT: u16 = 5432;
+
+const DESCRIPTION: &str = "copy.json";
+/// The longest directory that leaves room for the name of the socket.
+const SOCKET_DIR_MAX: usize = 92;
+const STOP_TIMEOUT: Duration = Duration::from_secs(60);
+const MB: u64 = 1 << 20;
+
+/// The parameters that keep a copy from acting on anything else. Without hot standby, it is `ready` only after its promotion.
+const ISOLATION: &str = "\
+listen_addresses = ''
+archive_mode = off
+hot_standby = off
+autovacuum = off
+max_worker_processes = 0
+max_logical_replication_workers = 0
+max_wal_senders = 0
+huge_pages = off
+lc_messages = C
+log_timezone = UTC
+recovery_target_action = promote
+";
+
+/// The parameters that a copy takes from the backup, because its WAL or its schema can depend on them. So do those of extensions.
+const INHERITED: [&str; 9] = [
+    "shared_preload_libraries",
+    "dynamic_library_path",
+    "extension_control_path",
+    "max_locks_per_transaction",
+    "max_prepared_transactions",
+    "max_replication_slots",
+    "max_active_replication_origins",
+    "track_commit_timestamp",
+    "timezone",
+];
+
+/// The contents of a copy's `copy.json`.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Description {
+    /// The name of its entry in `DATA_DIR.copies`.
+    pub name: String,
+    /// When it was begun, in seconds since 1970.
+    pub created: i64,
+    /// Its recovery target; empty for a verification.
+    pub target: String,
+    /// The directory of its socket.
+    pub socket: PathBuf,
+}
+
+/// A copy that is being prepared. Dropping it discards it.
+pub struct Copy {
+    pub description: Description,
+    /// The entry in `DATA_DIR.copies`, which is a link if the copy is elsewhere.
+    entry: PathBuf,
+    pub(super) dir: PathBuf,
+    /// Hides the copy from [`list`].
+    lock: Option<File>,
+}
+
+fn parent(settings: &Settings) -> PathBuf {
+    let data_dir = &settings.postgres.data_dir;
+    layout::side_path(
+        &directories::resolve(data_dir).unwrap_or_else(|_| data_dir.clone()),
+        names::COPIES_SUFFIX,
+    )
+}
+
+fn describe(entry: &Path) -> Description {
+    let saved = fs::read(entry.join(DESCRIPTION)).ok().and_then(|json| format::decode(&json).ok());
+    Description {
+        name: entry.file_name().unwrap_or_default().to_string_lossy().into_owned(),
+        ..saved.unwrap_or_default()
+    }
+}
+
+/// The copies on this host on which no command is working. This blocks.
+///
+/// # Errors
+/// If their directory cannot be read.
+pub fn list(settings: &Settings) -> std::io::Result<Vec<Description>> {
+    let mut entries = files::list(&parent(settings))?;
+    entries.retain(|entry| File::open(entry).map_or(true, |dir| dir.try_lock_shared().is_ok()));
+    entries.sort();
+    Ok(entries.iter().map(|entry| describe(entry)).collect())
+}
+
+/// Stops and deletes a copy. This blocks.
+///
+/// # Errors
+/// If there is no such copy, or it cannot be stopped or deleted.
+pub fn discard(settings: &Settings, name: &str) -> anyhow::Result<()> {
+    let names: Vec<_> = list(settings)?.into_iter().map(|copy| copy.name).collect();
+    let others = if names.is_empty() { "none".to_owned() } else { names.join(", ") };
+    ensure!(
+        names.iter().any(|it| it == name),
+        "{} has no finished copy named {name:?}; it has {others}",
+        settings.name
+    );
+    remove(&parent(settings).join(name))
+}
+
+fn remove(entry: &Path) -> anyhow::Result<()> {
+    if let Some(dir) = files::if_exists(entry.canonicalize())? {
+        let (data, socket) = (dir.join("data"), describe(entry).socket);
+        // A link must lead to a directory that was created for this copy.
+        ensure!(
+            !entry.is_symlink() || dir.join(DESCRIPTION).exists(),
+            "{} is not a copy; delete the link {}",
+            dir.display(),
+            entry.display()
+        );
+        stop(&data)?;
+        files::if_exists(fs::set_permissions(data.join("pg_tblspc"), Permissions::from_mode(0o700)))?;
+        for path in files::list(&dir)?.iter().filter(|path| path.is_dir()).chain([&dir]) {
+            fs::remove_dir_all(path).with_context(|| format!("could not delete {}", path.display()))?;
+        }
+        // This succeeds only for a separate directory, which is empty now.
+        let _ = fs::remove_dir(socket);
+    }
+    Ok(files::if_exists(fs::remove_file(entry)).map(drop)?)
+}
+
+fn pid_file_line(data: &Path, index: usize) -> Option<String> {
+    Some(fs::read_to_string(data.join("postmaster.pid")).ok()?.lines().nth(index)?.trim().to_owned())
+}
+
+fn stop(data: &Path) -> anyhow::Result<()> {
+    let Some(pid) =
+        pid_file_line(data, 0).and_then(|pid| Pid::from_raw(pid.parse().ok().filter(|pid| *pid > 1)?))
+    else {
+        return Ok(());
+    };
+    // The process ID may have been reused.
+    let is_running = || fs::read_link(format!("/proc/{}/cwd", pid.as_raw_pid())).is_ok_and(|cwd| cwd == data);
+    let began = Instant::now();
+    if is_running() {
+        rustix::process::kill_process(pid, Signal::QUIT)?;
+    }
+    while is_running() {
+        ensure!(began.elapsed() < STOP_TIMEOUT, "the server in {} does not stop", data.display());
+        std::thread::sleep(Duration::from_millis(20));
+    }
+    Ok(())
+}
+
+/// The free space that a copy must leave on its volume.
+pub(super) struct Space {
+    dir: PathBuf,
+    floor: u64,
+}
+
+impl Space {
+    /// Fails unless `bytes` more fit.
+    pub(super) fn check(&self, bytes: u64) -> anyhow::Result<()> {
+        let volume = rustix::fs::statvfs(&self.dir)?;
+        let free = volume.f_bavail * volume.f_frsize;
+        ensure!(
+            free >= bytes + self.floor,
+            "too little space in {}: {} are free, but the copy needs {} more and must leave {}. Choose another volume with --dir, or \
+             another member",
+            self.dir.parent().unwrap_or(&self.dir).display(),
+            Bytes(free),
+            Bytes(bytes),
+            Bytes(self.floor)
+        );
+        Ok(())
+    }
+}
+
+impl Copy {
+    /// Creates an empty copy, in `place` if that is given. `target` is empty for a verification.
+    pub(super) fn create(settings: &Settings, place: Option<&Path>, target: String) -> anyhow::Result<Copy> {
+        let (parent, now) = (parent(settings), jiff::Timestamp::now());
+        create_all(&parent, 0o700).with_context(|| format!("could not create {}", parent.display()))?;
+        let names = (0..).map(|later| {
+            (now + jiff::SignedDuration::from_secs(later)).strftime("%Y%m%d-%H%M%S").to_string()
+        });
+        let name =
+            names.take(100).find(|name| parent.join(name).symlink_metadata().is_err()).unwrap_or_default();
+        let entry = parent.join(&name);
+        let dir = place.map_or(entry.clone(), |place| place.join(format!("primacy-copy-{name}")));
+        let create = |dir: &Path| {
+            let created =
+                std::os::unix::fs::DirBuilderExt::mode(&mut fs::DirBuilder::new(), 0o700).create(dir);
+            created.and_then(|()| dir.canonicalize()).with_context(|| {
+                format!("could not create {} as user {}", dir.display(), rustix::process::geteuid().as_raw())
+            })
+        };
+        let dir = create(&dir)?;
+        let lock = File::open(&dir)?;
+        lock.lock()?;
+        let is_usable =
+            dir.to_str().is_some_and(|dir| dir.len() <= SOCKET_DIR_MAX && !dir.contains([',', '"', ' ']));
+        let socket = match is_usable {
+            true => dir.clone(),
+            false => {
+                create(&Path::new("/tmp").join(format!("primacy-copy-{}", crate::host::secret::generate()?)))?
+            }
+        };
+        let description = Description { name, created: now.as_second(), target, socket };
+        files::replace(
+            &dir.join(DESCRIPTION),
+            &String::from_utf8(format::encode(&description)?)?,
+            files::PRIVATE,
+        )?;
+        if place.is_some() {
+            std::os::unix::fs::symlink(&dir, &entry)?;
+        }
+        Ok(Copy { description, entry, dir, lock: Some(lock) })
+    }
+
+    /// Leaves the copy and its server in place.
+    pub(super) fn keep(mut self) -> Description {
+        self.lock = None;
+        self.description.clone()
+    }
+
+    pub(super) fn data(&self) -> PathBuf {
+        self.dir.join("data")
+    }
+
+    pub(super) fn log_path(&self) -> PathBuf {
+        self.dir.join(names::SERVER_LOG)
+    }
+
+    /// The limit for a copy of `bytes`. On a volume of the member, it leaves the reserve and room for WAL. A leader also switches over if
+    /// its volume would be full in 15 s at the present rate.
+    pub(super) fn space(&self, settings: &Settings, is_leader: bool, bytes: u64) -> anyhow::Result<Space> {
+        let device = |path: &Path| path.metadata().map(|found| found.dev()).ok();
+        let (data_dir, etcd) = (&settings.postgres.data_dir, settings.store.managed.as_ref());
+        let live = [data_dir.clone(), data_dir.join("pg_wal")]
+            .into_iter()
+            .chain(etcd.map(|etcd| etcd.data_dir.clone()));
+        let mut live = live.chain(files::list(&data_dir.join("pg_tblspc")).unwrap_or_default());
+        let mut floor = 64 * MB;
+        if live.any(|path| device(&path) == device(&self.dir)) {
+            let volume = rustix::fs::statvfs(&self.dir)?;
+            floor += settings.postgres.disk_reserve + (volume.f_blocks * volume.f_frsize / 4).min(1_024 * MB);
+            floor += if is_leader { 16 * bytes.min(512 * MB) } else { 0 };
+        }
+        Ok(Space { dir: self.dir.clone(), floor })
+    }
+
+    /// Replaces the configuration of the restored files, which would include the files of the running member.
+    pub(super) fn configure(
+        &self,
+        settings: &Settings,
+        recovery: &BTreeMap<&str, String>,
+    ) -> anyhow::Result<()> {
+        let (data, links) = (self.data(), self.data().join("pg_tblspc"));
+        for link in files::list(&links)? {
+            ensure!(link.canonicalize()?.starts_with(&self.dir), "{} leads out of the copy", link.display());
+        }
+        // Replaying CREATE TABLESPACE would link the location of the running member. This makes it fail instead.
+        fs::set_permissions(&links, Permissions::from_mode(0o500))?;
+        let mut inherited = settings.postgres.parameters.clone();
+        for name in ["postgresql.conf", "postgresql.auto.conf"] {
+            // A limit may have been raised after the backup.
+            let is_lower = |old: &String, now: Option<&String>| {
+                now.and_then(|it| it.parse::<u64>().ok()) > old.parse().ok()
+            };
+            let found = parameters_in(&data.join(name));
+            inherited.extend(Vec::from_iter(
+                found.into_iter().filter(|(name, old)| !is_lower(old, inherited.get(name))),
+            ));
+            files::if_exists(fs::rename(data.join(name), self.dir.join(format!("original-{name}"))))?;
+        }
+        inherited.retain(|name, _| INHERITED.contains(&name.as_str()) || name.contains('.'));
+        let socket = self.description.socket.to_string_lossy().into_owned();
+        let own = [
+            ("port", PORT.to_string()),
+            ("unix_socket_directories", socket),
+            ("cluster_name", format!("copy-{}", self.description.name)),
+        ];
+        let all = inherited
+            .iter()
+            .map(|(name, value)| (name.as_str(), value))
+            .chain(recovery.iter().map(|(name, value)| (*name, value)));
+        let lines = all
+            .chain(own.iter().map(|(name, value)| (*name, value)))
+            .map(|(name, value)| format!("{name} = {}\n", quoted(value)));
+        fs::write(data.join("postgresql.conf"), lines.collect::<String>() + ISOLATION)?;
+        // Only the agent's user can enter the directory of the socket.
+        fs::write(data.join("pg_hba.conf"), "local all all trust\n")?;
+        fs::write(data.join("pg_ident.conf"), "")?;
+        fs::write(data.join("recovery.signal"), "")?;
+        Ok(files::if_exists(fs::remove_file(data.join(names::STANDBY_SIGNAL))).map(drop)?)
+    }
+
+    /// Starts the server. That of a verification ends with the calling thread.
+    pub(super) fn start(&self, postgres: &Path) -> anyhow::Result<tokio::process::Child> {
+        let (log, farewell) =
+            (File::create(self.log_path())?, self.description.target.is_empty().then_some(Signal::QUIT));
+        let server = process::command(postgres, farewell)
+            .arg("-D")
+            .arg(self.data())
+            .stdout(log.try_clone()?)
+            .stderr(log)
+            .spawn();
+        let server = server.with_context(|| format!("could not run {}", postgres.display()))?;
+        // When memory runs out, the kernel should end the copy before the running member.
+        let _ = fs::write(format!("/proc/{}/oom_score_adj", server.id().unwrap_or_default()), "1000");
+        Ok(server)
+    }
+
+    /// Whether the server has ended its recovery.
+    pub(super) fn is_ready(&self) -> bool {
+        pid_file_line(&self.data(), 7).as_deref() == Some("ready")
+    }
+}
+
+impl Drop for Copy {
+    fn drop(&mut self) {
+        // What remains after a failure is listed by `primacy doctor`.
+        let _ = self.lock.as_ref().map(|_| remove(&self.entry));
+    }
+}

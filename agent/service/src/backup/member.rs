@@ -1,0 +1,218 @@
+//! The agent's side of `POST /backup`.
+
+use super::catalog::Stanza;
+use super::pgbackrest::{BRIEF, PgBackRest};
+use super::plan::Lineage;
+use super::protocol::{Listed, Listing, Mark, Proposal, Request, Step, TIME_LIMIT};
+use super::secrets::Secrets;
+use super::target::Target;
+use crate::config::backup::{Backup, config_path};
+use crate::config::{Settings, Source};
+use crate::host::files;
+use crate::status::StatusHandle;
+use anyhow::{Context as _, anyhow, bail, ensure};
+use primacy_postgres::{Instant, Postgres};
+use serde_json::{Value, json};
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::runtime::{Builder, Handle};
+
+/// The time limit for a query.
+pub(super) const QUERY_TIMEOUT: Duration = Duration::from_secs(15);
+
+pub const NOT_SET_UP: &str = "this cluster has no managed backups; see `primacy backup setup --help`";
+
+/// The parts of the agent that a request needs.
+pub(crate) struct Member {
+    pub settings: Arc<Settings>,
+    pub source: Source,
+    pub status: StatusHandle,
+    pub postgres: Postgres,
+    /// The runtime to which the agent's SQL sessions belong.
+    pub sessions: Handle,
+}
+
+/// The member's configuration as it is written. This blocks.
+fn document(source: &Source) -> anyhow::Result<Value> {
+    let read = source.read(None).map(|(_, document)| document);
+    read.map_err(|_| anyhow!("its configuration is invalid; run `primacy validate` there"))
+}
+
+/// Writes pgBackRest's configuration for the settings in effect, if they have backups. This blocks.
+pub(super) fn configure(settings: &Settings, source: &Source) -> anyhow::Result<()> {
+    let Some(backup) = settings.backup() else { return Ok(()) };
+    let secrets = Secrets::load(settings, &document(source)?, &backup)?;
+    PgBackRest::configure(&config_path(&settings.postgres), backup, &secrets, Some(settings)).map(drop)
+}
+
+/// Fails if `stanza` has another database than this member.
+pub(super) fn check_system(status: &StatusHandle, backup: &Backup, stanza: &Stanza) -> anyhow::Result<()> {
+    let own = status.node().and_then(|node| Some(node.instance().data()?.system.to_string()));
+    ensure!(
+        own.is_none_or(|own| own == stanza.system.to_string()),
+        "{} belongs to another cluster (PostgreSQL {}, system identifier {}), and is left unchanged; run `primacy backup setup` with \
+         another --repository or --stanza",
+        backup.location(),
+        stanza.version,
+        stanza.system
+    );
+    Ok(())
+}
+
+impl Member {
+    /// Carries out a request, and returns the response. This blocks.
+    pub(crate) fn serve(&self, request: Request) -> anyhow::Result<Value> {
+        let work = async {
+            match request {
+                Request::Setup(step, proposal) => self.set_up(step, proposal).await.map(|()| Value::Null),
+                Request::Mark(name) => Ok(json!(self.mark(name).await?)),
+                Request::List => Ok(json!(self.list().await?)),
+            }
+        };
+        let limited = async { tokio::time::timeout(TIME_LIMIT, work).await };
+        Builder::new_current_thread()
+            .enable_all()
+            .build()?
+            .block_on(limited)
+            .context("the repository does not answer")?
+    }
+
+    async fn mark(&self, name: String) -> anyhow::Result<Mark> {
+        let (postgres, time) = (self.postgres.clone(), jiff::Timestamp::now());
+        let mark = async move { postgres.mark_wal(&name, Instant::now() + QUERY_TIMEOUT).await };
+        let (point, end) = self.sessions.spawn(mark).await??;
+        Ok(Mark { point, end, time })
+    }
+
+    async fn list(&self) -> anyhow::Result<Listing> {
+        let tool = PgBackRest::of_member(&self.settings, self.settings.backup().context(NOT_SET_UP)?);
+        let stanza =
+            tool.stanza().await?.with_context(|| format!("it finds no {}", tool.backup.location()))?;
+        let (archive, current) =
+            (tool.archive(&stanza).await?, Some(self.status.view().epoch().0).filter(|it| *it > 0));
+        let backups = stanza.backups.iter().map(|backup| Listed {
+            label: backup.label.clone(),
+            kind: backup.kind.clone(),
+            began: backup.began,
+            ended: backup.ended,
+            timeline: backup.timeline,
+            bytes: backup.bytes,
+            stored_bytes: backup.stored_bytes,
+            has_page_errors: backup.has_page_errors,
+        });
+        let recoverable = Lineage::choose(&archive, &stanza.backups, current, &Target::Latest).ranges();
+        Ok(Listing {
+            repository: tool.backup.repository,
+            stanza: tool.backup.stanza,
+            backups: backups.collect(),
+            recoverable,
+        })
+    }
+
+    async fn set_up(&self, step: Step, proposal: Proposal) -> anyhow::Result<()> {
+        let (settings, document) = (&*self.settings, document(&self.source)?);
+        let backup =
+            Backup::parse(&proposal.section, &settings.scope).map_err(|lines| anyhow!(lines.join("; ")))?;
+        let (backup, current) = (backup.context("the request names no repository")?, settings.backup());
+        ensure!(
+            proposal.secrets.is_empty() || settings.pki.is_some(),
+            "it has no primacy.tls.dir in which to keep secrets; put them into primacy.backup_secrets in each member's file, and \
+             repeat the command without the files"
+        );
+        let secrets = proposal.secrets.or(Secrets::load(settings, &document, &backup)?);
+        let secrets = secrets.or(Secrets::load(settings, &document, current.as_ref().unwrap_or(&backup))?);
+        let scratch =
+            tempfile::Builder::new().prefix("backup-setup").tempdir_in(settings.postgres.run_dir())?;
+        let tool = PgBackRest::configure(
+            &scratch.path().join("pgbackrest.conf"),
+            backup.clone(),
+            &secrets,
+            Some(settings),
+        )?;
+        let probe = backup.directory().map(|dir| dir.join(format!("primacy-probe-{}", backup.stanza)));
+        match step {
+            Step::Lead | Step::Follow => {
+                let is_new = current.is_none_or(|current| current.location() != backup.location());
+                ensure!(
+                    !is_new || document["bootstrap"]["from_backup"]["stanza"] != backup.stanza,
+                    "this cluster was restored from stanza {}, to which the original cluster may still write; pass another --stanza",
+                    backup.stanza
+                );
+                self.check_archiving().await?;
+                tool.check_version(Some(crate::instance::preflight::check_version(settings).await?.1))
+                    .await?;
+                tool.stanza()
+                    .await?
+                    .iter()
+                    .try_for_each(|stanza| check_system(&self.status, &backup, stanza))?;
+                probe.iter().try_for_each(|path| check_directory(path, &proposal.probe, step == Step::Lead))
+            }
+            Step::Create => {
+                probe.map(|path| files::if_exists(std::fs::remove_file(path))).transpose()?;
+                tool.output(tool.command(&["stanza-create", BRIEF])).await.map(drop)
+            }
+            Step::Accept => {
+                let stanza = tool
+                    .stanza()
+                    .await?
+                    .context("it does not find the stanza that the primary has created")?;
+                check_system(&self.status, &backup, &stanza)?;
+                secrets.save(settings, &backup)?;
+                configure(settings, &self.source)
+            }
+        }
+    }
+
+    /// Fails if the user has an archive of their own, which the agent's command would replace or be overridden by.
+    async fn check_archiving(&self) -> anyhow::Result<()> {
+        let postgres = self.postgres.clone();
+        let read = async move { postgres.archive(Vec::new(), Instant::now() + QUERY_TIMEOUT).await };
+        let archive = self.sessions.spawn(read).await?.context("its data directory is not ready")?;
+        let name = match archive.command() {
+            _ if archive.uses_library() => "archive_library",
+            command if command.is_empty() || is_managed(command) => return Ok(()),
+            _ => "archive_command",
+        };
+        bail!(
+            "it has its own {name}, which is left unchanged. To replace it with managed backups, remove it and restore_command where \
+             they are set: with `primacy edit-config`, in the member's file, in postgresql.base.conf or with ALTER SYSTEM RESET"
+        )
+    }
+}
+
+/// Whether the agent has generated this `archive_command`.
+pub(super) fn is_managed(command: &str) -> bool {
+    command.starts_with("pgbackrest --config=") && command.contains(crate::config::backup::CONFIG_FILE)
+}
+
+/// Checks that this member can write beside `probe`, and writes or reads that file.
+fn check_directory(probe: &Path, text: &str, is_first: bool) -> anyhow::Result<()> {
+    let dir = probe.parent().unwrap_or(probe);
+    ensure!(
+        dir.is_dir(),
+        "{} is not a directory that its agent can reach; mount the shared file system there",
+        dir.display()
+    );
+    let write = || {
+        let mut file = tempfile::NamedTempFile::new_in(dir)?;
+        std::io::Write::write_all(&mut file, &vec![1; 1 << 20]).and_then(|()| file.as_file().sync_all())
+    };
+    write().map_err(|error| {
+        let user = rustix::process::geteuid().as_raw();
+        anyhow!(
+            "cannot write to {}: {error}; it needs free space, and must belong to user {user}",
+            dir.display()
+        )
+    })?;
+    if is_first {
+        return files::replace(probe, text, files::PRIVATE);
+    }
+    ensure!(
+        files::read(probe).is_ok_and(|found| found == text),
+        "{} is not shared: this member cannot read the file that the primary has written there. Mount the same file system on all \
+         members, with the same user ID for the agents, or use S3",
+        dir.display()
+    );
+    Ok(())
+}

@@ -1,0 +1,34 @@
+//! Managed backups with pgBackRest, and restores beside the running cluster.
+//!
+//! Each member configures pgBackRest for its own server and the shared repository. The repository is the only record of the backups;
+//! the store has the claims to [jobs](crate::store::jobs). Failover does not depend on any of this, and never waits for it.
+//!
+//! | Modules | Responsibility |
+//! |---|---|
+//! | [`setup`], [`member`], [`protocol`] | both ends of `POST /backup` |
+//! | `worker` | the agent's thread, which runs the jobs that `schedule` finds due |
+//! | [`restore`], [`copy`], `restore_points` | a temporary server at a recovery target |
+//! | [`plan`], [`target`] | the choice of a backup and a timeline |
+//! | [`catalog`] | the contents of the repository |
+//! | [`pgbackrest`], [`secrets`], `process` | pgBackRest's configuration, processes and errors |
+
+pub mod catalog;
+pub mod copy;
+pub mod member;
+pub mod pgbackrest;
+pub mod plan;
+mod process;
+pub mod protocol;
+pub mod restore;
+mod restore_points;
+mod schedule;
+pub mod secrets;
+pub mod setup;
+pub mod target;
+mod worker;
+
+pub use schedule::{record_result, request};
+pub use worker::Backups;
+
+/// Receives a description of the current step.
+pub type Progress<'a> = &'a dyn Fn(&str);

@@ -1,0 +1,281 @@
+//! Chooses the timeline and the backup for a recovery target, from the repository's metadata. Nothing here performs I/O.
+
+use super::catalog::{Archive, BackupSet};
+use super::target::{Target, time_text};
+use anyhow::{Context as _, bail, ensure};
+use primacy_postgres::{Position, format_lsn, segment_name};
+use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
+
+/// By how many seconds the repository's clock may be behind the database's.
+const CLOCK_MARGIN: i64 = 60;
+
+/// One timeline with its ancestors: the WAL that a recovery along it reads.
+pub struct Lineage<'a> {
+    pub(super) timeline: u32,
+    forks: &'a [Position],
+    pub(super) archive: &'a Archive,
+    /// The backups that lead to it, oldest first.
+    pub(super) backups: Vec<&'a BackupSet>,
+}
+
+/// A period to any time of which a recovery is possible, as far as metadata shows that. Times are in seconds since 1970.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Range {
+    pub from: i64,
+    /// When its last segment was archived.
+    pub to: i64,
+    /// The segment that is missing after it, if later ones exist.
+    pub missing_segment: Option<String>,
+}
+
+/// How a target is reached.
+#[non_exhaustive]
+pub struct Plan {
+    pub backup: BackupSet,
+    pub timeline: u32,
+    /// The recovery parameters, without `restore_command`.
+    pub parameters: BTreeMap<&'static str, String>,
+    /// The WAL that follows the backup.
+    pub range: Range,
+}
+
+impl<'a> Lineage<'a> {
+    /// The lineage for `target`. `current` is the timeline of the cluster, if that is known; a later one is another server's.
+    pub fn choose(
+        archive: &'a Archive,
+        backups: &'a [BackupSet],
+        current: Option<u32>,
+        target: &Target,
+    ) -> Lineage<'a> {
+        let mut limit = current.unwrap_or(u32::MAX);
+        // A later point-in-time recovery may have abandoned the commits before the target.
+        if let Target::Time(time) = target {
+            let mut later =
+                archive.histories.range(..=limit).filter(|(_, it)| it.archived > time.as_second());
+            limit = later.find(|(_, it)| it.is_recovery).map_or(limit, |(timeline, _)| timeline - 1);
+        }
+        let known = archive.histories.keys().copied().chain(backups.iter().map(|backup| backup.timeline));
+        Lineage::of(archive, backups, known.filter(|timeline| *timeline <= limit).max().unwrap_or(1))
+    }
+
+    /// The lineage of exactly this timeline.
+    pub fn of(archive: &'a Archive, backups: &'a [BackupSet], timeline: u32) -> Lineage<'a> {
+        let forks = archive.histories.get(&timeline).map_or(&[][..], |history| &history.forks);
+        let leads_here = |backup: &&BackupSet| {
+            backup.timeline == timeline
+                || forks.iter().any(|it| it.timeline == backup.timeline && backup.stop_lsn <= it.lsn)
+        };
+        Lineage { timeline, forks, archive, backups: backups.iter().filter(leads_here).collect() }
+    }
+
+    /// The timeline from which a recovery reads the segment with this number. The segment of a switch is read from the new one.
+    pub(super) fn timeline_of(&self, number: u64) -> u32 {
+        let fork = self.forks.iter().find(|fork| number < fork.lsn / self.archive.segment_size);
+        fork.map_or(self.timeline, |fork| fork.timeline)
+    }
+
+    /// The numbers of the archived segments, ascending.
+    pub(super) fn segments(&self) -> impl DoubleEndedIterator<Item = u64> {
+        let all = self.archive.segments.keys();
+        all.filter(|(timeline, number)| *timeline == self.timeline_of(*number)).map(|(_, number)| *number)
+    }
+
+    pub(super) fn segment_name(&self, number: u64) -> String {
+        segment_name(self.timeline_of(number), number * self.archive.segment_size, self.archive.segment_size)
+    }
+
+    /// The position at which the WAL from the start of `backup` is first missing, and the period that it covers. The period is `None`
+    /// if the backup itself needs a missing segment.
+    fn reach(&self, backup: &BackupSet) -> (u64, Option<Range>) {
+        let size = self.archive.segment_size;
+        let (mut next, mut to) = (backup.start_lsn / size, 0);
+        while let Some(archived) = self.archive.segments.get(&(self.timeline_of(next), next)) {
+            (next, to) = (next + 1, to.max(*archived));
+        }
+        let missing_segment = (self.segments().next_back() > Some(next)).then(|| self.segment_name(next));
+        let from = backup.ended + 1;
+        (
+            next * size,
+            (next * size >= backup.stop_lsn).then(|| Range { from, to: to.max(from), missing_segment }),
+        )
+    }
+
+    /// The periods that can be restored, oldest first.
+    pub fn ranges(&self) -> Vec<Range> {
+        let (mut ranges, mut covered) = (Vec::new(), 0);
+        for backup in &self.backups {
+            if backup.start_lsn >= covered {
+                let (end, range) = self.reach(backup);
+                ranges.extend(range);
+                covered = end;
+            }
+        }
+        ranges
+    }
+
+    /// Chooses the newest backup before `target`, which must not be a name.
+    ///
+    /// # Errors
+    /// If the metadata shows that the target cannot be reached.
+    pub fn plan(&self, target: &Target) -> anyhow::Result<Plan> {
+        let timeline = self.timeline;
+        let oldest = self.backups.first().with_context(|| {
+            format!("no backup leads to timeline {timeline}; `primacy backup list` shows the backups and their timelines")
+        })?;
+        let precedes = |backup: &&&BackupSet| match target {
+            Target::Time(time) => backup.ended < time.as_second(),
+            Target::Lsn(lsn) => backup.stop_lsn <= *lsn,
+            Target::Name(_) | Target::Latest => true,
+        };
+        let backup = *self.backups.iter().rfind(precedes).with_context(|| {
+            let (time, lsn) = (time_text(oldest.ended + 1), format_lsn(oldest.stop_lsn));
+            format!(
+                "{target} is before the end of the oldest backup; the earliest target is {time}, or LSN {lsn}"
+            )
+        })?;
+        let (end, range) = self.reach(backup);
+        let Some(range) = range else {
+            let missing = self.segment_name(end / self.archive.segment_size);
+            bail!(
+                "the archive lacks segment {missing}, which backup {} needs; choose a target before that backup",
+                backup.label
+            )
+        };
+        let is_beyond = match target {
+            Target::Time(time) => {
+                range.missing_segment.is_some() && time.as_second() > range.to + CLOCK_MARGIN
+            }
+            Target::Lsn(lsn) => *lsn >= end,
+            Target::Name(_) | Target::Latest => range.missing_segment.is_some(),
+        };
+        ensure!(!is_beyond, "cannot reach {target}: {}", range.describe_end());
+        // The history file of the backup's own timeline need not be in the archive.
+        let followed = if backup.timeline == timeline { "current".to_owned() } else { timeline.to_string() };
+        let mut parameters = BTreeMap::from([("recovery_target_timeline", followed)]);
+        match target {
+            Target::Time(_) => parameters.extend([("recovery_target_time", target.to_string())]),
+            Target::Lsn(lsn) => {
+                parameters.extend([
+                    ("recovery_target_lsn", format_lsn(*lsn)),
+                    ("recovery_target_inclusive", "off".to_owned()),
+                ]);
+            }
+            Target::Name(name) => {
+                bail!("the position of restore point {name:?} is unknown; name a time or an LSN")
+            }
+            Target::Latest => {}
+        }
+        Ok(Plan { backup: backup.clone(), timeline, parameters, range })
+    }
+}
+
+impl Range {
+    /// Why a later target cannot be reached, with the remedy.
+    pub(super) fn describe_end(&self) -> String {
+        let to = time_text(self.to);
+        match &self.missing_segment {
+            Some(name) => format!(
+                "the archive has a gap at segment {name}, after about {to}. Choose an earlier target, or one after the next backup; \
+                 `primacy backup list` shows the periods that can be restored"
+            ),
+            None => format!(
+                "the archived WAL ends before it, at about {to}. Choose an earlier target, or `--to latest`"
+            ),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::backup::catalog::History;
+
+    const SIZE: u64 = 16 << 20;
+
+    /// Segment N is written from second 1000 N on, and archived at its end.
+    fn archive(segments: &[(u32, std::ops::Range<u64>)]) -> Archive {
+        let all = segments.iter().flat_map(|(timeline, numbers)| {
+            numbers.clone().map(|it| ((*timeline, it), 1_000 * it as i64 + 999))
+        });
+        Archive { segment_size: SIZE, segments: all.collect(), histories: BTreeMap::new() }
+    }
+
+    fn backup(timeline: u32, segment: u64) -> BackupSet {
+        let (label, ended) = (format!("{timeline}:{segment}"), 1_000 * segment as i64 + 10);
+        BackupSet {
+            label,
+            timeline,
+            ended,
+            start_lsn: segment * SIZE,
+            stop_lsn: segment * SIZE + 9,
+            ..BackupSet::default()
+        }
+    }
+
+    fn branch(archive: &mut Archive, timeline: u32, segment: u64, archived: i64, is_recovery: bool) {
+        let forks = vec![Position { timeline: 1, lsn: segment * SIZE + 100 }];
+        archive.histories.insert(timeline, History { archived, forks, is_recovery });
+    }
+
+    fn at(second: i64) -> Target {
+        Target::Time(jiff::Timestamp::from_second(second).expect("a time"))
+    }
+
+    /// The label and the timeline, or the error.
+    fn plan(archive: &Archive, backups: &[BackupSet], current: u32, target: &Target) -> String {
+        let plan = Lineage::choose(archive, backups, Some(current), target).plan(target);
+        plan.map_or_else(
+            |error| error.to_string(),
+            |it| format!("{} {}", it.backup.label, it.parameters["recovery_target_timeline"]),
+        )
+    }
+
+    #[test]
+    fn chooses_the_newest_backup_that_ended_before_the_target() {
+        let (archive, backups) = (archive(&[(1, 1..9)]), [backup(1, 2), backup(1, 5)]);
+        assert_eq!(plan(&archive, &backups, 1, &at(5_010)), "1:2 current");
+        assert_eq!(plan(&archive, &backups, 1, &at(5_011)), "1:5 current");
+        assert_eq!(plan(&archive, &backups, 1, &Target::Lsn(5 * SIZE + 8)), "1:2 current");
+        assert!(
+            plan(&archive, &backups, 1, &at(2_000)).contains("the earliest target is 1970-01-01 00:33:31+00")
+        );
+        assert!(
+            plan(&archive, &backups, 1, &Target::Lsn(9 * SIZE)).contains("the archived WAL ends before it")
+        );
+    }
+
+    #[test]
+    fn a_gap_ends_a_range_until_the_next_backup() {
+        let (archive, backups) =
+            (archive(&[(1, 1..4), (1, 5..9)]), [backup(1, 1), backup(1, 2), backup(1, 4), backup(1, 7)]);
+        let ranges = Lineage::of(&archive, &backups, 1).ranges();
+        let found: Vec<_> = ranges.iter().map(|it| (it.from, it.to, it.missing_segment.as_deref())).collect();
+        assert_eq!(found, [(1_011, 3_999, Some("000000010000000000000004")), (7_011, 8_999, None)]);
+        assert!(plan(&archive, &backups, 1, &at(6_000)).contains("which backup 1:4 needs"));
+        assert!(
+            plan(&archive, &backups[..2], 1, &at(6_000)).contains("gap at segment 000000010000000000000004")
+        );
+        assert!(plan(&archive, &backups[..2], 1, &Target::Latest).contains("gap at segment"));
+        assert_eq!(plan(&archive, &backups, 1, &Target::Latest), "1:7 current");
+    }
+
+    #[test]
+    fn follows_the_cluster_past_a_diverged_backup_and_a_foreign_timeline() {
+        let (mut archive, backups) =
+            (archive(&[(1, 1..7), (2, 4..9), (3, 3..5)]), [backup(1, 2), backup(1, 5)]);
+        branch(&mut archive, 2, 4, 4_500, false);
+        branch(&mut archive, 3, 3, 8_500, true);
+        assert_eq!(plan(&archive, &backups, 2, &at(8_000)), "1:2 2");
+        assert_eq!(Lineage::of(&archive, &backups, 2).segments().collect::<Vec<_>>(), Vec::from_iter(1..9));
+    }
+
+    #[test]
+    fn a_time_before_a_recovery_is_on_the_abandoned_timeline() {
+        let (mut archive, backups) = (archive(&[(1, 1..7), (40, 3..9)]), [backup(1, 2), backup(1, 5)]);
+        branch(&mut archive, 40, 3, 7_000, true);
+        assert_eq!(plan(&archive, &backups, 40, &at(6_000)), "1:5 current");
+        assert_eq!(plan(&archive, &backups, 40, &at(8_000)), "1:2 40");
+    }
+}

@@ -1,0 +1,204 @@
+//! Decides which job is due, and changes its record. Nothing here performs I/O or reads a clock.
+
+use super::catalog::BackupSet;
+use crate::config::backup::Backup;
+use crate::store::jobs::{Claim, Record};
+use std::time::Duration;
+
+/// Intervals begin on Sunday, 4 January 1970.
+const FIRST_SUNDAY: i64 = 3 * 86_400;
+/// The delay after the first failure of a backup, and the limit to which it doubles.
+const BACKUP_RETRY: (i64, i64) = (60, 3_600);
+/// The same for a verification, which restores the whole database.
+const VERIFICATION_RETRY: (i64, i64) = (3_600, 86_400);
+
+/// A backup to take.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) struct Job {
+    pub is_full: bool,
+    /// The time for which it was scheduled.
+    pub scheduled: i64,
+}
+
+/// The start of the current interval.
+fn slot(backup: &Backup, interval: Duration, now: i64) -> i64 {
+    now - (now - FIRST_SUNDAY - i64::from(backup.start)).rem_euclid(interval.as_secs().cast_signed())
+}
+
+fn is_resting(record: &Record, (first, limit): (i64, i64), now: i64) -> bool {
+    let delay = record.failures.checked_sub(1).map(|earlier| limit.min(first << earlier.min(10)));
+    delay.is_some_and(|delay| (record.ended..record.ended + delay).contains(&now))
+}
+
+/// The backup that is due. It follows from the backups that exist, so a late or interrupted one is still taken, and a complete one is
+/// not repeated. `tablespace` is when the newest tablespace was created, which a side restore cannot replay.
+pub(super) fn due_backup(
+    backup: &Backup,
+    taken: &[BackupSet],
+    tablespace: Option<i64>,
+    record: &Record,
+    now: i64,
+) -> Option<Job> {
+    let is_requested = record.requested > record.answered;
+    if !is_requested && is_resting(record, BACKUP_RETRY, now) {
+        return None;
+    }
+    let began =
+        |is_full: bool| taken.iter().filter(|it| !is_full || it.kind == "full").map(|it| it.began).max();
+    let full = Some(slot(backup, backup.full_every, now)).filter(|slot| began(true) < Some(*slot));
+    let full = full.or((record.full_requested > record.answered).then_some(now));
+    let scheduled = backup.incremental_every.map(|interval| slot(backup, interval, now));
+    let incremental = scheduled
+        .max(tablespace.map(|at| at + 1).filter(|at| *at <= now))
+        .filter(|at| began(false) < Some(*at));
+    let incremental = incremental.or((is_requested || record.failures > 0).then_some(now));
+    Some(Job { is_full: full.is_some(), scheduled: full.or(incremental)? })
+}
+
+/// The scheduled time of the verification that is due.
+pub(super) fn due_verification(backup: &Backup, record: &Record, now: i64) -> Option<i64> {
+    let scheduled = slot(backup, backup.verify_every?, now);
+    let is_due = record.succeeded < Some(scheduled) || record.failures > 0;
+    (is_due && !is_resting(record, VERIFICATION_RETRY, now)).then_some(scheduled)
+}
+
+/// Whether there is no backup, or the newest one or the newest full one is older than twice its interval.
+pub(super) fn is_overdue(backup: &Backup, taken: &[BackupSet], now: i64) -> bool {
+    let is_old = |is_full: bool, interval: Duration| {
+        let newest = taken.iter().filter(|it| !is_full || it.kind == "full").map(|it| it.ended).max();
+        newest < Some(now - 2 * interval.as_secs().cast_signed())
+    };
+    is_old(true, backup.full_every)
+        || backup.incremental_every.is_some_and(|interval| is_old(false, interval))
+}
+
+/// Claims a job, in place of any interrupted one. Fails for a member whose `epoch` has ended.
+pub(super) fn claim(record: &mut Record, member: &str, epoch: u32, scheduled: i64) -> Option<Claim> {
+    let mut claim = Claim::default();
+    (claim.member, claim.scheduled, claim.request) = (member.to_owned(), scheduled, record.requested);
+    (epoch >= record.epoch).then(|| {
+        (record.epoch, record.claim) = (epoch, Some(claim.clone()));
+        claim
+    })
+}
+
+/// Ends `claim` with the job's result. Fails if another member has taken the job over.
+pub(super) fn finish(
+    record: &mut Record,
+    claim: &Claim,
+    result: &Result<String, String>,
+    location: &str,
+    now: i64,
+) -> Option<()> {
+    record.claim.take_if(|current| current == claim)?;
+    record.answered = claim.request;
+    record_result(record, result, location, now);
+    Some(())
+}
+
+/// Records how a job on `location` has ended.
+pub fn record_result(record: &mut Record, result: &Result<String, String>, location: &str, now: i64) {
+    let (Ok(message) | Err(message)) = result;
+    (record.ended, record.message) = (now, message.clone());
+    match result {
+        Ok(_) => (record.failures, record.succeeded, record.location) = (0, Some(now), location.to_owned()),
+        Err(_) => record.failures += 1,
+    }
+}
+
+/// Requests a backup, and returns the number that `answered` reaches when it has ended.
+pub fn request(record: &mut Record, is_full: bool) -> u64 {
+    record.requested += 1;
+    if is_full {
+        record.full_requested = record.requested;
+    }
+    record.requested
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use proptest::prelude::*;
+    use serde_json::json;
+
+    const HOUR: i64 = 3_600;
+    /// Sunday, 3 January 2027, 02:00 UTC.
+    const SUNDAY: i64 = 1_798_941_600;
+
+    fn weekly() -> Backup {
+        Backup::parse(&json!({"repository": "/b", "verify_every": "7d"}), "x")
+            .expect("valid")
+            .expect("present")
+    }
+
+    fn taken(is_full: bool, began: i64) -> BackupSet {
+        BackupSet {
+            kind: if is_full { "full" } else { "incr" }.to_owned(),
+            began,
+            ended: began,
+            ..BackupSet::default()
+        }
+    }
+
+    #[test]
+    fn a_late_backup_is_still_taken() {
+        let due = |hours| {
+            due_backup(&weekly(), &[taken(true, SUNDAY)], None, &Record::default(), SUNDAY + hours * HOUR)
+        };
+        assert_eq!(due(23), None);
+        assert_eq!(due(60), Some(Job { is_full: false, scheduled: SUNDAY + 48 * HOUR }));
+        assert_eq!(due(200), Some(Job { is_full: true, scheduled: SUNDAY + 168 * HOUR }));
+        assert!(!is_overdue(&weekly(), &[taken(true, SUNDAY)], SUNDAY + 48 * HOUR));
+        assert!(is_overdue(&weekly(), &[taken(true, SUNDAY)], SUNDAY + 49 * HOUR));
+    }
+
+    #[test]
+    fn a_failure_is_retried_later_or_on_request() {
+        let mut record = Record::default();
+        (0..2).for_each(|_| record_result(&mut record, &Err("full".to_owned()), "x", SUNDAY));
+        let due = |record: &Record, after| {
+            due_backup(&weekly(), &[taken(true, SUNDAY)], None, record, SUNDAY + after)
+        };
+        assert_eq!((due(&record, 119).is_some(), due(&record, 120).is_some()), (false, true));
+        assert_eq!(due_verification(&weekly(), &record, SUNDAY + HOUR), None);
+        assert_eq!(due_verification(&weekly(), &record, SUNDAY + 2 * HOUR), Some(SUNDAY));
+        request(&mut record, true);
+        assert_eq!(due(&record, 1), Some(Job { is_full: true, scheduled: SUNDAY + 1 }));
+    }
+
+    #[test]
+    fn a_new_tablespace_is_backed_up_once() {
+        let due = |began| {
+            due_backup(&weekly(), &[taken(true, began)], Some(SUNDAY + 9), &Record::default(), SUNDAY + 20)
+        };
+        assert_eq!((due(SUNDAY + 9).is_some(), due(SUNDAY + 10).is_some()), (true, false));
+    }
+
+    proptest! {
+        /// In each hour the leader claims what is due. It is then deposed before the backup is complete (0), or before it has recorded
+        /// that (1), or the backup fails (2), or it succeeds.
+        #[test]
+        fn each_day_has_one_backup_across_failovers(faults in prop::collection::vec(0..5_u8, 100..400)) {
+            let (mut record, mut backups, mut epoch) = (Record::default(), Vec::<BackupSet>::new(), 1);
+            let calm = faults.iter().copied().chain([4; 2]);
+            for (now, fault) in calm.zip(0..).map(|(fault, hour)| (SUNDAY + hour * HOUR, fault)) {
+                let Some(job) = due_backup(&weekly(), &backups, None, &record, now) else { continue };
+                let claimed = claim(&mut record, &format!("m{epoch}"), epoch, job.scheduled).expect("the leader's claim");
+                prop_assert_eq!(claim(&mut record.clone(), "former", epoch - 1, job.scheduled), None);
+                if fault != 0 && fault != 2 {
+                    let repeats = backups.iter().any(|it| (it.began - SUNDAY) / (24 * HOUR) == (now - SUNDAY) / (24 * HOUR));
+                    // A failure stays on record until a success is recorded too.
+                    prop_assert!(!repeats || record.failures > 0);
+                    backups.push(taken(job.is_full, now));
+                }
+                match fault {
+                    0 | 1 => epoch += 1,
+                    _ => finish(&mut record, &claimed, &if fault == 2 { Err(String::new()) } else { Ok(String::new()) }, "x", now).expect("its claim"),
+                }
+            }
+            let end = SUNDAY + (faults.len() as i64 + 1) * HOUR;
+            prop_assert_eq!(due_backup(&weekly(), &backups, None, &record, end), None);
+            prop_assert!(!is_overdue(&weekly(), &backups, end));
+        }
+    }
+}

@@ -1,0 +1,148 @@
+//! The encryption key and the credentials of a repository. They are kept on each member, and never in the store.
+
+use crate::config::backup::Backup;
+use crate::config::{Section, Settings};
+use crate::host::files;
+use anyhow::{Context as _, anyhow, ensure};
+use primacy_postgres::format;
+use serde::{Deserialize, Serialize};
+use serde_json::Value;
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+/// The file in `primacy.tls.dir` with the secrets from `primacy backup setup`. The agent cannot write its configuration file.
+const FILE: &str = "backup-secrets.json";
+
+/// The value of `primacy.backup_secrets`. It has no `Debug`, so that it cannot be logged by accident.
+#[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Secrets {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub encryption_key: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub s3_key: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub s3_secret: Option<String>,
+}
+
+/// The contents of [`FILE`]. A change of the repository keeps the key of the previous one.
+#[derive(Default, Serialize, Deserialize)]
+struct Saved {
+    locations: BTreeMap<String, Secrets>,
+}
+
+fn path(settings: &Settings) -> Option<PathBuf> {
+    Some(settings.pki.as_ref()?.dir.join(FILE))
+}
+
+fn saved(settings: &Settings) -> anyhow::Result<Saved> {
+    let Some(path) = path(settings).filter(|path| path.exists()) else { return Ok(Saved::default()) };
+    // The parser's message could quote a secret.
+    format::decode(files::read(&path)?.as_bytes())
+        .map_err(|_| anyhow!("{} is invalid; copy it from another member", path.display()))
+}
+
+impl Secrets {
+    /// This member's secrets for `backup`: the saved ones, or else those in its configuration `document`.
+    ///
+    /// # Errors
+    /// If they cannot be read.
+    pub fn load(settings: &Settings, document: &Value, backup: &Backup) -> anyhow::Result<Secrets> {
+        let section = document["primacy"]["backup_secrets"].as_object().cloned().unwrap_or_default();
+        let configured = Secrets::deserialize(Value::Object(section))
+            .map_err(|_| anyhow!("primacy.backup_secrets: put the values in quotes"))?;
+        Ok(saved(settings)?.locations.remove(&backup.location()).unwrap_or_default().or(configured))
+    }
+
+    /// Saves these secrets for `backup`.
+    pub(super) fn save(&self, settings: &Settings, backup: &Backup) -> anyhow::Result<()> {
+        let Some(path) = path(settings).filter(|_| !self.is_empty()) else { return Ok(()) };
+        let mut saved = saved(settings)?;
+        saved.locations.insert(backup.location(), self.clone());
+        files::replace(&path, &String::from_utf8(format::encode(&saved)?)?, files::PRIVATE)
+    }
+
+    /// Takes the missing ones from `other`.
+    #[must_use]
+    pub fn or(self, other: Secrets) -> Secrets {
+        Secrets {
+            encryption_key: self.encryption_key.or(other.encryption_key),
+            s3_key: self.s3_key.or(other.s3_key),
+            s3_secret: self.s3_secret.or(other.s3_secret),
+        }
+    }
+
+    pub fn is_empty(&self) -> bool {
+        *self == Secrets::default()
+    }
+
+    /// The part of a member's configuration that has these secrets.
+    pub fn section(&self) -> Section {
+        let secrets = serde_json::json!({"backup_secrets": self});
+        Section::from_iter((!self.is_empty()).then(|| ("primacy".to_owned(), secrets)))
+    }
+
+    /// The options of pgBackRest that `backup` needs.
+    pub(super) fn options(&self, backup: &Backup) -> anyhow::Result<Vec<(&'static str, &str)>> {
+        let is_s3 = backup.directory().is_none();
+        let all = [
+            ("repo1-cipher-pass", self.encryption_key.as_deref().filter(|_| backup.is_encrypted())),
+            ("repo1-s3-key", self.s3_key.as_deref().filter(|_| is_s3)),
+            ("repo1-s3-key-secret", self.s3_secret.as_deref().filter(|_| is_s3)),
+        ];
+        let given: Vec<_> = all.into_iter().filter_map(|(name, value)| Some((name, value?))).collect();
+        for (name, value) in &given {
+            let is_line = !value.trim().is_empty() && !value.contains(char::is_control);
+            ensure!(is_line, "the secret for {name} must be one line of text");
+        }
+        Ok(given)
+    }
+
+    /// Takes the S3 credentials from a file with the names that AWS's tools use, in INI or shell syntax. Of several profiles, that
+    /// named `default` is used.
+    ///
+    /// # Errors
+    /// If the text does not have exactly one key and one secret.
+    pub fn read_s3_credentials(&mut self, text: &str) -> anyhow::Result<()> {
+        let default = text.split_once("[default]").and_then(|(_, rest)| rest.split("\n[").next());
+        let find = |wanted: &str| {
+            let mut values = default.unwrap_or(text).lines().filter_map(|line| {
+                let (name, value) = line.trim().trim_start_matches("export ").split_once('=')?;
+                name.trim()
+                    .eq_ignore_ascii_case(wanted)
+                    .then(|| value.trim().trim_matches(['"', '\'']).to_owned())
+            });
+            let value = values.next().filter(|_| values.next().is_none());
+            value.with_context(|| format!("expected one line of the form {wanted} = VALUE"))
+        };
+        (self.s3_key, self.s3_secret) =
+            (Some(find("aws_access_key_id")?), Some(find("aws_secret_access_key")?));
+        Ok(())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::Secrets;
+
+    #[test]
+    fn reads_credentials_as_people_save_them() {
+        let read = |text: &str| {
+            let mut secrets = Secrets::default();
+            secrets.read_s3_credentials(text).ok().and(secrets.s3_key.zip(secrets.s3_secret))
+        };
+        let other = "[other]\naws_access_key_id = x\naws_secret_access_key = y\n";
+        for text in [
+            "aws_access_key_id=k\r\naws_secret_access_key=s/+=\r\n",
+            "export AWS_ACCESS_KEY_ID='k'\nexport AWS_SECRET_ACCESS_KEY=\"s/+=\"",
+            &format!(
+                "{other}[default]\n# note\naws_access_key_id = k\naws_secret_access_key = s/+=\n\n{other}"
+            ),
+        ] {
+            assert_eq!(read(text), Some(("k".to_owned(), "s/+=".to_owned())), "{text}");
+        }
+        assert_eq!(read(&other.repeat(2)), None);
+        assert_eq!(read("k:s"), None);
+    }
+}

@@ -1,0 +1,62 @@
+//! The first part of `primacy backup setup`: prepares the repository and all members, while the cluster's settings stay unchanged.
+
+use super::Progress;
+use super::protocol::{Proposal, Request, Step};
+use super::secrets::Secrets;
+use crate::config::{Endpoint, Settings};
+use crate::store::addresses;
+use crate::store::snapshot::Snapshot;
+use anyhow::{Context as _, ensure};
+use futures_util::future::join_all;
+use serde_json::Value;
+
+/// Checks `section` on every member, creates the stanza, and gives the members the `secrets`. It can be repeated.
+///
+/// # Errors
+/// Names each member that has a problem.
+pub async fn prepare(
+    settings: &Settings,
+    snapshot: &Snapshot,
+    (section, secrets): (Value, Secrets),
+    progress: Progress<'_>,
+) -> anyhow::Result<()> {
+    let contents = &snapshot.contents;
+    ensure!(
+        contents.standby_cluster().is_ok_and(|upstream| upstream.is_none()),
+        "pgBackRest cannot back up a standby cluster; set up backups on the other site, or after `primacy promote-cluster`"
+    );
+    let leader = contents.leader_name().context("the cluster has no primary; see `primacy list`")?;
+    let mut members = Vec::new();
+    for name in addresses::in_store(contents, &snapshot.view).into_keys() {
+        let endpoint = contents.members.get(&name).and_then(|member| member.api_endpoint()).with_context(|| {
+            format!("{name} is not running, so it cannot be checked; start it, or run `primacy forget {name}` if it is gone for good")
+        })?;
+        ensure!(
+            endpoint.tls || secrets.is_empty(),
+            "the REST API of {name} has no TLS, so no secret is sent to it; put the secrets into primacy.backup_secrets in each \
+             member's file, and repeat the command without the files"
+        );
+        members.push((name, endpoint));
+    }
+    let mut rest = settings.rest.clone();
+    if !secrets.is_empty() {
+        rest.check = primacy_tls::ServerVerification::Names;
+    }
+    let proposal = Proposal { section, secrets, probe: crate::host::secret::generate()? };
+    let (primary, standbys): (Vec<_>, Vec<_>) = members.iter().cloned().partition(|(name, _)| name == leader);
+    let ask = async |step, members: &[(String, Endpoint)]| {
+        let request = Request::Setup(step, proposal.clone());
+        let answers = join_all(members.iter().map(|(_, endpoint)| request.send::<()>(&rest, endpoint))).await;
+        let errors = members
+            .iter()
+            .zip(answers)
+            .filter_map(|((name, _), answer)| Some(format!("{name}: {:#}", answer.err()?)));
+        crate::config::refuse(errors)
+    };
+    let names: Vec<_> = members.iter().map(|(name, _)| name.as_str()).collect();
+    progress(&format!("checking the repository from {}", names.join(", ")));
+    ask(Step::Lead, &primary).await?;
+    ask(Step::Follow, &standbys).await?;
+    ask(Step::Create, &primary).await?;
+    ask(Step::Accept, &members).await
+}

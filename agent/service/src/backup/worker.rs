@@ -1,0 +1,459 @@
+//! The agent's thread for backups. It watches the repository, and runs the jobs that this member claims. A repository that hangs
+//! blocks only this thread.
+
+use super::catalog::{BackupSet, Origin, Stanza};
+use super::member::{self, QUERY_TIMEOUT, check_system};
+use super::pgbackrest::{BRIEF, PgBackRest, is_full};
+use super::protocol::TIME_LIMIT;
+use super::restore::Site;
+use super::schedule::{self, Job};
+use crate::config::backup::Backup;
+use crate::config::{Settings, Source};
+use crate::control::Handles;
+use crate::host::clock::now;
+use crate::host::tasks::blocking;
+use crate::status::backup::{Report, Results};
+use crate::store::backend::Backend as _;
+use crate::store::jobs::{Claim, Queue, Record};
+use anyhow::{Context as _, bail};
+use primacy_postgres::{Bytes, Postgres};
+use std::cell::RefCell;
+use std::os::unix::fs::MetadataExt as _;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::runtime::{Builder, Handle};
+use tokio::sync::watch;
+use tokio::time::{Instant, sleep, timeout};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// How often a member reads a working repository.
+const REFRESH_INTERVAL: Duration = Duration::from_secs(300);
+/// The pause after a failed attempt to read or to prepare the repository.
+const RETRY_DELAY: Duration = Duration::from_secs(15);
+/// A backup that fails this shortly before its primary is demoted was interrupted, and has not failed.
+const DEMOTION_DELAY: Duration = Duration::from_secs(3);
+
+fn seconds() -> i64 {
+    jiff::Timestamp::now().as_second()
+}
+
+/// Maintains pgBackRest's configuration, and starts the thread once backups are set up.
+pub struct Backups {
+    agent: Handles,
+    source: Source,
+    changes: watch::Receiver<Arc<Settings>>,
+}
+
+impl Backups {
+    /// Writes the configuration, which PostgreSQL and a bootstrap need from the start.
+    pub async fn configure(agent: Handles, source: Source) -> Backups {
+        let backups = Backups { changes: agent.settings.subscribe(), agent, source };
+        backups.write().await;
+        backups
+    }
+
+    async fn write(&self) {
+        let (settings, source) = (self.agent.settings.get(), self.source.clone());
+        let written =
+            blocking(move || member::configure(&settings, &source).map_err(|error| format!("{error:#}")))
+                .await;
+        written.unwrap_or_else(|error| {
+            tracing::error!(error, "could not configure pgBackRest; correct that, and run `primacy reload`")
+        });
+    }
+
+    /// Runs until the agent exits.
+    pub async fn run(mut self, postgres: Postgres) {
+        let mut postgres = Some(postgres);
+        loop {
+            if let Some(postgres) = postgres.take_if(|_| self.agent.settings.get().backup().is_some()) {
+                spawn_thread(self.agent.clone(), postgres);
+            }
+            // The agent holds the sender, so the channel stays open.
+            let _ = self.changes.changed().await;
+            self.write().await;
+        }
+    }
+}
+
+fn spawn_thread(agent: Handles, postgres: Postgres) {
+    let sessions = Handle::current();
+    let failed =
+        |error: anyhow::Error| tracing::error!(%error, "could not start managed backups; restart the agent");
+    let work = async move || {
+        let agent = Handles { client: agent.client.reconnect()?, ..agent };
+        let mut changes = agent.settings.subscribe();
+        loop {
+            agent.status.backup.set(None);
+            let settings = changes.wait_for(|settings| settings.backup().is_some()).await?.clone();
+            let Some(backup) = settings.backup() else { continue };
+            let (location, state) = (Some(backup.location()), RefCell::default());
+            let worker = Worker {
+                agent: &agent,
+                postgres: &postgres,
+                sessions: &sessions,
+                backup: RefCell::new(backup),
+                state,
+            };
+            let moved = changes.wait_for(|settings| {
+                let backup = settings.backup().filter(|backup| Some(backup.location()) == location);
+                backup.map(|backup| worker.backup.replace(backup)).is_none()
+            });
+            tokio::select! {
+                moved = moved => drop(moved?),
+                _ = async { tokio::join!(worker.publish(), worker.watch(), worker.back_up(), worker.verify()) } => {}
+            }
+        }
+    };
+    let run = move || {
+        Builder::new_current_thread()
+            .enable_all()
+            .build()
+            .map_err(Into::into)
+            .and_then(|it| it.block_on(work()))
+            .unwrap_or_else(failed)
+    };
+    std::thread::Builder::new()
+        .name("backup".to_owned())
+        .spawn(run)
+        .map_or_else(|error| failed(error.into()), drop);
+}
+
+/// The work for one stanza.
+struct Worker<'a> {
+    agent: &'a Handles,
+    postgres: &'a Postgres,
+    /// The runtime to which the agent's SQL sessions belong.
+    sessions: &'a Handle,
+    backup: RefCell<Backup>,
+    state: RefCell<State>,
+}
+
+#[derive(Default)]
+struct State {
+    /// The backups when the repository was last readable.
+    taken: Vec<BackupSet>,
+    /// The repository was readable, but had no such stanza.
+    is_missing: bool,
+    /// When the stanza may next be created or annotated.
+    next_change: Option<Instant>,
+    report: Report,
+}
+
+impl Worker<'_> {
+    fn tool(&self) -> PgBackRest {
+        PgBackRest::of_member(&self.agent.settings.get(), self.backup.borrow().clone())
+    }
+
+    fn record(&self, queue: Queue) -> Record {
+        queue.find(&self.agent.directory.get().notes)
+    }
+
+    /// The epoch in which this member is the primary, with its server's process ID.
+    fn term(&self) -> Option<(u32, Option<i32>)> {
+        let node =
+            self.agent.status.node().filter(|node| node.is_primary(now()) && !node.is_stopping_postgres())?;
+        Some((node.view().epoch().0, self.agent.status.details.get().postmaster))
+    }
+
+    fn origin(&self) -> Origin {
+        let settings = self.agent.settings.get();
+        Origin {
+            superuser: settings.postgres.superuser.username.clone(),
+            dynamic: crate::config::pause::without(settings.dynamic.clone()),
+        }
+    }
+
+    fn report_progress(&self, step: Option<&str>) {
+        self.state.borrow_mut().report.progress = step.map(str::to_owned);
+    }
+
+    async fn publish(&self) {
+        loop {
+            let results = |queue| {
+                let (record, mut results) = (self.record(queue), Results::default());
+                let is_running =
+                    |claim: &Claim| self.agent.directory.get().members.contains_key(&claim.member);
+                results.running_on = record.claim.filter(is_running).map(|claim| claim.member);
+                (results.succeeded, results.failures) = (record.succeeded, record.failures);
+                results.error = (record.failures > 0).then_some(record.message);
+                results
+            };
+            let report = {
+                let State { taken, report, .. } = &mut *self.state.borrow_mut();
+                (report.backups, report.verifications) =
+                    (results(Queue::Backups), results(Queue::Verifications));
+                report.newest = taken.last().map(|backup| backup.ended);
+                report.has_page_errors = taken.last().is_some_and(|backup| backup.has_page_errors);
+                // A standby cluster takes no backups.
+                let is_expected = self.agent.settings.get().standby_cluster.is_none();
+                let is_known = report.newest.is_some() || report.repository_error.is_none();
+                report.is_overdue =
+                    is_expected && is_known && schedule::is_overdue(&self.backup.borrow(), taken, seconds());
+                report.clone()
+            };
+            self.agent.status.backup.set(Some(report));
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+
+    /// Reads the repository at intervals, after each backup and after each change of the settings.
+    async fn watch(&self) {
+        loop {
+            // The agent's main thread writes pgBackRest's configuration for new settings meanwhile.
+            sleep(POLL_INTERVAL).await;
+            let version = || {
+                let record = self.record(Queue::Backups);
+                (record.ended, record.answered, Arc::as_ptr(&self.agent.settings.get()))
+            };
+            let before = version();
+            let until =
+                Instant::now() + if self.refresh().await.is_ok() { REFRESH_INTERVAL } else { RETRY_DELAY };
+            while Instant::now() < until && version() == before {
+                sleep(POLL_INTERVAL).await;
+            }
+        }
+    }
+
+    async fn refresh(&self) -> anyhow::Result<()> {
+        let tool = self.tool();
+        let read =
+            timeout(TIME_LIMIT, tool.stanza()).await.context("the repository does not answer").flatten();
+        let is_missing = matches!(read, Ok(None));
+        let checked = read.and_then(|stanza: Option<Stanza>| {
+            let stanza = stanza.with_context(|| {
+                format!(
+                    "there is no {}; mount the repository on this host, or run `primacy backup setup`",
+                    tool.backup.location()
+                )
+            })?;
+            check_system(&self.agent.status, &tool.backup, &stanza).map(|()| stanza)
+        });
+        let (mut state, error) =
+            (self.state.borrow_mut(), checked.as_ref().err().map(|error| format!("{error:#}")));
+        if let Some(error) = error.as_ref().filter(|_| error != state.report.repository_error) {
+            tracing::warn!(error, "this member cannot use the backup repository");
+        }
+        (state.is_missing, state.report.is_checked, state.report.repository_error) =
+            (is_missing, true, error);
+        state.taken = checked?.backups;
+        Ok(())
+    }
+
+    async fn back_up(&self) {
+        loop {
+            sleep(POLL_INTERVAL).await;
+            self.state.borrow_mut().report.waits.take_if(|_| self.term().is_none());
+            let is_current = || {
+                self.agent
+                    .directory
+                    .get()
+                    .dynamic
+                    .as_ref()
+                    .is_some_and(|it| it.revision <= *self.agent.status.config_revision.borrow())
+            };
+            let Some(term) = self.term().filter(|_| self.state.borrow().report.is_checked && is_current())
+            else {
+                continue;
+            };
+            let demotion = async {
+                while self.term() == Some(term) {
+                    sleep(POLL_INTERVAL).await;
+                }
+            };
+            tokio::select! {
+                () = self.lead(term.0) => {}
+                () = demotion => if self.state.borrow_mut().report.progress.take().is_some() {
+                    tracing::info!("cancelled the backup, because this server has stopped being the primary; the next primary repeats it");
+                },
+            }
+        }
+    }
+
+    fn due(&self, record: &Record) -> Option<Job> {
+        let links = crate::host::files::list(&self.agent.settings.get().postgres.data_dir.join("pg_tblspc"));
+        let created = links
+            .into_iter()
+            .flatten()
+            .filter_map(|link| Some(link.symlink_metadata().ok().filter(|it| it.is_symlink())?.mtime()));
+        schedule::due_backup(
+            &self.backup.borrow(),
+            &self.state.borrow().taken,
+            created.max(),
+            record,
+            seconds(),
+        )
+    }
+
+    /// Does what is due on the primary of `epoch`.
+    async fn lead(&self, epoch: u32) {
+        let (record, me) = (self.record(Queue::Backups), self.agent.settings.get().name.to_string());
+        self.maintain_stanza(&record).await;
+        if self.due(&record).is_none() && record.claim.is_none() {
+            return;
+        }
+        let waits = self.obstacle().await;
+        self.state.borrow_mut().report.waits.clone_from(&waits);
+        if waits.is_some() {
+            return sleep(3 * POLL_INTERVAL).await;
+        }
+        // The previous primary may have completed the backup.
+        let readable = self.refresh().await;
+        let claim = |record: &mut Record| match self.due(record) {
+            Some(job) => Some(Some((job, schedule::claim(record, &me, epoch, job.scheduled)?))),
+            None => record.claim.take_if(|_| record.epoch <= epoch).map(|_| None),
+        };
+        let Ok(Some(Some((job, claim)))) = Queue::Backups.update(&self.agent.client, claim).await else {
+            return sleep(3 * POLL_INTERVAL).await;
+        };
+        let result = match readable {
+            Ok(()) => self.take(job).await,
+            Err(error) => Err(error),
+        };
+        if result.is_err() {
+            sleep(DEMOTION_DELAY).await;
+        }
+        self.finish(Queue::Backups, &claim, result).await;
+        self.report_progress(None);
+    }
+
+    /// Creates a stanza that was configured without `primacy backup setup`, and keeps the annotation of the newest backup current.
+    async fn maintain_stanza(&self, record: &Record) {
+        let (tool, origin) = (self.tool(), self.origin());
+        let command = {
+            let state = self.state.borrow();
+            match state.taken.last() {
+                _ if state.next_change > Some(Instant::now()) => return,
+                // A stanza that has had backups is missing because its file system is not mounted.
+                _ if state.is_missing
+                    && record.location != tool.backup.location()
+                    && tool.backup.directory().is_none_or(|dir| dir.is_dir()) =>
+                {
+                    tool.command(&["stanza-create", BRIEF])
+                }
+                Some(newest)
+                    if newest.origin.as_ref() != Some(&origin) && state.report.repository_error.is_none() =>
+                {
+                    let mut command = tool.command(&["annotate", BRIEF, "--set", &newest.label]);
+                    command.envs([origin.variable()]);
+                    command
+                }
+                _ => return,
+            }
+        };
+        if let Err(error) = tool.output(command).await {
+            tracing::warn!(error = format!("{error:#}"), "could not update the backup repository");
+            self.state.borrow_mut().next_change = Some(Instant::now() + RETRY_DELAY);
+        }
+        // An error is reported by the refresh itself.
+        let _ = self.refresh().await;
+    }
+
+    /// Why the server cannot be backed up yet.
+    async fn obstacle(&self) -> Option<String> {
+        let postgres = self.postgres.clone();
+        let query = self
+            .sessions
+            .spawn(async move { postgres.active_archive_command(Instant::now() + QUERY_TIMEOUT).await });
+        Some(match query.await.ok()? {
+            Ok(Some(command)) if member::is_managed(&command) => return None,
+            // If the repository is at fault, the backup fails with that reason.
+            Ok(Some(command))
+                if command.is_empty() && self.state.borrow().report.repository_error.is_some() =>
+            {
+                return None;
+            }
+            Ok(Some(command)) if command.is_empty() => {
+                "the primary has not begun to archive; see `primacy doctor`".to_owned()
+            }
+            Ok(Some(_)) => "another archive_command is in effect; remove it".to_owned(),
+            Ok(None) => "archive_mode needs a restart; run `primacy restart --rolling --pending`".to_owned(),
+            Err(error) => format!("PostgreSQL does not answer: {error}"),
+        })
+    }
+
+    async fn take(&self, job: Job) -> anyhow::Result<String> {
+        let (tool, kind) = (self.tool(), if job.is_full { "full" } else { "incr" });
+        tracing::info!(kind, scheduled = super::target::time_text(job.scheduled), "starting a backup");
+        self.report_progress(Some("writing a checkpoint"));
+        let mut command = tool.command(&["backup", "--type", kind]);
+        command.envs([self.origin().variable()]);
+        if let Err(error) =
+            tool.transfer(command, "copying files", &|step| self.report_progress(Some(step))).await
+        {
+            // The archive needs the space more.
+            if is_full(&error.to_string()) {
+                tool.free_space().await.with_context(|| format!("{error}; no space could be freed"))?;
+            }
+            bail!(error);
+        }
+        self.refresh().await?;
+        let newest =
+            self.state.borrow().taken.last().cloned().context("the repository does not list the backup")?;
+        let (size, stored) = (Bytes(newest.bytes), Bytes(newest.stored_bytes));
+        Ok(format!(
+            "backup {} is complete: {}, {size} of data, {stored} added to the repository",
+            newest.label, newest.kind
+        ))
+    }
+
+    async fn finish(&self, queue: Queue, claim: &Claim, result: anyhow::Result<String>) {
+        let (result, location) =
+            (result.map_err(|error| format!("{error:#}")), self.backup.borrow().location());
+        let kind = if queue == Queue::Backups { "backup" } else { "verification" };
+        match &result {
+            Ok(summary) => tracing::info!("{summary}"),
+            Err(error) => tracing::warn!(error, "the {kind} has failed, and will be repeated"),
+        }
+        let ended = seconds();
+        while queue
+            .update(&self.agent.client, |record| schedule::finish(record, claim, &result, &location, ended))
+            .await
+            .is_err()
+        {
+            sleep(3 * POLL_INTERVAL).await;
+        }
+        // The next decision needs the new record.
+        let _ = timeout(RETRY_DELAY, async {
+            while self.record(queue).claim.as_ref() == Some(claim) {
+                sleep(POLL_INTERVAL).await;
+            }
+        })
+        .await;
+    }
+
+    /// Runs the scheduled verifications. A standby is preferred, because a restore needs as much space and I/O as the database.
+    async fn verify(&self) {
+        loop {
+            sleep(4 * POLL_INTERVAL).await;
+            let (settings, contents) = (self.agent.settings.get(), self.agent.directory.get());
+            let me = settings.name.as_str();
+            let is_ready =
+                |name: &str| contents.members.get(name).is_some_and(|member| member.state == "running");
+            let has_standby = contents.members.keys().any(|name| name != me && is_ready(name));
+            let is_suitable =
+                is_ready(me) && contents.leader_name().is_some_and(|leader| leader != me || !has_standby);
+            let due = |record: &Record| {
+                let is_free = record
+                    .claim
+                    .as_ref()
+                    .is_none_or(|it| it.member == me || !contents.members.contains_key(&it.member));
+                schedule::due_verification(&self.backup.borrow(), record, seconds()).filter(|_| is_free)
+            };
+            let is_possible =
+                is_suitable && settings.standby_cluster.is_none() && !self.state.borrow().taken.is_empty();
+            if !is_possible || due(&self.record(Queue::Verifications)).is_none() {
+                continue;
+            }
+            let claim = |record: &mut Record| {
+                due(record).and_then(|scheduled| schedule::claim(record, me, 0, scheduled))
+            };
+            let Ok(Some(claim)) = Queue::Verifications.update(&self.agent.client, claim).await else {
+                continue;
+            };
+            let (progress, backup) = (|_: &str| {}, self.backup.borrow().clone());
+            let result = async { Site::new(&settings, backup, &contents, &progress)?.verify().await }.await;
+            self.finish(Queue::Verifications, &claim, result.with_context(|| format!("on {me}"))).await;
+        }
+    }
+}

@@ -1,0 +1,116 @@
+//! Rules for managed backups, and for restored copies.
+
+use super::subjects::{answering, each_member, period};
+use crate::backup::copy::Description;
+use crate::doctor::facts::{Fact, Facts, MemberStatus};
+use crate::doctor::outcome::Outcome;
+use crate::status::backup::{Report, Results};
+use serde::Deserialize as _;
+
+const NOT_SET_UP: &str = "there are no managed backups; `primacy backup setup` sets them up";
+
+fn report(status: &MemberStatus) -> Option<Report> {
+    Report::deserialize(&status.primacy["backup"]).ok()
+}
+
+/// Judges the report of the member that knows the newest backup.
+fn for_cluster(facts: &Facts, rule: impl Fn(&Report) -> Outcome) -> Vec<Outcome> {
+    let reports =
+        answering(facts).filter_map(|(_, status)| Some((report(status)?, status.role == "primary")));
+    match reports.max_by_key(|(report, is_primary)| (report.newest, *is_primary)) {
+        Some((report, _)) => vec![rule(&report)],
+        None => Vec::from_iter(answering(facts).next().map(|_| Outcome::skipped(NOT_SET_UP))),
+    }
+}
+
+fn failures(results: &Results, job: &str, remedy: &str) -> Option<Outcome> {
+    let message = format!(
+        "the last {job} has failed (failures in a row: {}): {}",
+        results.failures,
+        results.error.as_ref()?
+    );
+    Some(Outcome::warning(message, format!("remove the cause, and run `primacy backup {remedy}`")))
+}
+
+pub(super) fn age(facts: &Facts) -> Vec<Outcome> {
+    for_cluster(facts, |report| {
+        let age = report
+            .newest
+            .map(|ended| format!("the newest backup is {} old", period((facts.now - ended).max(0) as f64)));
+        let remedy = report
+            .waits
+            .as_deref()
+            .unwrap_or("run `primacy backup run`, which shows the progress or the error");
+        match age {
+            None if !report.is_checked || report.repository_error.is_some() => {
+                Outcome::unknown("no member has read the repository")
+            }
+            None => Outcome::warning("there is no backup yet", remedy)
+                .critical_if(report.backups.running_on.is_none()),
+            Some(age) if report.is_overdue => {
+                Outcome::critical(format!("a scheduled backup is overdue: {age}"), remedy)
+            }
+            Some(age) => Outcome::ok(age),
+        }
+    })
+}
+
+pub(super) fn results(facts: &Facts) -> Vec<Outcome> {
+    for_cluster(facts, |report| match failures(&report.backups, "backup", "run") {
+        Some(failure) => failure,
+        None if report.has_page_errors => Outcome::critical(
+            "the newest backup has pages with a wrong checksum",
+            "run `primacy backup verify` to find the relations, and check the primary's storage",
+        ),
+        None => Outcome::ok("no backup has failed since the last successful one"),
+    })
+}
+
+pub(super) fn verification(facts: &Facts) -> Vec<Outcome> {
+    for_cluster(facts, |report| {
+        match (failures(&report.verifications, "verification", "verify"), report.verifications.succeeded) {
+            (Some(failure), _) => failure.critical_if(true),
+            (None, Some(at)) => {
+                Outcome::ok(format!("a restore was verified {} ago", period((facts.now - at).max(0) as f64)))
+            }
+            (None, None) => Outcome::skipped("`primacy backup verify` has not run"),
+        }
+    })
+}
+
+pub(super) fn repository(facts: &Facts) -> Vec<Outcome> {
+    let is_set_up = answering(facts).any(|(_, status)| report(status).is_some());
+    each_member(facts, |_, status| match report(status) {
+        None if is_set_up => Outcome::warning(
+            "it has no managed backups, so as the primary it would archive nothing",
+            "upgrade its agent, and check its configuration with `primacy validate`",
+        ),
+        None => Outcome::skipped(NOT_SET_UP),
+        Some(Report { repository_error: Some(error), .. }) => Outcome::critical(
+            error,
+            "remove the cause; `primacy backup setup` checks all members (docs/operations/backups.md)",
+        ),
+        Some(Report { is_checked: false, .. }) => Outcome::unknown("the repository has not answered yet"),
+        Some(_) => Outcome::ok("it can read the repository"),
+    })
+}
+
+pub(super) fn copies(facts: &Facts) -> Vec<Outcome> {
+    each_member(facts, |name, status| {
+        match Fact::<Vec<Description>>::deserialize(&status.primacy["copies"]) {
+            Err(_) => Outcome::skipped("its agent could not be asked, or is of an older release"),
+            Ok(Err(reason)) => Outcome::unknown(reason),
+            Ok(Ok(copies)) if copies.is_empty() => Outcome::ok("it has no restored copy"),
+            Ok(Ok(copies)) => {
+                let names: Vec<_> = copies.iter().map(|copy| copy.name.as_str()).collect();
+                Outcome::warning(
+                    format!("restored copies use its disk space: {}", names.join(", ")),
+                    format!(
+                        "when they are no longer needed, run `primacy restore --discard {}` on {name}",
+                        names.join(" ")
+                    ),
+                )
+            }
+        }
+    })
+}

@@ -1,0 +1,153 @@
+//! `primacy backup` and `primacy restore`.
+
+mod progress;
+pub mod restore;
+mod setup;
+
+use super::args::Cluster;
+use super::backup_args::BackupCommand;
+use super::cluster::{read_cluster, settings, store_client};
+use super::etcd_args::Config;
+use super::failure::{Code, Failure};
+use super::provision::Format;
+use super::terminal::{notify, print, print_line, table};
+use crate::backup::member::NOT_SET_UP;
+use crate::backup::protocol::{Listing, Request};
+use crate::backup::target::time_text;
+use crate::config::Settings;
+use crate::http;
+use crate::store::StoreClient;
+use crate::store::directory::Contents;
+use crate::store::jobs::Queue;
+use crate::store::snapshot::Snapshot;
+use primacy_postgres::Bytes;
+use progress::Steps;
+use serde_json::Value;
+use std::time::{Duration, Instant};
+
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// How long a request may wait without a backup beginning. It covers a failover.
+const PATIENCE: Duration = Duration::from_secs(120);
+
+pub async fn run(command: &BackupCommand) -> Result<(), Failure> {
+    match command {
+        BackupCommand::Setup(args) => setup::run(args).await,
+        BackupCommand::Run { config, full } => {
+            let settings = settings(&cluster(config))?;
+            if section(&read_cluster(&settings).await?.contents).is_null() {
+                return Err(Failure::not_done(NOT_SET_UP));
+            }
+            let store = store_client(&settings)?;
+            await_backup(&settings, &store, request(&store, *full).await?).await
+        }
+        BackupCommand::List { config, output } => list(&cluster(config), *output).await,
+        BackupCommand::Verify { config, dir } => restore::verify(&cluster(config), dir.as_deref()).await,
+    }
+}
+
+fn cluster(config: &Config) -> Cluster {
+    Cluster { config: config.config.clone(), ..Cluster::default() }
+}
+
+/// The stored value of `primacy.backup`.
+fn section(contents: &Contents) -> &Value {
+    contents.section().and_then(|dynamic| dynamic.get("primacy")?.get("backup")).unwrap_or(&Value::Null)
+}
+
+/// Requests a backup through the store, so that the request outlives a failover. Returns its number.
+async fn request(store: &StoreClient, is_full: bool) -> Result<u64, Failure> {
+    let number = Queue::Backups.update(store, |record| Some(crate::backup::request(record, is_full))).await;
+    Ok(number.map_err(Failure::write_failed)?.unwrap_or_default())
+}
+
+/// Shows the progress of the request with this `number`, and its result.
+async fn await_backup(settings: &Settings, store: &StoreClient, number: u64) -> Result<(), Failure> {
+    let (steps, mut last_progress) = (Steps::default(), Instant::now());
+    loop {
+        let contents = Snapshot::read(store).await.map(|snapshot| snapshot.contents).unwrap_or_default();
+        let record = Queue::Backups.find(&contents.notes);
+        if record.answered >= number {
+            return match record.failures {
+                0 => print_line(&record.message),
+                _ => Err(Failure::not_done(format!("the backup has failed: {}", record.message))),
+            };
+        }
+        let leader = contents.leader_name().unwrap_or_default();
+        let status = match contents.members.get(leader).and_then(|member| member.api_endpoint()) {
+            Some(endpoint) => http::status(&settings.rest, &endpoint).await.unwrap_or_default(),
+            None => Value::Null,
+        };
+        let report = &status["primacy"]["backup"];
+        if let Some(step) = report["progress"].as_str() {
+            last_progress = Instant::now();
+            steps.show(&format!("{leader} is {step}"));
+        } else if last_progress.elapsed() > PATIENCE / 20 {
+            let reason = report["waits"].as_str().unwrap_or("no primary has begun it; see `primacy doctor`");
+            if last_progress.elapsed() > PATIENCE {
+                return Err(Failure(Code::Unknown, format!("the backup stays requested, but {reason}")));
+            }
+            steps.show(&format!("the backup waits, because {reason}"));
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Asks this host's agent, and then the others.
+async fn list(cluster: &Cluster, output: Format) -> Result<(), Failure> {
+    let settings = settings(cluster)?;
+    let own = settings
+        .own_endpoint()
+        .filter(|_| !settings.witness)
+        .map(|endpoint| (settings.name.to_string(), endpoint));
+    let contents = match read_cluster(&settings).await {
+        Ok(snapshot) if section(&snapshot.contents).is_null() => return Err(Failure::not_done(NOT_SET_UP)),
+        Err(failure) if own.is_none() => return Err(failure),
+        read => read.map(|snapshot| snapshot.contents).unwrap_or_default(),
+    };
+    let others = contents.members.iter().filter(|(name, _)| own.as_ref().is_none_or(|(own, _)| own != *name));
+    for (name, endpoint) in own
+        .clone()
+        .into_iter()
+        .chain(others.filter_map(|(name, key)| Some((name.clone(), key.api_endpoint()?))))
+    {
+        match Request::List.send::<Listing>(&settings.rest, &endpoint).await {
+            Ok(listing) if output == Format::Json => {
+                return print(&format!("{:#}", serde_json::json!(listing)));
+            }
+            Ok(listing) => return print(&listing_text(&listing)),
+            Err(error) => notify(&format!("{name}: {error:#}")),
+        }
+    }
+    Err(Failure::not_done("no member can read the repository"))
+}
+
+fn listing_text(listing: &Listing) -> String {
+    let rows = listing.backups.iter().map(|backup| {
+        let kind =
+            format!("{}{}", backup.kind, if backup.has_page_errors { ", checksum errors" } else { "" });
+        let sizes = [backup.bytes, backup.stored_bytes].map(|bytes| Bytes(bytes).to_string());
+        let took = format!("{} s", backup.ended - backup.began);
+        [backup.label.clone(), kind, time_text(backup.ended), took, backup.timeline.to_string()]
+            .into_iter()
+            .chain(sizes)
+            .collect()
+    });
+    let table = table(&["Backup", "Type", "Ended", "Took", "TL", "Data", "Stored"], rows);
+    let mut lines = vec![format!("Stanza {} in {}", listing.stanza, listing.repository), table.to_string()];
+    for range in &listing.recoverable {
+        let gap = range.missing_segment.as_ref().map(|name| format!("; then segment {name} is missing"));
+        lines.push(format!(
+            "Recoverable from {} to {}{}",
+            time_text(range.from),
+            time_text(range.to),
+            gap.unwrap_or_default()
+        ));
+    }
+    lines.extend(
+        listing
+            .recoverable
+            .is_empty()
+            .then(|| "Nothing can be restored; run `primacy backup run`".to_owned()),
+    );
+    lines.join("\n")
+}

@@ -1,0 +1,158 @@
+//! `primacy restore` and `primacy backup verify`, which restore a copy on this host.
+
+use super::progress::Steps;
+use crate::backup::copy::{self, PORT};
+use crate::backup::member::NOT_SET_UP;
+use crate::backup::restore::{Restored, Site};
+use crate::cli::args::Cluster;
+use crate::cli::backup_args::RestoreArgs;
+use crate::cli::cluster::{read_store, settings, source, store_client};
+use crate::cli::failure::Failure;
+use crate::cli::provision::{Format, quoted};
+use crate::cli::terminal::{notify, print, print_line};
+use crate::config::Settings;
+use crate::config::backup::{Backup, is_stanza};
+use crate::host::service_user::become_owner_of;
+use crate::store::directory::Contents;
+use crate::store::dynamic_config::read_copy;
+use crate::store::jobs::Queue;
+use anyhow::{Context as _, anyhow};
+use serde_json::json;
+use std::path::Path;
+use tokio::signal::unix::{SignalKind, signal};
+
+/// This host's member.
+struct Local {
+    /// With the dynamic configuration.
+    settings: Settings,
+    /// Empty if the store is unreachable.
+    contents: Contents,
+    /// The agent's user, if the command was started by root.
+    user: Option<String>,
+}
+
+impl Local {
+    /// Changes to the agent's user.
+    async fn read(cluster: &Cluster) -> Result<Local, Failure> {
+        let (file, source) = (settings(cluster)?, source(cluster).snapshot());
+        if file.witness || file.client_only {
+            return Err(Failure::not_done(
+                "a copy needs PostgreSQL's programs; run this command on a database member",
+            ));
+        }
+        let contents = read_store(&file).await.map(|snapshot| snapshot.contents).unwrap_or_default();
+        let user = become_owner_of(&file.postgres.data_dir)?;
+        let dynamic =
+            contents.section().cloned().or_else(|| read_copy(&file.prefix, &file.postgres.run_dir()));
+        let (settings, _) = source.read(dynamic.as_ref()).map_err(Failure::not_done)?;
+        Ok(Local { settings, contents, user })
+    }
+
+    fn backup(&self) -> Result<Backup, Failure> {
+        self.settings.backup().ok_or_else(|| Failure::not_done(NOT_SET_UP))
+    }
+}
+
+/// Runs `work` until it ends or the operator interrupts it. Dropping it discards the copy.
+async fn unless_interrupted<T>(work: impl Future<Output = T>) -> Result<T, Failure> {
+    let kinds = [SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()];
+    // Under nohup, the end of the terminal must not end the restore.
+    let kinds =
+        kinds.into_iter().take(if std::io::IsTerminal::is_terminal(&std::io::stderr()) { 3 } else { 2 });
+    let mut signals = kinds.map(signal).collect::<Result<Vec<_>, _>>().context("could not handle signals")?;
+    tokio::select! {
+        result = work => Ok(result),
+        _ = futures_util::future::select_all(signals.iter_mut().map(|signal| Box::pin(signal.recv()))) => {
+            Err(anyhow!("interrupted; the unfinished copy is discarded").into())
+        }
+    }
+}
+
+pub async fn run(args: &RestoreArgs) -> Result<(), Failure> {
+    let Some(target) = &args.to else {
+        let settings = settings(&super::cluster(&args.config))?;
+        become_owner_of(&settings.postgres.data_dir)?;
+        return args.discard.iter().try_for_each(|name| {
+            copy::discard(&settings, name)?;
+            print_line(&format!("discarded copy {name}"))
+        });
+    };
+    let (local, steps) = (Local::read(&super::cluster(&args.config)).await?, Steps::default());
+    let mut backup = local.backup()?;
+    backup.stanza = args.stanza.clone().unwrap_or(backup.stanza);
+    if !is_stanza(&backup.stanza) {
+        return Err(Failure::not_done("--stanza: expected letters, digits, _, . and -"));
+    }
+    let progress = |step: &str| steps.show(step);
+    let mut site = Site::new(&local.settings, backup, &local.contents, &progress)?;
+    (site.place, site.timeline) = (args.dir.clone(), args.timeline);
+    let restored = unless_interrupted(site.restore(target)).await??;
+    print(&match args.output {
+        Format::Pretty => instructions(&local, &super::cluster(&args.config), &restored),
+        Format::Json => {
+            let Restored { copy, backup, timeline, last_commit, .. } = &restored;
+            let user = &local.settings.postgres.superuser.username;
+            let fields = json!({"copy": copy.name, "host": copy.socket, "port": PORT, "user": user, "backup": backup,
+                "timeline": timeline, "last_commit": last_commit});
+            format!("{fields:#}")
+        }
+    })
+}
+
+fn instructions(local: &Local, cluster: &Cluster, restored: &Restored) -> String {
+    let Restored { copy, backup, timeline, .. } = restored;
+    let (as_user, sudo) = local
+        .user
+        .as_ref()
+        .map_or((String::new(), ""), |user| (format!("sudo -u {} ", quoted(user)), "sudo "));
+    let config = cluster
+        .config
+        .as_ref()
+        .map(|file| format!(" -c {}", quoted(&file.to_string_lossy())))
+        .unwrap_or_default();
+    let postgres = &local.settings.postgres;
+    let to_copy = format!(
+        "-h {} -p {PORT} -U {} -d DATABASE",
+        quoted(&copy.socket.to_string_lossy()),
+        quoted(&postgres.superuser.username)
+    );
+    let program = |name: &str| {
+        postgres.find_bin_dir().map_or(name.to_owned(), |dir| quoted(&dir.join(name).to_string_lossy()))
+    };
+    let last_commit = restored
+        .last_commit
+        .as_ref()
+        .map(|time| format!(" Its last commit is of {time}."))
+        .unwrap_or_default();
+    format!(
+        "Copy {name} has reached {target}, from backup {backup} along timeline {timeline}.{last_commit}\n\n\
+         Connect to it:\n\n  {as_user}{psql} {to_copy}\n\n\
+         Dump a table, and load it into the running cluster:\n\n  \
+         {as_user}{pg_dump} {to_copy} -t TABLE > table.sql\n  \
+         {sudo}primacy query{config} -d DATABASE -f table.sql -- --single-transaction -v ON_ERROR_STOP=1\n\n\
+         Discard it:\n\n  {sudo}primacy restore{config} --discard {name}",
+        name = copy.name,
+        target = copy.target,
+        psql = program("psql"),
+        pg_dump = program("pg_dump"),
+    )
+}
+
+pub(super) async fn verify(cluster: &Cluster, dir: Option<&Path>) -> Result<(), Failure> {
+    let (local, steps) = (Local::read(cluster).await?, Steps::default());
+    let (backup, progress) = (local.backup()?, |step: &str| steps.show(step));
+    let mut site = Site::new(&local.settings, backup.clone(), &local.contents, &progress)?;
+    site.place = dir.map(Path::to_owned);
+    let result = unless_interrupted(site.verify())
+        .await?
+        .map_err(|error| format!("on {}: {error:#}", local.settings.name));
+    let now = jiff::Timestamp::now().as_second();
+    let record = |record: &mut _| {
+        crate::backup::record_result(record, &result, &backup.location(), now);
+        Some(())
+    };
+    if let Err(error) = Queue::Verifications.update(&store_client(&local.settings)?, record).await {
+        notify(&format!("warning: could not record the result in the store: {error}"));
+    }
+    print_line(&result.map_err(|error| Failure::not_done(format!("the verification has failed {error}")))?)
+}

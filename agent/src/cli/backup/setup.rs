@@ -1,0 +1,119 @@
+//! `primacy backup setup`.
+
+use super::{await_backup, request, section};
+use crate::backup::setup::prepare;
+use crate::cli::backup_args::SetupArgs;
+use crate::cli::cluster::{read_cluster, settings, source, store_client};
+use crate::cli::failure::{Code, Failure};
+use crate::cli::provision::quoted;
+use crate::cli::terminal::{confirm, notify, print};
+use crate::config::backup::Backup;
+use crate::config::{Section, Settings, patch};
+use crate::control::rolling::{Rollout, Selection};
+use crate::store::StoreClient;
+use serde_json::{Value, json};
+use std::time::Duration;
+
+/// The time limit for each restart.
+const RESTART_TIMEOUT: Duration = Duration::from_secs(300);
+
+pub(super) async fn run(args: &SetupArgs) -> Result<(), Failure> {
+    let (settings, secrets) = (settings(&super::cluster(&args.config))?, args.access.secrets()?);
+    let snapshot = read_cluster(&settings).await?;
+    let mut wanted = section(&snapshot.contents).as_object().cloned().unwrap_or_default();
+    patch(&mut wanted, args.section());
+    let wanted = Value::Object(wanted);
+    // The keys have the names of the options.
+    let as_option = |line: &String| {
+        line.split_once(':').map_or(line.clone(), |(key, why)| format!("--{}:{why}", key.replace('_', "-")))
+    };
+    let backup = Backup::parse(&wanted, &settings.scope)
+        .map_err(|lines| lines.iter().map(as_option).collect::<Vec<_>>().join("\n"));
+    let backup = backup.map_err(Failure::not_done)?.ok_or_else(|| Failure::not_done("pass --repository"))?;
+
+    let prepared = prepare(&settings, &snapshot, (wanted.clone(), secrets), &notify).await;
+    prepared
+        .map_err(|error| Failure::not_done(format!("{error:#}\nThe cluster's settings are unchanged.")))?;
+    if snapshot.contents.members.values().any(|member| !member.more.contains_key("archive")) {
+        let effect = match snapshot.contents.members.len() {
+            1 => "restart",
+            _ => "rolling restart, in which a switchover ends the open sessions",
+        };
+        confirm(args.force, &format!("Enabling archiving needs a {effect}. Proceed?"))?;
+    }
+    let changes = if section(&snapshot.contents).is_null() { wanted.clone() } else { json!(args.section()) };
+    let changes = Section::from_iter([("primacy".to_owned(), json!({"backup": changes}))]);
+    crate::cli::dynamic::store(&super::cluster(&args.config), &settings, changes).await?;
+    let finish = async {
+        let store = store_client(&settings)?;
+        let number = request(&store, false).await?;
+        restart(args, &settings, &store).await?;
+        await_backup(&settings, &store, number).await
+    };
+    finish.await.map_err(|Failure(code, why)| {
+        Failure(code, format!("{why}\nThe settings are stored. Repeat the command to continue."))
+    })?;
+    print(&summary(&backup, &wanted, &settings.scope))
+}
+
+/// Restarts the members on which `archive_mode` is not in effect yet.
+async fn restart(args: &SetupArgs, settings: &Settings, store: &StoreClient) -> Result<(), Failure> {
+    let stored = read_cluster(settings)
+        .await?
+        .contents
+        .dynamic
+        .ok_or(crate::store::dynamic_config::ChangeError::Missing)?;
+    let (settings, _) =
+        source(&super::cluster(&args.config)).read(Some(&stored.section)).map_err(Failure::not_done)?;
+    let selection = Selection { pending: true, ..Selection::default() };
+    let result =
+        Rollout::new(store, &settings, selection, RESTART_TIMEOUT).only_for("archive_mode").run(notify).await;
+    result.map(drop).map_err(|stopped| {
+        Failure(if stopped.outcome_unknown { Code::Unknown } else { Code::NotDone }, stopped.reason)
+    })
+}
+
+/// The schedule, and what the recovery from a loss of all hosts needs.
+fn summary(backup: &Backup, section: &Value, scope: &str) -> String {
+    let mut command = format!("sudo primacy init --from-backup {}", quoted(&backup.repository));
+    let mut needs = Vec::new();
+    if scope != "main" {
+        command += &format!(" --scope {}", quoted(scope));
+    }
+    if !backup.stanza.starts_with(scope) {
+        command += &format!(" --stanza {}", backup.stanza);
+    }
+    if backup.directory().is_some() {
+        needs.push("the way to mount that directory, whose storage must outlive these hosts");
+    } else {
+        for key in ["s3_endpoint", "s3_region", "s3_ca_file"] {
+            command.extend(
+                section[key].as_str().map(|value| format!(" --{} {}", key.replace('_', "-"), quoted(value))),
+            );
+        }
+        command += " --s3-credentials-file FILE";
+        needs.push("the S3 credentials");
+        needs.extend(section["s3_ca_file"].as_str().map(|_| "the S3 server's CA certificate"));
+    }
+    for name in section["options"].as_object().into_iter().flat_map(|options| options.keys()) {
+        let value = backup.options.get(name).filter(|_| name.starts_with("repo1-"));
+        command.extend(value.map(|value| format!(" --pgbackrest-option {name}={}", quoted(value))));
+    }
+    if backup.is_encrypted() {
+        command += " --encryption-key-file FILE";
+        needs.push("the encryption key, without which no backup can be restored");
+    }
+    let value = |key: &str, default: &str| section[key].as_str().unwrap_or(default).to_owned();
+    let incremental = backup
+        .incremental_every
+        .map(|_| format!(", and an incremental one every {}", value("incremental_every", "1d")));
+    format!(
+        "The primary takes a full backup every {}{}, from {} UTC. The retention is {}.\n\n\
+         For the loss of all hosts, keep these somewhere else:\n\n  - {}\n  - this command, which recreates the cluster:\n\n    {command}",
+        value("full_every", "7d"),
+        incremental.unwrap_or_default(),
+        value("start", "02:00"),
+        value("retention", "14d"),
+        needs.join("\n  - ")
+    )
+}
