@@ -86,6 +86,7 @@ pub const AREAS: &[(&str, &[Case])] = &[
     ("slot-copies", slot_copies::CASES),
     ("restore", restore::CASES),
     ("procedures", procedures::CASES),
+    ("backups", procedures::managed_backups::CASES),
     ("standby-cluster", standby_cluster::CASES),
     ("standby-queries", standby_queries::CASES),
     ("storage", storage::CASES),

@@ -6,7 +6,7 @@ use std::fs;
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
-use super::harness::{Case, Cluster, Shell, TIMEOUT, Tool, wait_until};
+use super::harness::{Case, Cluster, Shell, TIMEOUT, wait_until};
 use super::managed_etcd::manage;
 use super::pgbouncer::{Pooler, section};
 use crate::client::REST_PORT;
@@ -21,12 +21,13 @@ const DASHBOARD: &str = include_str!("../../../agent/packaging/monitoring/grafan
 const PROMETHEUS: &str = "127.0.0.1:9090";
 const PROXY_HTTP_PORT: u16 = 5002;
 
-/// The cluster has every feature that has metrics: an archive, managed etcd, a proxy and PgBouncer.
+/// The cluster has every feature that has metrics: backups, managed etcd, a proxy and PgBouncer.
 fn prometheus(cluster: &Cluster) -> Result<()> {
     packages::install_for(&[Requirement { package: "prometheus", program: "prometheus" }])?;
     let client = cluster.client();
     manage(cluster, json!({}))?;
-    let _archive = cluster.archive(Tool::Cp)?;
+    let repository = client.sh("mkdir backups; realpath backups")?;
+    cluster.dcs(json!({ "primacy": { "backup": { "repository": repository } } }));
     let pooler = Pooler::start(&client, CLIENT, "")?;
     cluster.configure(section(&[&pooler]));
     cluster.mode("quorum");

@@ -1,4 +1,4 @@
-//! The servers of Consul, ZooKeeper and Kubernetes: their installation and their command lines.
+//! The servers of Consul, ZooKeeper, Kubernetes and S3: their installation and their command lines.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -13,6 +13,8 @@ use super::paths;
 const CONSUL_PREFIX: &str = "/var/cache/primacy/consul";
 
 const KUBERNETES_PREFIX: &str = "/var/cache/primacy/kubernetes";
+
+const SEAWEEDFS_PREFIX: &str = "/var/cache/primacy/seaweedfs";
 
 const ZOOKEEPER_JAR: &str = "/usr/share/java/zookeeper.jar";
 
@@ -79,6 +81,15 @@ pub fn install_kubernetes() -> Result<()> {
     let packages =
         ["kubernetes-server=1.34", "kubernetes-node=1.34", "kubernetes-client=1.34", "kubernetes-helm"];
     install_from_conda_forge(KUBERNETES_PREFIX, &packages)
+}
+
+/// The path of `weed`, whose S3 server holds backups. It is installed from conda-forge if it is missing.
+pub fn seaweedfs() -> Result<PathBuf> {
+    let program = Path::new(SEAWEEDFS_PREFIX).join("bin/weed");
+    if !program.exists() {
+        install_from_conda_forge(SEAWEEDFS_PREFIX, &["seaweedfs"])?;
+    }
+    Ok(program)
 }
 
 /// The path of Consul's executable.

@@ -1,0 +1,232 @@
+//! A cluster from `init` and `join`, its repositories, and the commands that the cases share.
+
+use std::process::Command;
+
+use anyhow::{Context, Result, ensure};
+use serde_json::Value;
+
+use crate::cases::harness::{Cluster, Job, Node, Output, Shell, TIMEOUT, wait_until};
+use crate::cases::procedures::deployment;
+use crate::cases::procedures::ledger::Ledger;
+use crate::network::CLIENT;
+use crate::system::{postgres, stores};
+
+/// The secrets, which no output may contain.
+pub const ENCRYPTION_KEY: &str = "key with #, = and 'quotes' 7f3a";
+pub const S3_SECRET: &str = "s3/secret+9c1e";
+
+pub fn is_supported(cluster: &Cluster) -> Result<bool> {
+    Ok(postgres::major()? <= 15 || cluster.client().run(&["pgbackrest", "version"])? != "pgBackRest 2.45")
+}
+
+/// Starts `N` members without backups. The first one leads.
+pub fn start<const N: usize>(cluster: &Cluster) -> Result<(Ledger, [Node; N])> {
+    let nodes = cluster.nodes::<N>();
+    deployment::init(&nodes[0], &[])?.checked()?;
+    nodes[0].start()?;
+    nodes[0].wait_ok("/primary")?;
+    let ledger = Ledger::create(cluster.client(), &nodes[0])?;
+    nodes[1..].iter().try_for_each(|node| add(node, &nodes[0]))?;
+    deployment::wait_voters(&nodes[0], if N == 2 { 1 } else { N })?;
+    cluster.wait_healthy()?;
+    Ok((ledger, nodes))
+}
+
+/// Joins `node`, and waits until it streams.
+pub fn add(node: &Node, member: &Node) -> Result<()> {
+    deployment::join(node, member, &[])?.checked()?;
+    node.start()?;
+    node.wait_ok("/replica")
+}
+
+/// A repository on the client host.
+pub struct Repository {
+    pub location: String,
+    /// The options with which it is read.
+    pub access: Vec<String>,
+    /// The S3 server.
+    pub server: Option<Job>,
+}
+
+impl Repository {
+    /// An empty directory, which all hosts see.
+    pub fn directory(cluster: &Cluster) -> Result<Repository> {
+        let location = cluster.client().sh("mkdir 'the backups'; realpath 'the backups'")?;
+        Ok(Repository { location, access: Vec::new(), server: None })
+    }
+
+    /// A bucket of SeaweedFS, with TLS and credentials.
+    pub fn s3(cluster: &Cluster) -> Result<Repository> {
+        let (client, address) = (cluster.client(), CLIENT.address());
+        // pgBackRest 2.45 finds an IP address only in the common name of a certificate.
+        let identity = serde_json::json!({"identities": [{"name": "backups", "actions": ["Admin", "Read", "Write", "List"],
+            "credentials": [{"accessKey": "backups", "secretKey": S3_SECRET}]}]});
+        client.sh(&format!(
+            "openssl req -x509 -newkey rsa:2048 -nodes -days 1 -subj /CN={address} -keyout s3.key -out s3.crt
+             mkdir s3; echo '{identity}' > s3.json
+             printf '[default]\\naws_access_key_id = backups\\naws_secret_access_key = {S3_SECRET}\\n' > credentials"
+        ))?;
+        let file = |name: &str| client.home().join(name).display().to_string();
+        let (endpoint, ca, credentials) =
+            (format!("https://{address}:8333"), file("s3.crt"), file("credentials"));
+        let access = ["--s3-endpoint", &endpoint, "--s3-ca-file", &ca, "--s3-credentials-file", &credentials];
+        let mut repository = Repository {
+            location: "s3://backups/db".to_owned(),
+            access: access.map(String::from).into(),
+            server: None,
+        };
+        repository.start_server(cluster)?;
+        Ok(repository)
+    }
+
+    /// Starts the S3 server, and waits until it has the bucket.
+    pub fn start_server(&mut self, cluster: &Cluster) -> Result<()> {
+        let (client, address, weed) = (cluster.client(), CLIENT.address(), stores::seaweedfs()?);
+        let command = format!(
+            "exec {} server -dir=s3 -ip={address} -volume.max=0 -master.volumeSizeLimitMB=500 -filer.localSocket=filer.sock -s3 \
+             -s3.config=s3.json -s3.key.file=s3.key -s3.cert.file=s3.crt -s3.localSocket=s3.sock -s3.port.iceberg=0",
+            weed.display()
+        );
+        self.server = Some(client.spawn(&["sh", "-c", &command])?);
+        let curl = format!(
+            "curl -sS --cacert s3.crt --aws-sigv4 aws:amz:us-east-1:s3 --user 'backups:{S3_SECRET}' -H x-amz-content-sha256:UNSIGNED-PAYLOAD"
+        );
+        let bucket = format!("https://{address}:8333/backups");
+        let script = format!("{curl} -X PUT {bucket}; {curl} --fail -X PUT --data ready {bucket}/ready");
+        wait_until("the bucket is writable", TIMEOUT, || client.sh(&script).map(|_| true))
+    }
+
+    /// Adds encryption, with a key file as an editor on Windows saves it.
+    pub fn encrypted(mut self, cluster: &Cluster) -> Result<Repository> {
+        let file = cluster.client().home().join("backup.key");
+        std::fs::write(&file, format!("\u{feff}{ENCRYPTION_KEY}\r\n"))?;
+        self.access.extend(["--encryption-key-file".to_owned(), file.display().to_string()]);
+        Ok(self)
+    }
+
+    fn words<'a>(&'a self, first: &[&'a str], more: &[&'a str]) -> Vec<&'a str> {
+        let own = [self.location.as_str()].into_iter().chain(self.access.iter().map(String::as_str));
+        first.iter().copied().chain(own).chain(more.iter().copied()).collect()
+    }
+
+    /// Runs `primacy backup setup`.
+    pub fn set_up(&self, node: &Node, more: &[&str]) -> Result<Output> {
+        node.cli(&self.words(&["backup", "setup", "--force", "--repository"], more))
+    }
+
+    /// Runs `primacy init --from-backup`.
+    pub fn init(&self, node: &Node, more: &[&str]) -> Result<Output> {
+        deployment::init(node, &self.words(&["--from-backup"], more))
+    }
+}
+
+/// The output of `primacy backup list`.
+pub fn list(node: &Node) -> Result<Value> {
+    json(node.cli(&["backup", "list", "-o", "json"])?)
+}
+
+/// The types of the backups, such as `full incr`.
+pub fn types(node: &Node) -> Result<String> {
+    let listing = list(node)?;
+    Ok(listing["backups"]
+        .as_array()
+        .into_iter()
+        .flatten()
+        .filter_map(|it| it["type"].as_str())
+        .collect::<Vec<_>>()
+        .join(" "))
+}
+
+fn json(output: Output) -> Result<Value> {
+    let text = output.checked()?;
+    Ok(serde_json::from_str(&text[text.find('{').context("no JSON")?..])?)
+}
+
+/// The primary's time, as a target.
+pub fn now(primary: &Node) -> Result<String> {
+    primary.sql("SELECT clock_timestamp()")
+}
+
+/// A copy from `primacy restore`.
+pub struct Copy {
+    node: Node,
+    pub fields: Value,
+}
+
+impl Copy {
+    pub fn restore(node: &Node, arguments: &[&str]) -> Result<Copy> {
+        let fields = json(node.cli(&[&["restore", "-o", "json", "--to"], arguments].concat())?)?;
+        Ok(Copy { node: node.clone(), fields })
+    }
+
+    pub fn sql(&self, statement: &str) -> Result<String> {
+        self.node.sql_in(
+            &format!("host={} dbname=postgres", self.fields["host"].as_str().context("no host")?),
+            &[statement],
+        )
+    }
+
+    pub fn discard(self) -> Result<()> {
+        self.node
+            .cli(&["restore", "--discard", self.fields["copy"].as_str().context("no name")?])?
+            .checked()
+            .map(drop)
+    }
+}
+
+/// Runs the commands that `primacy restore` has `printed`, as an operator pastes them.
+pub fn paste(node: &Node, printed: &str, containing: &[&str], table: &str) -> Result<()> {
+    let commands = printed
+        .lines()
+        .filter(|line| line.starts_with("  ") && containing.iter().any(|it| line.contains(it)));
+    let script =
+        commands.collect::<Vec<_>>().join("\n").replace("DATABASE", "postgres").replace("TABLE", table);
+    ensure!(script.lines().count() == containing.len(), "the commands are missing in {printed}");
+    node.sh(&script.replace("  primacy ", &format!("{} ", node.program()))).map(drop)
+}
+
+/// The findings of `primacy doctor` on backups.
+pub fn findings(node: &Node) -> Result<String> {
+    let report = node.cli(&["doctor", "-o", "tsv"])?.text;
+    let is_finding = |line: &&str| {
+        line.starts_with("backup.") && !["\tok\t", "\tskipped\t"].iter().any(|it| line.contains(it))
+    };
+    ensure!(report.contains("backup.age"), "{report}");
+    Ok(report.lines().filter(is_finding).collect::<Vec<_>>().join("\n"))
+}
+
+/// Waits until those findings contain `text`, or until there are none if it is empty.
+pub fn wait_finding(node: &Node, text: &str) -> Result<()> {
+    wait_until(&format!("doctor reports {text:?}"), TIMEOUT, || {
+        let found = findings(node)?;
+        ensure!(found.contains(text) && found.is_empty() == text.is_empty(), "{found}");
+        Ok(true)
+    })
+}
+
+/// Runs a script as root in the host's mount namespace, so that its mounts are that host's alone.
+pub fn as_root(node: &Node, script: &str) -> Result<()> {
+    let init = std::fs::read_to_string(node.directory().join("init.pid"))?;
+    let status = Command::new("nsenter")
+        .args(["--target", &init, "--mount", "--pid", "sh", "-ec", script])
+        .status()?;
+    ensure!(status.success(), "`{script}` failed");
+    Ok(())
+}
+
+/// The connection string of the role `app` for whichever of `nodes` is writable.
+pub fn application(nodes: &[&Node]) -> String {
+    let hosts: Vec<_> = nodes.iter().map(|node| node.host.address()).collect();
+    format!(
+        "host={} dbname=postgres user=app password=app target_session_attrs=read-write connect_timeout=2 tcp_user_timeout=3000",
+        hosts.join(",")
+    )
+}
+
+/// Creates pgbench's tables for the role `app`.
+pub fn create_pgbench(client: &Shell, primary: &Node, scale: u32) -> Result<()> {
+    primary.sql("GRANT ALL ON SCHEMA public TO app")?;
+    let job =
+        client.spawn(&["pgbench", "-iq", "-IdtGvp", &format!("-s{scale}"), &application(&[primary])])?;
+    job.wait(1_800)?.checked().map(drop)
+}
