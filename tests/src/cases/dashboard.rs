@@ -10,6 +10,7 @@ use super::harness::Case;
 pub const CASES: &[Case] = &[
     Case::full("dashboard-failover", views::failover),
     Case::full("dashboard-outages", views::outages),
+    Case::full("dashboard-backups", views::backups),
     Case::full("dashboard-witness", views::witness),
     Case::full("dashboard-standby-cluster", views::standby_cluster),
     Case::full("dashboard-actions", actions::switchover_and_pause),

@@ -56,6 +56,25 @@ pub(super) fn failover(cluster: &Cluster) -> Result<()> {
     assert_clean(&browser, &origin(&third), &[])
 }
 
+/// The age of the newest backup, and then a failure.
+pub(super) fn backups(cluster: &Cluster) -> Result<()> {
+    let repository = cluster.client().sh("mkdir backups; realpath backups")?;
+    cluster.dcs(json!({"primacy": {"backup": {"repository": repository}}}));
+    let [first, second] = cluster.start()?;
+    let browser = open(cluster, &second)?;
+    browser.wait_text(&tile("Last backup"), &["s ago", "On schedule"])?;
+    cluster.client().sh("mv backups unmounted")?;
+    ensure!(!first.cli(&["backup", "run"])?.success, "the backup has succeeded");
+    browser.wait_text(&tile("Last backup"), &["1 failure"])?;
+    browser.wait_text(
+        "#verdict",
+        &["Degraded", "The last backup has failed", "h1 cannot use the backup repository"],
+    )?;
+    browser.resize(1280, 820)?;
+    browser.screenshot("dashboard-backups")?;
+    assert_clean(&browser, &origin(&second), &[])
+}
+
 fn shows_lag(browser: &Browser, primary: &Node, standby: &Node) -> Result<()> {
     standby.sql("SELECT pg_wal_replay_pause()")?;
     // The message adds 20 MB to the WAL.
