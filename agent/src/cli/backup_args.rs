@@ -74,7 +74,7 @@ pub struct SetupArgs {
     pub force: bool,
 }
 
-/// How a repository is read, for `backup setup` and `init --from-backup`.
+/// How a repository is read, for `backup setup`, `restore` and `init --from-backup`.
 #[derive(Debug, Args)]
 #[group(id = "repository_access", multiple = true)]
 pub struct Access {
@@ -84,6 +84,9 @@ pub struct Access {
     /// A file with the key that encrypts the repository, or - for stdin
     #[arg(long, value_name = "FILE")]
     encryption_key_file: Option<PathBuf>,
+    /// The stanza is not encrypted, although the cluster's present one is
+    #[arg(long, conflicts_with = "encryption_key_file")]
+    no_encryption: bool,
     /// The S3 server, such as s3.eu-central-1.amazonaws.com or https://HOST:PORT
     #[arg(long, value_name = "ADDRESS")]
     s3_endpoint: Option<String>,
@@ -119,12 +122,14 @@ pub struct RestoreArgs {
     /// Follow this timeline [default: the one that the cluster had at the target time, or else its present one]
     #[arg(long, value_name = "NUMBER", requires = "to")]
     pub timeline: Option<u32>,
-    /// Restore from this stanza of the repository, such as the one from before `init --from-backup`
-    #[arg(long, value_name = "NAME", requires = "to")]
-    pub stanza: Option<String>,
     /// Output format
     #[arg(short = 'o', long = "format", default_value = "pretty")]
     pub output: Format,
+    /// Restore from this directory or s3://BUCKET/PATH. It and the options below default to the cluster's present settings
+    #[arg(long, value_name = "LOCATION", requires = "to", help_heading = "Earlier backups")]
+    pub repository: Option<String>,
+    #[command(flatten, next_help_heading = "Earlier backups")]
+    pub access: Access,
 }
 
 fn option(text: &str) -> Result<(String, String), &'static str> {
@@ -152,7 +157,12 @@ impl Access {
             ("s3_endpoint", json!(self.s3_endpoint)),
             ("s3_region", json!(self.s3_region)),
             ("s3_ca_file", json!(self.s3_ca_file.as_ref().and_then(|file| std::path::absolute(file).ok()))),
-            ("encrypted", json!(self.encryption_key_file.as_ref().map(|_| true))),
+            (
+                "encrypted",
+                json!(
+                    self.encryption_key_file.as_ref().map(|_| true).or(self.no_encryption.then_some(false))
+                ),
+            ),
             ("options", json!(Some(options.collect::<Section>()).filter(|options| !options.is_empty()))),
         ])
     }

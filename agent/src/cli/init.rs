@@ -51,6 +51,9 @@ pub struct InitArgs {
     /// Stop at this time, which needs its zone, or at this LSN [default: the end of the archive]
     #[arg(long, value_name = "TIME|LSN", requires = "from_backup", help_heading = "Restoring from a backup")]
     to: Option<Target>,
+    /// Follow this timeline [default: the last one, or that of the target time]
+    #[arg(long, value_name = "NUMBER", requires = "from_backup", help_heading = "Restoring from a backup")]
+    timeline: Option<u32>,
     #[command(flatten, next_help_heading = "Restoring from a backup")]
     access: super::backup_args::Access,
 }
@@ -75,7 +78,7 @@ pub async fn run(args: &InitArgs) -> Result<(), Failure> {
     let backups = args
         .from_backup
         .as_ref()
-        .map(|_| Source::new(repository, secrets, args.to.clone().unwrap_or(Target::Latest)));
+        .map(|_| Source::new(repository, secrets, args.to.clone().unwrap_or(Target::Latest), args.timeline));
     let installed =
         init::prepare_from(&Account::service()?, &args.member, cluster, sizing, backups.as_ref()).await?;
     let provisioned = Provisioned::start(&installed, &args.start).await?;

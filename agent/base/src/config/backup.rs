@@ -14,6 +14,12 @@ use std::time::Duration;
 /// pgBackRest's configuration, which the agent generates in the run directory.
 pub const CONFIG_FILE: &str = "pgbackrest.primacy.conf";
 
+/// The name of the bootstrap method for `bootstrap.from_backup`.
+pub const METHOD: &str = "from_backup";
+
+/// The file in `primacy.tls.dir` that shows that this method has created the cluster. Using it again would bring back old data.
+pub const RESTORED_FILE: &str = "restored";
+
 const KEY: &str = "bootstrap.dcs.primacy.backup";
 const DAY: u64 = 86_400;
 
@@ -235,8 +241,14 @@ pub(super) fn apply(
 /// The bootstrap method that `bootstrap.from_backup` stands for. Its commands name paths of this host.
 fn bootstrap_method(document: &Value, postgres: &Postgres, errors: &mut Errors) -> Option<BootstrapMethod> {
     let given = &document["bootstrap"]["from_backup"];
-    // With a command, it is a method of the user's.
-    given.as_object().filter(|keys| !keys.contains_key("command"))?;
+    // With a command, it is a method of the user's. Members that have joined know only the stanza.
+    given.as_object().filter(|keys| !keys.contains_key("command") && keys.contains_key("label"))?;
+    if document["primacy"]["tls"]["dir"]
+        .as_str()
+        .is_some_and(|dir| Path::new(dir).join(RESTORED_FILE).exists())
+    {
+        return None;
+    }
     let mut word = |key: &str| {
         let word = given[key].as_str().filter(|word| is_stanza(word));
         if word.is_none() {
@@ -260,7 +272,7 @@ fn bootstrap_method(document: &Value, postgres: &Postgres, errors: &mut Errors) 
         recovery.get("recovery_target_timeline").map(|it| ("target-timeline".to_owned(), it.clone())),
     );
     keys.insert("recovery_conf".to_owned(), Value::Object(recovery));
-    Some(BootstrapMethod::new("from_backup", keys))
+    Some(BootstrapMethod::new(METHOD, keys))
 }
 
 #[cfg(test)]

@@ -30,7 +30,7 @@ pub struct Stanza {
     /// The directory of its WAL.
     archive_id: String,
     /// The highest name of an archived segment.
-    pub(super) last_segment: String,
+    pub(crate) last_segment: String,
 }
 
 /// A complete backup. Times are in whole seconds since 1970, rounded down.

@@ -17,6 +17,7 @@ use std::time::{Duration, Instant};
 /// The port in the name of a copy's socket.
 pub const PORT: u16 = 5432;
 
+const CONFIGURATION: [&str; 2] = ["postgresql.conf", "postgresql.auto.conf"];
 const DESCRIPTION: &str = "copy.json";
 /// The longest directory that leaves room for the name of the socket.
 const SOCKET_DIR_MAX: usize = 92;
@@ -38,7 +39,7 @@ log_timezone = UTC
 recovery_target_action = promote
 ";
 
-/// The parameters that a copy takes from the backup, because its WAL or its schema can depend on them. So do those of extensions.
+/// The parameters that a copy takes from the backup and the member, because its WAL or its schema can depend on them. So do those of extensions.
 const INHERITED: [&str; 9] = [
     "shared_preload_libraries",
     "dynamic_library_path",
@@ -162,6 +163,11 @@ fn stop(data: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// An error that says nothing about the backups.
+#[derive(Debug, thiserror::Error)]
+#[error("{0}")]
+pub struct NotPossibleHere(pub(super) String);
+
 /// The free space that a copy must leave on its volume.
 pub(super) struct Space {
     dir: PathBuf,
@@ -173,15 +179,17 @@ impl Space {
     pub(super) fn check(&self, bytes: u64) -> anyhow::Result<()> {
         let volume = rustix::fs::statvfs(&self.dir)?;
         let free = volume.f_bavail * volume.f_frsize;
-        ensure!(
-            free >= bytes + self.floor,
-            "too little space in {}: {} are free, but the copy needs {} more and must leave {}. Choose another volume with --dir, or \
-             another member",
-            self.dir.parent().unwrap_or(&self.dir).display(),
-            Bytes(free),
-            Bytes(bytes),
-            Bytes(self.floor)
-        );
+        let shortage = || {
+            NotPossibleHere(format!(
+                "too little space in {}: {} are free, but the copy needs {} more and must leave {}. Choose another volume with --dir, or \
+                 another member",
+                self.dir.parent().unwrap_or(&self.dir).display(),
+                Bytes(free),
+                Bytes(bytes),
+                Bytes(self.floor)
+            ))
+        };
+        ensure!(free >= bytes + self.floor, shortage());
         Ok(())
     }
 }
@@ -272,16 +280,20 @@ impl Copy {
         }
         // Replaying CREATE TABLESPACE would link the location of the running member. This makes it fail instead.
         fs::set_permissions(&links, Permissions::from_mode(0o500))?;
-        let mut inherited = settings.postgres.parameters.clone();
-        for name in ["postgresql.conf", "postgresql.auto.conf"] {
-            // A limit may have been raised after the backup.
-            let is_lower = |old: &String, now: Option<&String>| {
-                now.and_then(|it| it.parse::<u64>().ok()) > old.parse().ok()
-            };
-            let found = parameters_in(&data.join(name));
-            inherited.extend(Vec::from_iter(
-                found.into_iter().filter(|(name, old)| !is_lower(old, inherited.get(name))),
-            ));
+        // A limit may have been raised or lowered after the backup, and a library may no longer be installed.
+        let mut inherited = BTreeMap::<String, String>::new();
+        let in_files = [&data, &settings.postgres.data_dir]
+            .map(|dir| CONFIGURATION.map(|name| parameters_in(&dir.join(name))));
+        let [[old, old_altered], [live, live_altered]] = in_files;
+        for (name, value) in
+            [old, old_altered, settings.postgres.parameters.clone(), live, live_altered].into_iter().flatten()
+        {
+            let number = |text: &String| text.parse::<u64>().ok();
+            if inherited.get(&name).and_then(number) <= number(&value) {
+                inherited.insert(name, value);
+            }
+        }
+        for name in CONFIGURATION {
             files::if_exists(fs::rename(data.join(name), self.dir.join(format!("original-{name}"))))?;
         }
         inherited.retain(|name, _| INHERITED.contains(&name.as_str()) || name.contains('.'));
@@ -304,6 +316,25 @@ impl Copy {
         fs::write(data.join("pg_ident.conf"), "")?;
         fs::write(data.join("recovery.signal"), "")?;
         Ok(files::if_exists(fs::remove_file(data.join(names::STANDBY_SIGNAL))).map(drop)?)
+    }
+
+    /// Removes the empty directory that the failed replay of `CREATE TABLESPACE` has made in `location`, where it would keep the
+    /// running member from creating a tablespace.
+    pub(super) fn clean_location(&self, settings: &Settings, location: &Path) {
+        let live = files::list(&settings.postgres.data_dir.join("pg_tblspc")).unwrap_or_default();
+        if live.iter().any(|link| link.canonicalize().ok() == location.canonicalize().ok()) {
+            return;
+        }
+        let is_new = |dir: &PathBuf| {
+            dir.symlink_metadata().is_ok_and(|found| found.mtime() >= self.description.created)
+        };
+        let is_for_version =
+            |dir: &PathBuf| dir.file_name().is_some_and(|name| name.as_encoded_bytes().starts_with(b"PG_"));
+        for dir in files::list(location).unwrap_or_default().into_iter().filter(is_for_version).filter(is_new)
+        {
+            // This fails unless it is empty.
+            let _ = fs::remove_dir(dir);
+        }
     }
 
     /// Starts the server. That of a verification ends with the calling thread.

@@ -146,6 +146,7 @@ impl Member {
                     .await?
                     .iter()
                     .try_for_each(|stanza| check_system(&self.status, &backup, stanza))?;
+                tool.check_options().await?;
                 probe.iter().try_for_each(|path| check_directory(path, &proposal.probe, step == Step::Lead))
             }
             Step::Create => {

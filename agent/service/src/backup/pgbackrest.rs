@@ -5,7 +5,7 @@ use super::{Progress, process};
 use crate::config::Settings;
 use crate::config::backup::{Backup, config_path};
 use crate::host::files;
-use anyhow::{Context as _, anyhow, ensure};
+use anyhow::{Context as _, anyhow, bail, ensure};
 use primacy_postgres::{Version, layout};
 use rustix::process::Signal;
 use std::fmt::Write as _;
@@ -110,7 +110,7 @@ impl PgBackRest {
         if has(&["FormatError", "CryptoError"]) && has(&["unable to load info file"]) {
             return match self.backup.is_encrypted() {
                 true => anyhow!(
-                    "cannot decrypt {repository}: the encryption key is wrong, or the repository is not encrypted"
+                    "cannot decrypt {repository}: the encryption key is wrong, or the stanza is not encrypted and needs --no-encryption"
                 ),
                 false => anyhow!(
                     "cannot read {repository}: it is encrypted or damaged; pass --encryption-key-file"
@@ -146,6 +146,32 @@ impl PgBackRest {
             return anyhow!("pgBackRest failed on {repository}: {first}");
         };
         anyhow!("{remedy} (pgBackRest: {first})")
+    }
+
+    /// Fails if pgBackRest rejects or ignores an option. It checks only those of the command that runs, so this starts each command
+    /// for a data directory that does not exist.
+    pub(super) async fn check_options(&self) -> anyhow::Result<()> {
+        let nowhere = format!("--pg1-path={}", self.config.with_file_name("nowhere").display());
+        for arguments in
+            [&["archive-push"][..], &["archive-get"], &["backup"], &["restore", "--set=19700101-000000F"]]
+        {
+            let errors = process::run(self.command(arguments).args([&nowhere, BRIEF]), |_| ())
+                .await?
+                .err()
+                .unwrap_or_default();
+            let is_about_option = |line: &&str| {
+                ["ERROR: [031]", "ERROR: [032]", "configuration file contains"]
+                    .iter()
+                    .any(|it| line.contains(it))
+            };
+            if let Some(line) = errors.lines().find(is_about_option) {
+                bail!(
+                    "pgBackRest does not accept an option; correct or remove it with --pgbackrest-option (pgBackRest: {})",
+                    line.trim()
+                );
+            }
+        }
+        Ok(())
     }
 
     /// Fails unless the installed pgBackRest supports the repository and, if it is given, this version of PostgreSQL.

@@ -1,6 +1,6 @@
 //! Chooses the timeline and the backup for a recovery target, from the repository's metadata. Nothing here performs I/O.
 
-use super::catalog::{Archive, BackupSet};
+use super::catalog::{Archive, BackupSet, History};
 use super::target::{Target, time_text};
 use anyhow::{Context as _, bail, ensure};
 use primacy_postgres::{Position, format_lsn, segment_name};
@@ -56,7 +56,17 @@ impl<'a> Lineage<'a> {
                 archive.histories.range(..=limit).filter(|(_, it)| it.archived > time.as_second());
             limit = later.find(|(_, it)| it.is_recovery).map_or(limit, |(timeline, _)| timeline - 1);
         }
-        let known = archive.histories.keys().copied().chain(backups.iter().map(|backup| backup.timeline));
+        // A recovery skips timeline numbers. Their history files are in the archive, but they have no WAL.
+        let is_used = |timeline: &u32, history: &History| {
+            history.is_recovery
+                || archive.segments.range((*timeline, 0)..=(*timeline, u64::MAX)).next().is_some()
+        };
+        let used = archive
+            .histories
+            .iter()
+            .filter(|(timeline, history)| is_used(timeline, history))
+            .map(|(timeline, _)| *timeline);
+        let known = used.chain(backups.iter().map(|backup| backup.timeline));
         Lineage::of(archive, backups, known.filter(|timeline| *timeline <= limit).max().unwrap_or(1))
     }
 
@@ -190,7 +200,6 @@ impl Range {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::backup::catalog::History;
 
     const SIZE: u64 = 16 << 20;
 
@@ -274,6 +283,7 @@ mod tests {
     #[test]
     fn a_time_before_a_recovery_is_on_the_abandoned_timeline() {
         let (mut archive, backups) = (archive(&[(1, 1..7), (40, 3..9)]), [backup(1, 2), backup(1, 5)]);
+        (2..40).for_each(|skipped| branch(&mut archive, skipped, 3, 7_000, false));
         branch(&mut archive, 40, 3, 7_000, true);
         assert_eq!(plan(&archive, &backups, 40, &at(6_000)), "1:5 current");
         assert_eq!(plan(&archive, &backups, 40, &at(8_000)), "1:2 40");

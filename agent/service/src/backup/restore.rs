@@ -1,11 +1,12 @@
 //! Restores a copy beside the running cluster, for `primacy restore` and for verifications.
 
 use super::catalog::Stanza;
-use super::copy::{self, Copy, Description, Space};
+use super::copy::{self, Copy, Description, NotPossibleHere, Space};
 use super::pgbackrest::PgBackRest;
 use super::plan::{Lineage, Plan};
 use super::protocol::{Mark, Request};
 use super::restore_points::Search;
+use super::secrets::Secrets;
 use super::target::{Target, time_text};
 use super::{Progress, process};
 use crate::config::Settings;
@@ -29,6 +30,8 @@ const LOG_TAIL: u64 = 32 << 10;
 pub struct Site<'a> {
     settings: &'a Settings,
     tool: PgBackRest,
+    /// Holds the configuration of `tool`, unless that is the agent's.
+    scratch: Option<tempfile::TempDir>,
     bin_dir: PathBuf,
     contents: &'a Contents,
     progress: Progress<'a>,
@@ -60,7 +63,30 @@ impl<'a> Site<'a> {
         progress: Progress<'a>,
     ) -> anyhow::Result<Site<'a>> {
         let (tool, bin_dir) = (PgBackRest::of_member(settings, backup), crate::instance::bin_dir(settings)?);
-        Ok(Site { settings, tool, bin_dir, contents, progress, place: None, timeline: None })
+        Ok(Site { settings, tool, scratch: None, bin_dir, contents, progress, place: None, timeline: None })
+    }
+
+    /// Reads another repository or stanza than the cluster's. Of the secrets, those that are not `given` are the saved ones for it, or
+    /// else the present ones. `document` is the member's configuration.
+    ///
+    /// # Errors
+    /// If pgBackRest's configuration cannot be written.
+    pub fn read_from(
+        &mut self,
+        backup: Backup,
+        given: Secrets,
+        document: &serde_json::Value,
+    ) -> anyhow::Result<()> {
+        let secrets = given.or(Secrets::load(self.settings, document, &backup)?).or(Secrets::load(
+            self.settings,
+            document,
+            &self.tool.backup,
+        )?);
+        let scratch =
+            tempfile::Builder::new().prefix("restore").tempdir_in(self.settings.postgres.run_dir())?;
+        self.tool = PgBackRest::configure(&scratch.path().join("pgbackrest.conf"), backup, &secrets, None)?;
+        self.scratch = Some(scratch);
+        Ok(())
     }
 
     /// Restores a copy, and leaves its server running. Dropping the future discards the copy.
@@ -68,7 +94,7 @@ impl<'a> Site<'a> {
     /// # Errors
     /// If the target is not reached.
     pub async fn restore(&self, target: &Target) -> anyhow::Result<Restored> {
-        let is_own = self.settings.backup().is_some_and(|own| own.stanza == self.tool.backup.stanza);
+        let is_own = self.settings.backup().is_some_and(|own| own.location() == self.tool.backup.location());
         let mark = if is_own { self.mark().await.map(Some) } else { Ok(None) };
         let mark = mark.unwrap_or_else(|error| {
             (self.progress)(&format!(
@@ -101,17 +127,13 @@ impl<'a> Site<'a> {
         {
             copy::discard(self.settings, &abandoned.name)?;
         }
-        let mark = self.mark().await?;
-        let copy = Copy::create(self.settings, self.place.as_deref(), String::new())?;
+        let not_possible = |error| NotPossibleHere(format!("{error:#}"));
+        let copy = Copy::create(self.settings, self.place.as_deref(), String::new()).map_err(not_possible)?;
+        let mark = self.mark().await.map_err(not_possible)?;
         let (plan, mut server) = self.recover(&copy, &Target::Lsn(mark.point.lsn), Some(mark)).await?;
         (self.progress)("checking tables and indexes with pg_amcheck");
-        let mut check = process::command(programs::path(&self.bin_dir, "pg_amcheck"), Some(Signal::TERM));
-        check
-            .args(["--all", "--install-missing", "--port", &copy::PORT.to_string(), "--host"])
-            .arg(&copy.description.socket);
-        check
-            .args(["--username", &self.settings.postgres.superuser.username])
-            .env("PGOPTIONS", "-c statement_timeout=0 -c default_transaction_read_only=off");
+        let mut check = self.client("pg_amcheck", &copy);
+        check.args(["--all", "--install-missing"]);
         let mut findings = Vec::new();
         let result = process::run(&mut check, |line| {
             findings.extend((findings.len() < 6).then(|| line.trim().to_owned()))
@@ -222,6 +244,8 @@ impl<'a> Site<'a> {
             ]);
             restore.arg(format!("--pg1-path={}", copy.data().display()));
             restore.arg(format!("--tablespace-map-all={}", copy.dir.join("tablespaces").display()));
+            // pgBackRest 2.56 and later allow one restore for each stanza and lock directory.
+            restore.arg(format!("--lock-path={}", copy.dir.join("locks").display()));
             restore.arg(format!("--target-timeline={}", plan.parameters["recovery_target_timeline"]));
             let copying = format!("restoring backup {} ({})", plan.backup.label, Bytes(plan.backup.bytes));
             self.tool.transfer(restore, &copying, self.progress).await?;
@@ -237,7 +261,36 @@ impl<'a> Site<'a> {
             server = work => server?,
             error = exhaustion(&space) => return Err(error),
         };
+        if let Err(error) = self.roll_back_prepared(copy).await {
+            (self.progress)(&format!("warning: prepared transactions may hold locks in the copy: {error:#}"));
+        }
         Ok((plan, server))
+    }
+
+    /// A client program for the server of `copy`, on which the user's settings for roles and databases have no effect.
+    fn client(&self, program: &str, copy: &Copy) -> tokio::process::Command {
+        let mut command = process::command(programs::path(&self.bin_dir, program), Some(Signal::TERM));
+        command.env("PGHOST", &copy.description.socket).env("PGPORT", copy::PORT.to_string());
+        command.env("PGUSER", &self.settings.postgres.superuser.username);
+        command.env("PGOPTIONS", "-c statement_timeout=0 -c default_transaction_read_only=off");
+        command
+    }
+
+    /// Transactions that were prepared at the target had not committed, and would keep their locks for ever.
+    async fn roll_back_prepared(&self, copy: &Copy) -> anyhow::Result<()> {
+        let run = async |database: &str, statement: &str| {
+            let (mut psql, mut output) = (self.client("psql", copy), String::new());
+            psql.env("PGDATABASE", database).args(["-XAtqc", statement]);
+            process::run(&mut psql, |line| output += line).await?.map(|()| output).map_err(anyhow::Error::msg)
+        };
+        let list = "SELECT coalesce(json_agg(ARRAY[database::text, format('ROLLBACK PREPARED %L', gid)]), '[]') FROM pg_prepared_xacts";
+        let prepared: Vec<[String; 2]> =
+            serde_json::from_str(&run(&self.settings.postgres.database, list).await?)?;
+        for [database, statement] in prepared {
+            (self.progress)(&format!("running {statement} in the copy"));
+            run(&database, &statement).await?;
+        }
+        Ok(())
     }
 
     /// PostgreSQL exits unless it reaches the target, so its promotion is the proof.
@@ -252,6 +305,11 @@ impl<'a> Site<'a> {
             let has_exited = server.try_wait()?.is_some();
             let log = log_tail(&copy.log_path());
             if has_exited {
+                if let Some((_, location)) =
+                    after(&log, "Tablespace/CREATE: ").and_then(|record| record.split_once(' '))
+                {
+                    copy.clean_location(self.settings, Path::new(location.trim_matches('"')));
+                }
                 bail!("cannot reach {target}: {}", self.explain(&log, plan));
             }
             if let Some((file, _)) = after(&log, "restored log file \"").and_then(|rest| rest.split_once('"'))

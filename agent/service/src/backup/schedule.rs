@@ -31,7 +31,7 @@ fn is_resting(record: &Record, (first, limit): (i64, i64), now: i64) -> bool {
 }
 
 /// The backup that is due. It follows from the backups that exist, so a late or interrupted one is still taken, and a complete one is
-/// not repeated. `tablespace` is when the newest tablespace was created, which a side restore cannot replay.
+/// not repeated. `tablespace` is when a tablespace was last created or dropped; a copy cannot replay its creation.
 pub(super) fn due_backup(
     backup: &Backup,
     taken: &[BackupSet],

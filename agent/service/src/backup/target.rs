@@ -28,7 +28,10 @@ impl FromStr for Target {
         // PostgreSQL's log and `date` put a space before the zone.
         let compact = text.replace(" UTC", "Z").replace(" GMT", "Z").replace(" +", "+").replace(" -", "-");
         let shape: String = text.chars().map(|c| if c.is_ascii_digit() { '9' } else { c }).collect();
-        let is_like_time = shape == "9999-99-99"
+        let is_from_date = shape.contains("99:99:99")
+            && ["Mon", "Tue", "Wed", "Thu", "Fri", "Sat", "Sun"].iter().any(|day| text.starts_with(day));
+        let is_like_time = is_from_date
+            || shape == "9999-99-99"
             || ["9999-99-99 ", "9999-99-99T", "99:99", "9:99"].iter().any(|it| shape.starts_with(it));
         match (compact.parse(), parse_lsn(text)) {
             (Ok(time), _) => Ok(Target::Time(time)),
@@ -77,9 +80,14 @@ mod tests {
 
     #[test]
     fn a_time_without_a_zone_is_not_a_name() {
-        for text in
-            ["2026-12-24 02:59", "2026-12-24", "02:59", "2026-12-24 02:59:00 CET", "2026-13-01 00:00Z"]
-        {
+        for text in [
+            "2026-12-24 02:59",
+            "2026-12-24",
+            "02:59",
+            "2026-12-24 02:59:00 CET",
+            "Thu Dec 24 02:59:00 UTC 2026",
+            "2026-13-01 00:00Z",
+        ] {
             assert!(text.parse::<Target>().is_err_and(|error| error.contains("time zone")), "{text}");
         }
         assert_eq!("2026-12-24-release".parse(), Ok(Target::Name("2026-12-24-release".to_owned())));

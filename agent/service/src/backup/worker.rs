@@ -7,10 +7,11 @@ use super::pgbackrest::{BRIEF, PgBackRest, is_full};
 use super::protocol::TIME_LIMIT;
 use super::restore::Site;
 use super::schedule::{self, Job};
-use crate::config::backup::Backup;
+use crate::config::backup::{Backup, METHOD, RESTORED_FILE};
 use crate::config::{Settings, Source};
 use crate::control::Handles;
 use crate::host::clock::now;
+use crate::host::files;
 use crate::host::tasks::blocking;
 use crate::status::backup::{Report, Results};
 use crate::store::backend::Backend as _;
@@ -271,15 +272,13 @@ impl Worker<'_> {
     }
 
     fn due(&self, record: &Record) -> Option<Job> {
-        let links = crate::host::files::list(&self.agent.settings.get().postgres.data_dir.join("pg_tblspc"));
-        let created = links
-            .into_iter()
-            .flatten()
-            .filter_map(|link| Some(link.symlink_metadata().ok().filter(|it| it.is_symlink())?.mtime()));
+        let links = self.agent.settings.get().postgres.data_dir.join("pg_tblspc");
+        // The tablespace may have been dropped again. A directory that never had a link is as old as the last clone.
+        let changed = links.metadata().ok().filter(|dir| dir.created().ok() != dir.modified().ok());
         schedule::due_backup(
             &self.backup.borrow(),
             &self.state.borrow().taken,
-            created.max(),
+            changed.map(|dir| dir.mtime()),
             record,
             seconds(),
         )
@@ -288,6 +287,7 @@ impl Worker<'_> {
     /// Does what is due on the primary of `epoch`.
     async fn lead(&self, epoch: u32) {
         let (record, me) = (self.record(Queue::Backups), self.agent.settings.get().name.to_string());
+        self.end_bootstrap();
         self.maintain_stanza(&record).await;
         if self.due(&record).is_none() && record.claim.is_none() {
             return;
@@ -315,6 +315,16 @@ impl Worker<'_> {
         }
         self.finish(Queue::Backups, &claim, result).await;
         self.report_progress(None);
+    }
+
+    /// Keeps `bootstrap.from_backup` from applying again.
+    fn end_bootstrap(&self) {
+        let settings = self.agent.settings.get();
+        let is_restored = settings.methods.bootstrap.as_ref().is_some_and(|method| method.0.name == METHOD);
+        let marker = settings.pki.as_ref().filter(|_| is_restored).map(|pki| pki.dir.join(RESTORED_FILE));
+        if marker.is_some_and(|path| !path.exists() && files::replace(&path, "", files::PUBLIC).is_ok()) {
+            self.agent.status.request_reload();
+        }
     }
 
     /// Creates a stanza that was configured without `primacy backup setup`, and keeps the annotation of the newest backup current.

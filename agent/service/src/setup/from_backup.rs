@@ -13,6 +13,7 @@ use crate::config::{Section, patch};
 use anyhow::{Context as _, anyhow, bail, ensure};
 use primacy_postgres::Version;
 use serde_json::{Value, json};
+use std::path::Path;
 
 /// The backups from which a cluster is created.
 pub struct Source {
@@ -20,6 +21,7 @@ pub struct Source {
     section: Section,
     secrets: Secrets,
     target: Target,
+    timeline: Option<u32>,
 }
 
 /// The result of reading the repository.
@@ -33,8 +35,8 @@ pub(super) struct Choice {
 
 impl Source {
     /// `section` has the repository, and optionally the stanza to restore.
-    pub fn new(section: Section, secrets: Secrets, target: Target) -> Source {
-        Source { section, secrets, target }
+    pub fn new(section: Section, secrets: Secrets, target: Target, timeline: Option<u32>) -> Source {
+        Source { section, secrets, target, timeline }
     }
 
     /// Reads the repository, as the agent's user. `scope` is the name of the new cluster.
@@ -46,10 +48,19 @@ impl Source {
             PgBackRest::configure(&config, backup.context("no repository is named")?, &self.secrets, None)?;
         tool.check_version(None).await?;
         let stanza = self.stanza(&tool, scope).await?;
+        ensure!(
+            !stanza.backups.is_empty(),
+            "stanza {} has no backup, so its WAL cannot be restored; choose an earlier stanza",
+            stanza.name
+        );
         let version = Version::parse(&stanza.version)?;
         tool.check_version(Some(version)).await?;
         let archive = tool.archive(&stanza).await?;
-        let plan = Lineage::choose(&archive, &stanza.backups, None, &self.target).plan(&self.target)?;
+        let lineage = match self.timeline {
+            Some(timeline) => Lineage::of(&archive, &stanza.backups, timeline),
+            None => Lineage::choose(&archive, &stanza.backups, None, &self.target),
+        };
+        let plan = lineage.plan(&self.target)?;
         if let Target::Time(time) = &self.target {
             ensure!(
                 time.as_second() <= plan.range.to + 60,
@@ -58,9 +69,10 @@ impl Source {
             );
         }
         note!(
-            "restoring backup {} of stanza {} up to {}; its WAL was last archived at {}",
+            "restoring backup {} of stanza {} along timeline {} up to {}; its WAL was last archived at {}",
             plan.backup.label,
             stanza.name,
+            plan.timeline,
             self.target,
             time_text(plan.range.to)
         );
@@ -71,14 +83,15 @@ impl Source {
             );
         }
         let mut own = self.section.clone();
-        own.insert(
-            "stanza".to_owned(),
-            json!(format!("{scope}-{}", jiff::Timestamp::now().strftime("%Y%m%d-%H%M%S"))),
+        let own_stanza = format!("{scope}-{}", jiff::Timestamp::now().strftime("%Y%m%d-%H%M%S"));
+        note!(
+            "the new cluster writes to stanza {own_stanza}, and its commits can be restored once `primacy backup list` shows a backup. \
+             For another loss of all hosts, keep this command with --stanza {own_stanza}"
         );
+        own.insert("stanza".to_owned(), json!(own_stanza));
         own.entry("encrypted").or_insert(json!(false));
         own.entry("s3_ca_file").or_insert(Value::Null);
-        let from_backup =
-            json!({"stanza": stanza.name, "label": plan.backup.label, "recovery_conf": plan.parameters});
+        let from_backup = json!({"stanza": stanza.name, "label": plan.backup.label, "timeline": plan.timeline, "recovery_conf": plan.parameters});
         let mut keys =
             section(json!({"bootstrap": {"dcs": {"primacy": {"backup": own}}, "from_backup": from_backup}}));
         patch(&mut keys, self.secrets.section());
@@ -93,39 +106,55 @@ impl Source {
         Ok(Choice { version, dynamic: origin.map(|origin| origin.dynamic), keys })
     }
 
-    /// The named stanza, or else the only one with backups among those of `scope`, or else the only one at all.
+    /// The named stanza, or else the only one that can belong to `scope`. One without backups counts, because its WAL may be the newest.
     async fn stanza(&self, tool: &PgBackRest, scope: &str) -> anyhow::Result<Stanza> {
-        let mut stanzas = tool.stanzas().await?;
-        stanzas.retain(|stanza| !stanza.backups.is_empty());
-        let repository = &tool.backup.repository;
+        let (mut stanzas, repository) = (tool.stanzas().await?, &tool.backup.repository);
+        stanzas.retain(|stanza| !(stanza.backups.is_empty() && stanza.last_segment.is_empty()));
         ensure!(
             !stanzas.is_empty(),
             "{repository} has no backups that the agent's user can read; check the path, and that it is mounted"
         );
-        let is_related = |stanza: &Stanza| {
-            let suffix = stanza.name.strip_prefix(scope);
-            suffix.is_some_and(|suffix| suffix.chars().all(|c| c.is_ascii_digit() || c == '-'))
-        };
         let describe = |stanza: &Stanza| {
-            let newest = stanza.backups.last().map_or(0, |backup| backup.ended);
-            format!(
-                "\n  {} (PostgreSQL {}, newest backup {})",
-                stanza.name,
-                stanza.version,
-                time_text(newest)
-            )
+            let newest = stanza.backups.last().map_or("WAL, but no backup".to_owned(), |it| {
+                format!("newest backup {}", time_text(it.ended))
+            });
+            format!("\n  {} (PostgreSQL {}, {newest})", stanza.name, stanza.version)
         };
-        let (all, has_related) =
-            (stanzas.iter().map(describe).collect::<String>(), stanzas.iter().any(is_related));
         let named = self.section.get("stanza").and_then(Value::as_str);
-        if named.is_some() && stanzas.len() > 1 {
-            note!("{repository} has these stanzas:{all}");
+        let is_meant =
+            |stanza: &&Stanza| named.map_or(stanza.name.starts_with(scope), |name| stanza.name == name);
+        let systems: Vec<u64> = stanzas.iter().filter(is_meant).map(|stanza| stanza.system).collect();
+        stanzas.retain(|stanza| systems.is_empty() || systems.contains(&stanza.system));
+        let all: String = stanzas.iter().map(describe).collect();
+        if named.is_some() && !systems.is_empty() && stanzas.len() > 1 {
+            note!(
+                "warning: several stanzas have this database; check that --stanza names the current one:{all}"
+            );
         }
-        stanzas.retain(|stanza| named.map_or(is_related(stanza) || !has_related, |name| stanza.name == name));
+        stanzas.retain(|stanza| named.is_none_or(|name| stanza.name == name));
         match <[Stanza; 1]>::try_from(stanzas) {
             Ok([stanza]) => Ok(stanza),
             Err(_) => bail!("choose one of the stanzas in {repository} with --stanza:{all}"),
         }
+    }
+
+    /// Fails unless an earlier `init` has written the file `config` for the same backups and the same target.
+    pub(super) fn check_repeated(&self, config: &Path) -> anyhow::Result<()> {
+        let document = crate::config::Source::of(Some(config)).document().unwrap_or_default();
+        let (earlier, bootstrap) =
+            (&document["bootstrap"]["from_backup"], &document["bootstrap"]["dcs"]["primacy"]["backup"]);
+        let recovery = |name: &str| earlier["recovery_conf"][name].as_str();
+        let target = recovery("recovery_target_time").or(recovery("recovery_target_lsn")).unwrap_or("latest");
+        ensure!(
+            target.parse().as_ref() == Ok(&self.target)
+                && self.section.get("repository") == bootstrap.get("repository")
+                && self.section.get("stanza").is_none_or(|stanza| *stanza == earlier["stanza"])
+                && self.timeline.is_none_or(|timeline| earlier["timeline"] == timeline),
+            "{} was written with other options, and is left unchanged. To start again, stop its agent and run `primacy etcd stop`, move that \
+             file and the member's directory away, and repeat this command",
+            config.display()
+        );
+        Ok(())
     }
 }
 

@@ -58,6 +58,7 @@ pub async fn prepare_from(
 ) -> anyhow::Result<Installed> {
     let config = options.config_path(account)?;
     if let Some(installed) = Installed::read(account, &config)? {
+        backups.iter().try_for_each(|backups| backups.check_repeated(&config))?;
         return resume(installed, options, &new.scope);
     }
     ensure!(

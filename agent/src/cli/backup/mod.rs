@@ -14,7 +14,8 @@ use super::terminal::{notify, print, print_line, table};
 use crate::backup::member::NOT_SET_UP;
 use crate::backup::protocol::{Listing, Request};
 use crate::backup::target::time_text;
-use crate::config::Settings;
+use crate::config::backup::Backup;
+use crate::config::{Section, Settings, patch};
 use crate::http;
 use crate::store::StoreClient;
 use crate::store::directory::Contents;
@@ -54,6 +55,22 @@ fn section(contents: &Contents) -> &Value {
     contents.section().and_then(|dynamic| dynamic.get("primacy")?.get("backup")).unwrap_or(&Value::Null)
 }
 
+/// Applies the `given` options to the `current` value of `primacy.backup`.
+fn changed(current: &Value, given: Section, scope: &str) -> Result<(Value, Backup), Failure> {
+    let mut section = current.as_object().cloned().unwrap_or_default();
+    patch(&mut section, given);
+    let section = Value::Object(section);
+    // The keys have the names of the options.
+    let as_option = |line: &String| {
+        line.split_once(':').map_or(line.clone(), |(key, why)| {
+            format!("--{}:{why}", key.replace("options.", "pgbackrest-option ").replace('_', "-"))
+        })
+    };
+    let backup = Backup::parse(&section, scope)
+        .map_err(|lines| lines.iter().map(as_option).collect::<Vec<_>>().join("\n"));
+    Ok((section, backup.map_err(Failure::not_done)?.ok_or_else(|| Failure::not_done("pass --repository"))?))
+}
+
 /// Requests a backup through the store, so that the request outlives a failover. Returns its number.
 async fn request(store: &StoreClient, is_full: bool) -> Result<u64, Failure> {
     let number = Queue::Backups.update(store, |record| Some(crate::backup::request(record, is_full))).await;
@@ -82,7 +99,9 @@ async fn await_backup(settings: &Settings, store: &StoreClient, number: u64) -> 
             last_progress = Instant::now();
             steps.show(&format!("{leader} is {step}"));
         } else if last_progress.elapsed() > PATIENCE / 20 {
-            let reason = report["waits"].as_str().unwrap_or("no primary has begun it; see `primacy doctor`");
+            let reason = report["waits"]
+                .as_str()
+                .unwrap_or("there is no primary that accepts commits; see `primacy list`");
             if last_progress.elapsed() > PATIENCE {
                 return Err(Failure(Code::Unknown, format!("the backup stays requested, but {reason}")));
             }

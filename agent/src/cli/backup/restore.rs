@@ -1,7 +1,7 @@
 //! `primacy restore` and `primacy backup verify`, which restore a copy on this host.
 
 use super::progress::Steps;
-use crate::backup::copy::{self, PORT};
+use crate::backup::copy::{self, NotPossibleHere, PORT};
 use crate::backup::member::NOT_SET_UP;
 use crate::backup::restore::{Restored, Site};
 use crate::cli::args::Cluster;
@@ -11,7 +11,7 @@ use crate::cli::failure::Failure;
 use crate::cli::provision::{Format, quoted};
 use crate::cli::terminal::{notify, print, print_line};
 use crate::config::Settings;
-use crate::config::backup::{Backup, is_stanza};
+use crate::config::backup::Backup;
 use crate::host::service_user::become_owner_of;
 use crate::store::directory::Contents;
 use crate::store::dynamic_config::read_copy;
@@ -25,6 +25,7 @@ use tokio::signal::unix::{SignalKind, signal};
 struct Local {
     /// With the dynamic configuration.
     settings: Settings,
+    document: serde_json::Value,
     /// Empty if the store is unreachable.
     contents: Contents,
     /// The agent's user, if the command was started by root.
@@ -44,8 +45,8 @@ impl Local {
         let user = become_owner_of(&file.postgres.data_dir)?;
         let dynamic =
             contents.section().cloned().or_else(|| read_copy(&file.prefix, &file.postgres.run_dir()));
-        let (settings, _) = source.read(dynamic.as_ref()).map_err(Failure::not_done)?;
-        Ok(Local { settings, contents, user })
+        let (settings, document) = source.read(dynamic.as_ref()).map_err(Failure::not_done)?;
+        Ok(Local { settings, document, contents, user })
     }
 
     fn backup(&self) -> Result<Backup, Failure> {
@@ -77,14 +78,14 @@ pub async fn run(args: &RestoreArgs) -> Result<(), Failure> {
             print_line(&format!("discarded copy {name}"))
         });
     };
+    let (given, secrets) = (args.access.section(args.repository.as_deref()), args.access.secrets()?);
     let (local, steps) = (Local::read(&super::cluster(&args.config)).await?, Steps::default());
-    let mut backup = local.backup()?;
-    backup.stanza = args.stanza.clone().unwrap_or(backup.stanza);
-    if !is_stanza(&backup.stanza) {
-        return Err(Failure::not_done("--stanza: expected letters, digits, _, . and -"));
-    }
     let progress = |step: &str| steps.show(step);
-    let mut site = Site::new(&local.settings, backup, &local.contents, &progress)?;
+    let mut site = Site::new(&local.settings, local.backup()?, &local.contents, &progress)?;
+    if !(given.is_empty() && secrets.is_empty()) {
+        let current = &local.settings.dynamic["primacy"]["backup"];
+        site.read_from(super::changed(current, given, &local.settings.scope)?.1, secrets, &local.document)?;
+    }
     (site.place, site.timeline) = (args.dir.clone(), args.timeline);
     let restored = unless_interrupted(site.restore(target)).await??;
     print(&match args.output {
@@ -143,9 +144,10 @@ pub(super) async fn verify(cluster: &Cluster, dir: Option<&Path>) -> Result<(), 
     let (backup, progress) = (local.backup()?, |step: &str| steps.show(step));
     let mut site = Site::new(&local.settings, backup.clone(), &local.contents, &progress)?;
     site.place = dir.map(Path::to_owned);
-    let result = unless_interrupted(site.verify())
-        .await?
-        .map_err(|error| format!("on {}: {error:#}", local.settings.name));
+    let result = match unless_interrupted(site.verify()).await? {
+        Err(error) if error.is::<NotPossibleHere>() => return Err(error.into()),
+        result => result.map_err(|error| format!("on {}: {error:#}", local.settings.name)),
+    };
     let now = jiff::Timestamp::now().as_second();
     let record = |record: &mut _| {
         crate::backup::record_result(record, &result, &backup.location(), now);

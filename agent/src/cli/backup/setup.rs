@@ -8,7 +8,7 @@ use crate::cli::failure::{Code, Failure};
 use crate::cli::provision::quoted;
 use crate::cli::terminal::{confirm, notify, print};
 use crate::config::backup::Backup;
-use crate::config::{Section, Settings, patch};
+use crate::config::{Section, Settings};
 use crate::control::rolling::{Rollout, Selection};
 use crate::store::StoreClient;
 use serde_json::{Value, json};
@@ -20,17 +20,7 @@ const RESTART_TIMEOUT: Duration = Duration::from_secs(300);
 pub(super) async fn run(args: &SetupArgs) -> Result<(), Failure> {
     let (settings, secrets) = (settings(&super::cluster(&args.config))?, args.access.secrets()?);
     let snapshot = read_cluster(&settings).await?;
-    let mut wanted = section(&snapshot.contents).as_object().cloned().unwrap_or_default();
-    patch(&mut wanted, args.section());
-    let wanted = Value::Object(wanted);
-    // The keys have the names of the options.
-    let as_option = |line: &String| {
-        line.split_once(':').map_or(line.clone(), |(key, why)| format!("--{}:{why}", key.replace('_', "-")))
-    };
-    let backup = Backup::parse(&wanted, &settings.scope)
-        .map_err(|lines| lines.iter().map(as_option).collect::<Vec<_>>().join("\n"));
-    let backup = backup.map_err(Failure::not_done)?.ok_or_else(|| Failure::not_done("pass --repository"))?;
-
+    let (wanted, backup) = super::changed(section(&snapshot.contents), args.section(), &settings.scope)?;
     let prepared = prepare(&settings, &snapshot, (wanted.clone(), secrets), &notify).await;
     prepared
         .map_err(|error| Failure::not_done(format!("{error:#}\nThe cluster's settings are unchanged.")))?;
@@ -53,6 +43,15 @@ pub(super) async fn run(args: &SetupArgs) -> Result<(), Failure> {
     finish.await.map_err(|Failure(code, why)| {
         Failure(code, format!("{why}\nThe settings are stored. Repeat the command to continue."))
     })?;
+    let before = Backup::parse(section(&snapshot.contents), &settings.scope)
+        .ok()
+        .flatten()
+        .map(|before| before.location());
+    if let Some(before) = before.filter(|before| *before != backup.location()) {
+        notify(&format!(
+            "The earlier backups stay in {before}; to restore one, pass its options to `primacy restore`."
+        ));
+    }
     print(&summary(&backup, &wanted, &settings.scope))
 }
 
@@ -80,7 +79,7 @@ fn summary(backup: &Backup, section: &Value, scope: &str) -> String {
     if scope != "main" {
         command += &format!(" --scope {}", quoted(scope));
     }
-    if !backup.stanza.starts_with(scope) {
+    if backup.stanza != scope {
         command += &format!(" --stanza {}", backup.stanza);
     }
     if backup.directory().is_some() {

@@ -47,6 +47,10 @@ pub fn setup(cluster: &Cluster) -> Result<()> {
         "belongs to another cluster",
     )?;
 
+    for option in ["compress-type=zstd", "proces-max=2"] {
+        refused(repository.set_up(&a, &["--pgbackrest-option", option])?, "does not accept an option")?;
+    }
+
     a.sql("ALTER SYSTEM SET archive_command = 'wal-g wal-push %p'")?;
     refused(repository.set_up(&a, &[])?, "has its own archive_command")?;
     a.sql("ALTER SYSTEM RESET archive_command")?;
@@ -103,6 +107,9 @@ pub fn restore(cluster: &Cluster) -> Result<()> {
     a.sh("mkdir small elsewhere")?;
     as_root(&a, &format!("mount -t tmpfs -o size=70m,mode=1777 tmpfs {}/small", a.home().display()))?;
     refused(restore(&["latest", "--dir", "small"])?, "too little space")?;
+    refused(a.cli(&["backup", "verify", "--dir", "small"])?, "too little space")?;
+    refused(a.cli(&["backup", "verify", "--dir", "/nowhere"])?, "could not create")?;
+    wait_finding(&a, "")?;
     Copy::restore(&a, &["latest", "--dir", "elsewhere"])?.discard()?;
 
     println!("  a segment is deleted from the archive");

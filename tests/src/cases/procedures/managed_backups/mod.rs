@@ -1,5 +1,6 @@
 //! The commands of backups.md and restore.md that manage pgBackRest.
 
+mod changes;
 mod fixture;
 mod mistakes;
 mod recovery;
@@ -14,6 +15,9 @@ pub const CASES: &[Case] = &[
     Case::full("backup-s3", |cluster| run(cluster, |it| recovery::by_the_manual(it, true))),
     Case::full("backup-schedule", |cluster| run(cluster, recovery::schedule)),
     Case::full("backup-second-cluster", |cluster| run(cluster, recovery::second_cluster)),
+    Case::full("backup-changed-stanza", |cluster| run(cluster, changes::stanza)),
+    Case::full("backup-later-recovery", |cluster| run(cluster, changes::later_recovery)),
+    Case::full("backup-unusual-wal", |cluster| run(cluster, changes::unusual_wal)),
     Case::full("backup-isolation", |cluster| run(cluster, recovery::isolation)),
     Case::full("backup-setup-mistakes", |cluster| run(cluster, mistakes::setup)),
     Case::full("backup-restore-mistakes", |cluster| run(cluster, mistakes::restore)),
