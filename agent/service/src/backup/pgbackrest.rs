@@ -75,9 +75,7 @@ impl PgBackRest {
     /// Runs a command, and returns its output.
     pub(super) async fn output(&self, mut command: Command) -> anyhow::Result<String> {
         let mut output = String::new();
-        process::run(&mut command, |line| output.extend([line, "\n"]))
-            .await?
-            .map_err(|text| self.explain(&text))?;
+        run(&mut command, |line| output.extend([line, "\n"])).await?.map_err(|text| self.explain(&text))?;
         Ok(output)
     }
 
@@ -95,9 +93,7 @@ impl PgBackRest {
                 progress("waiting for the backup's WAL to be archived");
             }
         };
-        process::run(command.arg("--log-level-console=detail"), report)
-            .await?
-            .map_err(|text| self.explain(&text))
+        run(command.arg("--log-level-console=detail"), report).await?.map_err(|text| self.explain(&text))
     }
 
     /// Turns pgBackRest's message into one with a remedy. Only the first line of an error is quoted, because the others can have
@@ -155,10 +151,8 @@ impl PgBackRest {
         for arguments in
             [&["archive-push"][..], &["archive-get"], &["backup"], &["restore", "--set=19700101-000000F"]]
         {
-            let errors = process::run(self.command(arguments).args([&nowhere, BRIEF]), |_| ())
-                .await?
-                .err()
-                .unwrap_or_default();
+            let errors =
+                run(self.command(arguments).args([&nowhere, BRIEF]), |_| ()).await?.err().unwrap_or_default();
             let is_about_option = |line: &&str| {
                 ["ERROR: [031]", "ERROR: [032]", "configuration file contains"]
                     .iter()
@@ -180,6 +174,22 @@ impl PgBackRest {
         command.arg("version");
         check_version(self.output(command).await?.trim(), postgres, &self.backup)
     }
+}
+
+/// Like [`process::run`]. Newer versions of pgBackRest report errors and warnings about their configuration on standard output.
+async fn run(command: &mut Command, mut on_line: impl FnMut(&str)) -> anyhow::Result<Result<(), String>> {
+    let mut reported = String::new();
+    let watch = |line: &str| {
+        let message = line
+            .split_once("P00 ")
+            .filter(|_| !line.starts_with(['[', '{']))
+            .map(|(_, rest)| rest.trim_start());
+        match message.filter(|it| it.starts_with("ERROR: ") || it.starts_with("WARN: ")) {
+            Some(message) => reported.extend([message, "\n"]),
+            None => on_line(line),
+        }
+    };
+    Ok(process::run(command, watch).await?.map_err(|errors| format!("{errors}\n{reported}")))
 }
 
 /// After a partial write, pgBackRest reports an unrelated error number.

@@ -12,11 +12,13 @@ use crate::config::{Settings, Source};
 use crate::control::Handles;
 use crate::host::clock::now;
 use crate::host::files;
+use crate::host::process::has_exited;
 use crate::host::tasks::blocking;
 use crate::status::backup::{Report, Results};
 use crate::store::backend::Backend as _;
 use crate::store::jobs::{Claim, Queue, Record};
 use anyhow::{Context as _, bail};
+use primacy_core::{Node, Role};
 use primacy_postgres::{Bytes, Postgres};
 use std::cell::RefCell;
 use std::os::unix::fs::MetadataExt as _;
@@ -150,11 +152,19 @@ impl Worker<'_> {
         queue.find(&self.agent.directory.get().notes)
     }
 
-    /// The epoch in which this member is the primary, with its server's process ID.
-    fn term(&self) -> Option<(u32, Option<i32>)> {
-        let node =
-            self.agent.status.node().filter(|node| node.is_primary(now()) && !node.is_stopping_postgres())?;
-        Some((node.view().epoch().0, self.agent.status.details.get().postmaster))
+    /// The epoch in which this member leads. `is_primary` would not do, because it lapses briefly when the load of a backup delays a
+    /// heartbeat.
+    fn term(&self) -> Option<u32> {
+        let leads = |node: &Arc<Node>| matches!(node.role(), Role::Primary(_));
+        Some(self.agent.status.node().filter(leads)?.view().epoch().0)
+    }
+
+    /// Whether a backup can begin: this server is the primary, with the stored settings, and the repository has been read.
+    fn is_ready(&self) -> bool {
+        let (status, stored) = (&self.agent.status, self.agent.directory.get());
+        status.node_is(|node| node.is_primary(now()) && !node.is_stopping_postgres())
+            && stored.dynamic.as_ref().is_some_and(|it| it.revision <= *status.config_revision.borrow())
+            && self.state.borrow().report.is_checked
     }
 
     fn origin(&self) -> Origin {
@@ -245,25 +255,14 @@ impl Worker<'_> {
         loop {
             sleep(POLL_INTERVAL).await;
             self.state.borrow_mut().report.waits.take_if(|_| self.term().is_none());
-            let is_current = || {
-                self.agent
-                    .directory
-                    .get()
-                    .dynamic
-                    .as_ref()
-                    .is_some_and(|it| it.revision <= *self.agent.status.config_revision.borrow())
-            };
-            let Some(term) = self.term().filter(|_| self.state.borrow().report.is_checked && is_current())
-            else {
-                continue;
-            };
+            let Some(term) = self.term().filter(|_| self.is_ready()) else { continue };
             let demotion = async {
                 while self.term() == Some(term) {
                     sleep(POLL_INTERVAL).await;
                 }
             };
             tokio::select! {
-                () = self.lead(term.0) => {}
+                () = self.lead(term) => {}
                 () = demotion => if self.state.borrow_mut().report.progress.take().is_some() {
                     tracing::info!("cancelled the backup, because this server has stopped being the primary; the next primary repeats it");
                 },
@@ -306,12 +305,17 @@ impl Worker<'_> {
         let Ok(Some(Some((job, claim)))) = Queue::Backups.update(&self.agent.client, claim).await else {
             return sleep(3 * POLL_INTERVAL).await;
         };
+        let postmaster = self.agent.status.details.get().postmaster;
         let result = match readable {
             Ok(()) => self.take(job).await,
             Err(error) => Err(error),
         };
         if result.is_err() {
             sleep(DEMOTION_DELAY).await;
+            if postmaster.is_some_and(has_exited) {
+                tracing::info!("PostgreSQL has stopped during the backup, which will be repeated");
+                return self.report_progress(None);
+            }
         }
         self.finish(Queue::Backups, &claim, result).await;
         self.report_progress(None);

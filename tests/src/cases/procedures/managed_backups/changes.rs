@@ -4,7 +4,7 @@ use anyhow::{Result, ensure};
 use serde_json::json;
 
 use super::fixture::{self, Copy, Repository, now, types};
-use crate::cases::harness::{Cluster, Node, TIMEOUT, wait_until};
+use crate::cases::harness::{Cluster, Node, Signal, TIMEOUT, Target, wait_until};
 use crate::cases::procedures::backups::{MOVE_AWAY, REMOVE};
 use crate::cases::procedures::deployment::refused;
 
@@ -104,4 +104,23 @@ pub fn unusual_wal(cluster: &Cluster) -> Result<()> {
     ensure!(a.sh("ls brief")?.is_empty(), "the copy has written to the location");
     wait_until("a backup follows the tablespace", TIMEOUT, || Ok(types(&a)?.contains("incr")))?;
     check(&a, &["latest"], "1")
+}
+
+/// A backup continues through a stall of etcd, during which the leader briefly stops answering as the primary.
+pub fn stalled_store(cluster: &Cluster) -> Result<()> {
+    let (_, [a, b, c]) = fixture::start(cluster)?;
+    Repository::directory(cluster)?.set_up(&a, &[])?.checked()?;
+    let primary = cluster.wait_healthy()?;
+    let freeze = primary.spawn(&["sh", "-c", fixture::FREEZE_BACKUP])?;
+    let backup =
+        primary.spawn(&[&primary.program(), "backup", "run", "--full", "-c", &primary.config_file()])?;
+    freeze.wait(TIMEOUT)?.checked()?;
+    let others: Vec<_> = [&a, &b, &c].into_iter().filter(|node| **node != primary).collect();
+    others.iter().try_for_each(|node| node.signal(&[Target::Etcd, Target::Agent], Signal::Stop))?;
+    std::thread::sleep(std::time::Duration::from_millis(2_000));
+    others.iter().for_each(|node| node.thaw());
+    ensure!(cluster.wait_healthy()? == primary, "the cluster has failed over");
+    ensure!(!primary.log().contains("cancelled the backup"), "the backup was cancelled");
+    primary.sh("pkill -CONT pgbackrest")?;
+    backup.wait(TIMEOUT)?.checked().map(drop)
 }

@@ -15,6 +15,9 @@ use crate::system::{postgres, stores};
 pub const ENCRYPTION_KEY: &str = "key with #, = and 'quotes' 7f3a";
 pub const S3_SECRET: &str = "s3/secret+9c1e";
 
+/// A script that waits until pgBackRest copies files on this host, and stops it there.
+pub const FREEZE_BACKUP: &str = "until pkill -STOP -f '^[^ ]*pgbackrest .*backup:local'; do sleep 0.01; done";
+
 pub fn is_supported(cluster: &Cluster) -> Result<bool> {
     Ok(postgres::major()? <= 15 || cluster.client().run(&["pgbackrest", "version"])? != "pgBackRest 2.45")
 }

@@ -17,6 +17,7 @@ pub const CASES: &[Case] = &[
     Case::full("backup-second-cluster", |cluster| run(cluster, recovery::second_cluster)),
     Case::full("backup-changed-stanza", |cluster| run(cluster, changes::stanza)),
     Case::full("backup-later-recovery", |cluster| run(cluster, changes::later_recovery)),
+    Case::full("backup-stalled-store", |cluster| run(cluster, changes::stalled_store)),
     Case::full("backup-unusual-wal", |cluster| run(cluster, changes::unusual_wal)),
     Case::full("backup-isolation", |cluster| run(cluster, recovery::isolation)),
     Case::full("backup-setup-mistakes", |cluster| run(cluster, mistakes::setup)),

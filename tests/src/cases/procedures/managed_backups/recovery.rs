@@ -67,11 +67,7 @@ fn check_no_secret(nodes: &[&Node], printed: &str) -> Result<()> {
 fn fail_over_during_backup(cluster: &Cluster, nodes: &[&Node]) -> Result<Node> {
     let old = cluster.wait_healthy()?;
     let standby = *nodes.iter().find(|node| ***node != old).context("no standby")?;
-    let freeze = old.spawn(&[
-        "sh",
-        "-c",
-        "until pkill -STOP -f '^[^ ]*pgbackrest .*backup:local'; do sleep 0.01; done",
-    ])?;
+    let freeze = old.spawn(&["sh", "-c", fixture::FREEZE_BACKUP])?;
     let backup =
         standby.spawn(&[&standby.program(), "backup", "run", "--full", "-c", &standby.config_file()])?;
     freeze.wait(TIMEOUT)?.checked()?;
