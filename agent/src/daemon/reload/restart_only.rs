@@ -124,6 +124,9 @@ mod tests {
             Some("consul") => "{etcd3: null, consul: {host: a, register_service: true}}",
             Some("zookeeper") => "{etcd3: null, zookeeper: {hosts: a}}",
             Some("kubernetes") => "{etcd3: null, kubernetes: {labels: {a: b}}}",
+            _ if path.starts_with("bootstrap.dcs.primacy.backup.") => {
+                "{bootstrap: {dcs: {primacy: {backup: {repository: 's3://b', s3_endpoint: a}}}}}"
+            }
             _ => "{log: {dir: /log}, primacy: {etcd: {data_dir: /etcd}, tls: {dir: /tls}}}",
         })
     }
@@ -141,7 +144,7 @@ mod tests {
         for key in primacy_config::known::all() {
             let Some(default) = &key.default else { continue };
             let [set, unset] = [default, "null"].map(|value| with_key(&key.path(), value).expect(key.name));
-            assert!(are_equivalent(&set, &unset), "{}", key.path());
+            assert!(are_equivalent(&set, &unset) && set.backup() == unset.backup(), "{}", key.path());
         }
     }
 
