@@ -10,6 +10,7 @@ pub use outcome::{Answer, Outcome};
 pub use pool::Pool;
 
 use crate::config::{Address, Endpoint, Rest};
+use crate::status::MemberStatus;
 use http_body_util::{BodyExt, Full};
 use hyper::body::{Bytes, Incoming};
 use hyper::client::conn::http1::{SendRequest, handshake};
@@ -187,10 +188,11 @@ pub async fn get(rest: &Rest, endpoint: &Endpoint, path: &str) -> Result<Respons
     with_timeout(RESPONSE_TIMEOUT, connection.send(Method::GET, path, None, "")).await
 }
 
-/// Returns a member's `GET /patroni` document, or `None` if the member does not respond with JSON.
-pub async fn status(rest: &Rest, endpoint: &Endpoint) -> Option<serde_json::Value> {
+/// Returns a member's `GET /patroni` document, or `None` if the member does not respond with one.
+pub async fn status(rest: &Rest, endpoint: &Endpoint) -> Option<MemberStatus> {
     let body = get(rest, endpoint, "/patroni").await.ok()?.into_body().collect();
-    serde_json::from_slice(&timeout(RESPONSE_TIMEOUT, body).await.ok()?.ok()?.to_bytes()).ok()
+    let status = serde_json::from_slice(&timeout(RESPONSE_TIMEOUT, body).await.ok()?.ok()?.to_bytes());
+    status.ok().filter(|status: &MemberStatus| !status.state.is_empty())
 }
 
 /// Sends an authenticated `POST` to a member, and waits up to `limit` for its answer.

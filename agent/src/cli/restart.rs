@@ -9,7 +9,7 @@ use crate::config::{Endpoint, Rest, Settings};
 use crate::control::restart::parse_version;
 use crate::control::rolling::{Rollout, Selection, Stopped, lowered_limits};
 use crate::http::{self, Answer, Outcome};
-use crate::status::upstream::is_detached_by_design;
+use crate::status::MemberStatus;
 use crate::store::directory::{Contents, Member};
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -85,22 +85,18 @@ async fn restart_in_order(
         if let Some((restarted, address)) = previous.take() {
             // Wait until the previously restarted member is back, because synchronous commits may depend on
             // it while the next member is down.
-            let is_back = |status: &Value| {
-                status["role"] == "primary"
-                    || status["role"] == "standby_leader"
-                    || status["replication_state"] == "streaming"
-                    || is_detached_by_design(status)
+            let is_back = |status: &MemberStatus| {
+                status.leads() || status.is_streaming() || status.is_detached_by_design()
             };
             let status = wait_for_status(&settings.rest, address, is_back).await;
             let late = format!(
                 "{restarted} has not resumed streaming, so {name} was not restarted; check {restarted}"
             );
-            restarted_at =
-                status.ok_or(Failure::not_done(late))?["xlog"]["location"].as_u64().or(restarted_at);
+            restarted_at = status.ok_or(Failure::not_done(late))?.written().or(restarted_at);
         }
         // A standby can lower limits such as `max_connections` only after it has replayed the primary's lower
         // values.
-        let has_replayed = |status: &Value| status["xlog"]["replayed_location"].as_u64() >= restarted_at;
+        let has_replayed = |status: &MemberStatus| status.replayed() >= restarted_at;
         if restarted_at.is_some() && wait_for_status(&settings.rest, address, has_replayed).await.is_none() {
             notify(&format!(
                 "primacy: {name} has not replayed the primary's restart yet, and will need another restart afterwards"
@@ -129,7 +125,12 @@ pub async fn flush(settings: &Settings, names: &[String]) -> Result<(), Failure>
 /// Whether this is a primary whose pending changes only lower limits. It must restart first, because a
 /// standby cannot run with lower limits than its primary.
 fn only_lowers_limits(member: &Member) -> bool {
-    let lowered = member.more.get("pending_restart_reason").map(lowered_limits).unwrap_or_default();
+    let lowered = member
+        .more
+        .get("pending_restart_reason")
+        .and_then(Value::as_object)
+        .map(lowered_limits)
+        .unwrap_or_default();
     member.role == "primary" && !lowered.is_empty() && !lowered.contains(&false)
 }
 
@@ -156,8 +157,8 @@ fn body(args: &RestartArgs) -> Value {
 async fn wait_for_status(
     rest: &Rest,
     address: &Endpoint,
-    condition: impl Fn(&Value) -> bool,
-) -> Option<Value> {
+    condition: impl Fn(&MemberStatus) -> bool,
+) -> Option<MemberStatus> {
     let poll = async {
         loop {
             match http::status(rest, address).await.filter(&condition) {

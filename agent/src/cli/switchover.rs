@@ -9,10 +9,11 @@ use crate::config::{Endpoint, Rest, Settings};
 use crate::control::unreplicated;
 use crate::doctor::collect::software::switchover_warnings;
 use crate::http::{self, Answer, Outcome};
+use crate::status::MemberStatus;
 use crate::store::directory::Contents;
 use crate::store::switchover;
 use futures_util::future::join_all;
-use serde_json::{Value, json};
+use serde_json::json;
 use std::time::Duration;
 use tokio::time::timeout;
 
@@ -55,14 +56,13 @@ pub async fn run(args: &SwitchoverArgs) -> Result<(), Failure> {
     post(&addresses, &settings.rest, &body).await
 }
 
-async fn status_of(contents: &Contents, rest: &Rest, name: &str) -> Option<Value> {
+async fn status_of(contents: &Contents, rest: &Rest, name: &str) -> Option<MemberStatus> {
     let endpoint = contents.members.get(name)?.api_endpoint()?;
-    let status = timeout(STATUS_TIMEOUT, http::status(rest, &endpoint)).await.ok()?;
-    status.filter(|status| status["state"].is_string())
+    timeout(STATUS_TIMEOUT, http::status(rest, &endpoint)).await.ok()?
 }
 
 async fn is_in_failsafe(contents: &Contents, rest: &Rest, leader: &str) -> bool {
-    status_of(contents, rest, leader).await.is_some_and(|status| status["failsafe_mode_is_active"] == true)
+    status_of(contents, rest, leader).await.is_some_and(|status| status.failsafe_mode_is_active)
 }
 
 /// Prints what the primary has and the candidate, or any standby that can be promoted, lacks.
@@ -78,14 +78,16 @@ async fn warn_of_losses(contents: &Contents, rest: &Rest, leader: &str, candidat
         return unchecked("replication slots and unlogged tables", leader);
     };
     let is_candidate = |name: &&str| *name != leader && candidate.is_none_or(|chosen| chosen == *name);
-    let has_copies = primary.get("logical_slots").is_some();
+    let has_copies = !primary.logical_slots.is_empty();
     let names = contents.members.keys().map(String::as_str).filter(is_candidate).filter(|_| has_copies);
-    let standbys: Vec<(&str, Value)> =
-        join_all(names.map(async |name| (name, status(name).await.unwrap_or_default()))).await;
-    let (silent, standbys): (Vec<_>, Vec<_>) = standbys.into_iter().partition(|(_, status)| status.is_null());
-    silent.iter().for_each(|(name, _)| unchecked("logical slots", name));
-    let promotable = standbys.iter().filter(|(_, status)| status["tags"]["nofailover"] != true);
-    let candidates: Vec<_> = promotable.map(|(name, status)| (*name, status)).collect();
+    let standbys = join_all(names.map(async |name| (name, status(name).await))).await;
+    standbys
+        .iter()
+        .filter(|(_, status)| status.is_none())
+        .for_each(|(name, _)| unchecked("logical slots", name));
+    let answering = standbys.iter().filter_map(|(name, status)| Some((*name, status.as_ref()?)));
+    let candidates: Vec<_> =
+        answering.filter(|(_, it)| it.tags.get("nofailover") != Some(&json!(true))).collect();
     for warning in unreplicated::warnings(&primary, &candidates) {
         notify(&printable(&format!("warning: {warning}")));
     }

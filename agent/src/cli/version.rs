@@ -3,7 +3,7 @@
 use super::args::{Members, Role};
 use super::cluster::{members, read_cluster, settings_and_names};
 use super::failure::Failure;
-use super::terminal::{cell, print_line};
+use super::terminal::print_line;
 use crate::http;
 
 pub async fn run(args: &Members) -> Result<(), Failure> {
@@ -14,10 +14,10 @@ pub async fn run(args: &Members) -> Result<(), Failure> {
     let (settings, names) = settings_and_names(args)?;
     for (name, endpoint) in members(&read_cluster(&settings).await?.contents, &names, Role::Any)? {
         let versions = http::status(&settings.rest, &endpoint).await.map(|status| {
-            let postgres = status["server_version"].as_u64();
+            let postgres = status.server_version;
             let postgres =
                 postgres.map(|number| format!(" PostgreSQL {}.{}", number / 10_000, number % 10_000));
-            format!("primacy {}{}", cell(&status["primacy"]["version"]), postgres.unwrap_or_default())
+            format!("primacy {}{}", status.primacy.version.unwrap_or_default(), postgres.unwrap_or_default())
         });
         print_line(&format!("{name}: {}", versions.as_deref().unwrap_or("no answer")))?;
     }

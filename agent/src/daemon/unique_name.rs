@@ -71,9 +71,9 @@ async fn answers_as_member(
         return false;
     }
     // The address may have been reassigned to another member or cluster.
-    http::status(&settings.rest, endpoint).await.is_some_and(|status| {
-        status["patroni"]["name"] == name.as_str() && status["patroni"]["scope"] == settings.scope
-    })
+    http::status(&settings.rest, endpoint)
+        .await
+        .is_some_and(|status| status.is_of(&settings.scope, name.as_str()))
 }
 
 /// Whether a connection to `address` arrives at the local socket that is bound to `listening`.

@@ -50,15 +50,10 @@ pub struct ArchiveStatus {
 
 impl ArchiveStatus {
     /// The fields that the REST API shows to operators.
-    pub fn summary(&self) -> serde_json::Value {
-        serde_json::json!({
-            "pending_files": self.pending_files,
-            "pending_bytes": self.pending_bytes,
-            "lag_seconds": self.lag_seconds(),
-            "failures": self.failures,
-            "error": self.error,
-            "unreadable": self.unreadable,
-        })
+    pub fn summary(&self) -> super::member::Archive {
+        let ArchiveStatus { pending_files, pending_bytes, failures, unreadable, .. } = *self;
+        let (lag_seconds, error) = (self.lag_seconds(), self.error.clone());
+        super::member::Archive { pending_files, pending_bytes, lag_seconds, failures, error, unreadable }
     }
 
     /// The age of the oldest pending file, in seconds.

@@ -11,6 +11,7 @@ pub mod disk;
 pub mod elections;
 pub mod etcd;
 pub mod events;
+pub mod member;
 pub mod pgbouncer;
 pub mod progress;
 pub mod proxies;
@@ -21,6 +22,7 @@ pub mod upstream;
 pub mod wait_reason;
 pub mod warming;
 
+pub use member::MemberStatus;
 pub use topic::{Shared, Topic};
 
 use crate::config::STORE;

@@ -4,7 +4,6 @@ use primacy_core::instance::Instance;
 use primacy_core::policy::topology::Upstream;
 use primacy_core::{DataDirId, Epoch, Name, Node};
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
 
 /// The field that holds [`Following`] while the member follows a leader.
 pub const UPSTREAM_FIELD: &str = "upstream";
@@ -71,10 +70,14 @@ impl Following {
 }
 
 impl UpstreamStatus {
-    /// The fields to publish for the member that runs `node`.
-    pub fn fields(&self, delay: &DelayStatus, node: Option<&Node>) -> Vec<(&'static str, Value)> {
+    /// The value of [`UPSTREAM_FIELD`], [`DELAYED_FIELD`] and [`ERROR_FIELD`] for the member that runs `node`.
+    pub fn published(
+        &self,
+        delay: &DelayStatus,
+        node: Option<&Node>,
+    ) -> (Option<Following>, bool, Option<String>) {
         let Some((node, Instance::Standby { source, .. })) = node.map(|node| (node, node.instance())) else {
-            return Vec::new();
+            return Default::default();
         };
         let following = source.as_ref().map(|(_, epoch)| Following {
             epoch: *epoch,
@@ -83,20 +86,6 @@ impl UpstreamStatus {
             archive: self.upstream == Upstream::Archive,
             awaits_replay: delay.awaits_replay,
         });
-        let fields = [
-            following.map(|following| (UPSTREAM_FIELD, json!(following))),
-            delay.delayed.then_some((DELAYED_FIELD, json!(true))),
-            self.error.as_ref().map(|error| (ERROR_FIELD, json!(error))),
-        ];
-        fields.into_iter().flatten().collect()
+        (following, delay.delayed, self.error.clone())
     }
-}
-
-/// Whether a status document shows a standby that is healthy although it is not connected to the leader: it streams from
-/// another standby, only restores from the archive, or is still replaying delayed WAL.
-pub fn is_detached_by_design(status: &Value) -> bool {
-    Following::deserialize(&status[UPSTREAM_FIELD]).is_ok_and(|following| {
-        let receiving = following.is_receiving(status["replication_state"].as_str());
-        following.awaits_replay || (receiving && following.upstream() != Upstream::Leader)
-    })
 }

@@ -6,6 +6,7 @@ use crate::host::clock::{now, unix_seconds};
 use crate::host::process::has_exited;
 use crate::patroni;
 use crate::status::Overview;
+use crate::status::member::Archiving;
 use axum::extract::State;
 use axum::http::StatusCode;
 use primacy_core::Time;
@@ -27,18 +28,17 @@ pub(super) fn snapshot(api: &Api) -> Overview {
 pub(super) fn document(api: &Api, snapshot: &Overview, now: Time) -> Value {
     let last_contact = api.directory.get().last_contact;
     let mut document = patroni::status(snapshot, &api.settings.get(), last_contact, now);
-    if let Some(coverage) = &*api.status.archive_coverage.get() {
-        document["primacy"]["archiving"] = json!({
-            "ended": coverage.ended.is_some(),
-            "recorded_in_role": coverage.ended,
-            "timeout_seconds": coverage.timeout_seconds,
-            "unarchived_seconds": coverage.unarchived_since.map_or(0, |since| unix_seconds().saturating_sub(since)),
+    document.primacy.archiving =
+        Option::as_ref(&api.status.archive_coverage.get()).map(|coverage| Archiving {
+            ended: coverage.ended.is_some(),
+            recorded_in_role: coverage.ended.clone(),
+            timeout_seconds: Some(coverage.timeout_seconds),
+            unarchived_seconds: Some(
+                coverage.unarchived_since.map_or(0, |since| unix_seconds().saturating_sub(since)),
+            ),
         });
-    }
-    if let Some(report) = &*api.status.backup.get() {
-        document["primacy"]["backup"] = json!(report);
-    }
-    document
+    document.primacy.backup = Option::clone(&api.status.backup.get());
+    json!(document)
 }
 
 pub(super) async fn patroni(State(api): State<Api>) -> ApiResponse {

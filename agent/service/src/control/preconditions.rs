@@ -47,16 +47,16 @@ impl ForcedFailover<'_> {
 
     /// A leader whose PostgreSQL hangs releases its lease to the candidate, unless it is cut off from the store.
     fn may_be_writable(&self, member: &Contact) -> bool {
-        match member.status["state"].as_str() {
+        match &member.status {
             None => self.last_leader == Some(&member.name) && member.postgres == Port::Open,
-            Some("running") => member.status["xlog"]["location"].is_u64(),
-            Some(_) => member.is_primary() && member.status["failsafe_mode_is_active"] == true,
+            Some(status) if status.state == "running" => status.written().is_some(),
+            Some(status) => member.is_primary() && status.failsafe_mode_is_active,
         }
     }
 
     /// The WAL that only the failed leader has is the loss that the operator accepts.
     fn is_failed_leader(&self, member: &Contact) -> bool {
-        self.last_leader == Some(&member.name) && member.status["state"] != "running"
+        self.last_leader == Some(&member.name) && member.state() != Some("running")
     }
 
     /// What the answers of the other members mean for the loss, one sentence each.
@@ -72,7 +72,7 @@ impl ForcedFailover<'_> {
                 Some(_) => {}
                 None => risks.push(format!("{name} may have more WAL; its agent can tell once it runs")),
             }
-            if self.last_leader == Some(name) && member.postgres != Port::Closed && member.status.is_null() {
+            if self.last_leader == Some(name) && member.postgres != Port::Closed && member.status.is_none() {
                 risks.push(format!(
                     "If {name} is only cut off, there will be two primaries: it can keep accepting writes for as long as it \
                      cannot reach {STORE}, without a time limit, and all those writes will be lost"
@@ -96,7 +96,7 @@ pub enum CloneSource {
 
 /// Judges the `leader` for a standby whose WAL ends at `end`. `published` is the position in the leader's last heartbeat.
 pub fn clone_source(leader: &Contact, published: Position, end: Position) -> CloneSource {
-    if leader.postgres != Port::Open || leader.status["state"].as_str().is_some_and(|it| it != "running") {
+    if leader.postgres != Port::Open || leader.state().is_some_and(|it| it != "running") {
         return CloneSource::Unavailable;
     }
     let theirs = leader.position().unwrap_or(published);
@@ -119,7 +119,12 @@ mod tests {
     }
 
     fn member(name: &str, postgres: Port, status: Value) -> Contact {
-        Contact { name: name.to_owned(), agent: postgres.clone(), postgres, status }
+        Contact {
+            name: name.to_owned(),
+            agent: postgres.clone(),
+            postgres,
+            status: serde_json::from_value(status).ok(),
+        }
     }
 
     fn standby(name: &str, lsn: u64) -> Contact {

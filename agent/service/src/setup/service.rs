@@ -145,12 +145,12 @@ enum Unready {
 async fn state(settings: &Settings) -> Result<&'static str, Unready> {
     let status = http::status(&settings.rest, &settings.rest.endpoint()).await;
     let status = status.ok_or_else(|| Unready::State("the agent does not answer".to_owned()))?;
-    let role = match (status["role"].as_str(), status["state"].as_str()) {
+    let role = match (status.role.as_str(), status.state.as_str()) {
         _ if settings.witness => "a witness",
-        (Some("primary"), Some("running")) => "the primary",
-        _ if status["replication_state"] == "streaming" => "a streaming standby",
-        _ if crate::status::upstream::is_detached_by_design(&status) => "a standby",
-        (_, state) => return Err(Unready::State(state.unwrap_or("unknown").to_owned())),
+        ("primary", "running") => "the primary",
+        _ if status.is_streaming() => "a streaming standby",
+        _ if status.is_detached_by_design() => "a standby",
+        (_, state) => return Err(Unready::State(state.to_owned())),
     };
     if settings.store.managed.is_some() {
         let health = etcd_health(settings).await.map_err(|error| Unready::State(error.to_string()))?;

@@ -91,16 +91,17 @@ async fn await_backup(settings: &Settings, store: &StoreClient, number: u64) -> 
         }
         let leader = contents.leader_name().unwrap_or_default();
         let status = match contents.members.get(leader).and_then(|member| member.api_endpoint()) {
-            Some(endpoint) => http::status(&settings.rest, &endpoint).await.unwrap_or_default(),
-            None => Value::Null,
+            Some(endpoint) => http::status(&settings.rest, &endpoint).await,
+            None => None,
         };
-        let report = &status["primacy"]["backup"];
-        if let Some(step) = report["progress"].as_str() {
+        let report = status.and_then(|status| status.primacy.backup).unwrap_or_default();
+        if let Some(step) = &report.progress {
             last_progress = Instant::now();
             steps.show(&format!("{leader} is {step}"));
         } else if last_progress.elapsed() > PATIENCE / 20 {
-            let reason = report["waits"]
-                .as_str()
+            let reason = report
+                .waits
+                .as_deref()
                 .unwrap_or("there is no primary that accepts commits; see `primacy list`");
             if last_progress.elapsed() > PATIENCE {
                 return Err(Failure(Code::Unknown, format!("the backup stays requested, but {reason}")));

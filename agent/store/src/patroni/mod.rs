@@ -1,6 +1,5 @@
 //! Compatibility with Patroni's tools: the documents that they expect from the REST API and in the store, and the metrics.
 
-pub mod candidacy;
 mod cluster;
 mod fields;
 mod metrics;

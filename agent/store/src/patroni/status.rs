@@ -1,18 +1,19 @@
 //! Documents about this member: the body of `GET /patroni` and the value of its member key.
 
-use super::candidacy;
 use super::fields::Fields;
 use super::sync_role;
 use crate::config::Settings;
 use crate::host::secret;
 use crate::status::archive::{HELD_FIELD, PROMOTED_SITE_FIELD};
+use crate::status::member::{Checksums, Extensions, Identity, Wal};
+use crate::status::upstream::{DELAYED_FIELD, ERROR_FIELD, UPSTREAM_FIELD};
 use crate::status::wait_reason::wait_reason;
-use crate::status::{Overview, SOURCE_ADDRESSES_FIELD};
+use crate::status::{MemberStatus, Overview, SOURCE_ADDRESSES_FIELD};
 use crate::store::directory::{Member, WAITS_WITH_DATA_FIELD};
 use primacy_core::instance::Instance;
-use primacy_core::status::{MemberRole, PostgresState};
+use primacy_core::status::{MemberRole, PostgresState, SyncRole};
 use primacy_core::{Lsn, Node, Status, Time};
-use primacy_postgres::ChecksumStatus;
+use serde::Deserialize;
 use serde_json::{Map, Value, json};
 
 /// The Patroni version that the agent reports. Patroni members treat older versions differently.
@@ -61,7 +62,9 @@ pub fn member(snapshot: &Overview, settings: &Settings, now: Time) -> Member {
     more.optional(secret::BEARER_DIGEST_FIELD, digest);
     more.unless_empty(SOURCE_ADDRESSES_FIELD, &snapshot.addresses.own);
     more.unless_empty("tags", published_tags(&settings.tags));
-    restarts(&mut more, snapshot);
+    more.flag("pending_restart", snapshot.waits_for_restart().is_some());
+    more.optional("pending_restart_reason", snapshot.waits_for_restart());
+    more.optional("scheduled_restart", snapshot.scheduled_restart.as_ref());
     more.flag("pause", node.as_ref().is_some_and(|node| node.is_paused));
     more.optional("needs_operator", snapshot.needs_operator());
     more.flag(WAITS_WITH_DATA_FIELD, snapshot.waits_with_data());
@@ -77,7 +80,11 @@ pub fn member(snapshot: &Overview, settings: &Settings, now: Time) -> Member {
         more.flag(HELD_FIELD, snapshot.archiver_opened != node.view().epoch());
         more.optional(PROMOTED_SITE_FIELD, snapshot.promoted_site);
     }
-    upstream(&mut more, snapshot);
+    let (following, is_delayed, error) =
+        snapshot.upstream.published(&snapshot.delay, snapshot.node.as_deref());
+    more.optional(UPSTREAM_FIELD, following);
+    more.flag(DELAYED_FIELD, is_delayed);
+    more.optional(ERROR_FIELD, error);
     more.flag(crate::status::upstream::WATCHES_STREAMS_FIELD, true);
     let data = snapshot
         .node
@@ -117,99 +124,101 @@ fn published_tags(tags: &Map<String, Value>) -> Map<String, Value> {
 
 /// The body of `GET /patroni` and of every health check. `last_contact` is the time of the last response from etcd, in Unix
 /// seconds.
-pub fn status(snapshot: &Overview, settings: &Settings, last_contact: u64, now: Time) -> Value {
-    let node = snapshot.status(now);
-    let mut status = Fields::default();
-    let details = &snapshot.details;
-    status.put("state", state(snapshot, node.as_ref()));
-    status.optional("postmaster_start_time", details.postmaster_start_time.as_ref().map(|it| &it.text));
-    status.put("role", role(node.as_ref()));
-    status.optional("server_version", details.server_version);
-    status.optional("progress", snapshot.progress.as_ref());
-    status.optional("archive", snapshot.archive.as_ref().map(|archive| archive.summary()));
-    status.optional("start_error", snapshot.failed_start());
-    status.optional("checksums", snapshot.checksums.as_ref().map(checksum_summary));
+pub fn status(snapshot: &Overview, settings: &Settings, last_contact: u64, now: Time) -> MemberStatus {
+    let (node, details) = (snapshot.status(now), &snapshot.details);
+    let node = node.as_ref();
     let instance = snapshot.node.as_deref().map(Node::instance);
-    if let Some(data) = instance.and_then(Instance::data) {
-        status.put("xlog", xlog(snapshot, data.position.lsn, instance));
-        status.put("timeline", data.position.epoch);
-        status.put("database_system_identifier", data.system.to_string());
-    }
-    status.optional("replication_state", replication_state(node.as_ref(), settings));
-    status.unless_empty("replication", &details.replication);
-    if let Some(role) = node.as_ref().and_then(|node| node.sync_role) {
-        status.put(sync_role::shown(role, sync_role::is_quorum_mode(&settings.core)).as_str(), true);
-    }
+    let data = instance.and_then(Instance::data);
+    let is_quorum_mode = sync_role::is_quorum_mode(&settings.core);
+    let sync_role = node.and_then(|node| node.sync_role).map(|role| sync_role::shown(role, is_quorum_mode));
     let blocked = snapshot.node.as_deref().and_then(|node| wait_reason(node, now, &settings.prefix));
-    status.optional("waits", blocked.or_else(|| snapshot.local_wait()));
-    status.optional("needs_operator", snapshot.needs_operator());
-    // What a failover would lose.
-    if let Some(found) = &snapshot.unreplicated {
-        status.unless_empty("synchronous_commit", &found.opted_out);
-        status.unless_empty("unreplicated_slots", &found.slots);
-        status.unless_empty("unlogged_tables", &found.unlogged_tables);
+    let unreplicated = snapshot.unreplicated.clone().unwrap_or_default();
+    let (upstream, delayed_replay, topology_error) =
+        snapshot.upstream.published(&snapshot.delay, snapshot.node.as_deref());
+    let pending = snapshot.waits_for_restart();
+    let checksums = snapshot.checksums.clone();
+    MemberStatus {
+        state: state(snapshot, node).to_owned(),
+        postmaster_start_time: details.postmaster_start_time.as_ref().map(|it| it.text.clone()),
+        role: role(node).to_owned(),
+        server_version: details.server_version,
+        progress: snapshot.progress.clone(),
+        archive: snapshot.archive.as_ref().map(|archive| archive.summary()),
+        start_error: snapshot.failed_start().cloned(),
+        checksums: checksums.map(|it| Checksums {
+            enabled: it.enabled,
+            failures: it.failures,
+            last_failure: it.last_failure,
+        }),
+        xlog: data.map(|data| xlog(snapshot, data.position.lsn, instance)),
+        timeline: data.map(|data| data.position.epoch),
+        database_system_identifier: data.map(|data| data.system.to_string()),
+        replication_state: replication_state(node, settings).map(str::to_owned),
+        replication: details.replication.iter().map(convert).collect(),
+        sync_standby: sync_role == Some(SyncRole::Sync),
+        quorum_standby: sync_role == Some(SyncRole::Quorum),
+        waits: blocked.or_else(|| snapshot.local_wait()),
+        needs_operator: snapshot.needs_operator(),
+        synchronous_commit: unreplicated.opted_out,
+        unreplicated_slots: unreplicated.slots,
+        unlogged_tables: unreplicated.unlogged_tables,
+        pause: node.is_some_and(|node| node.is_paused),
+        watchdog_failed: snapshot.watchdog_failed,
+        cluster_unlocked: node.is_some_and(|node| node.is_unlocked),
+        failsafe_mode_is_active: node.is_some_and(|node| node.is_in_failsafe),
+        promised_by: node.filter(|node| node.is_in_failsafe).map(|node| node.failsafe_grantors.clone()),
+        pending_restart: pending.is_some(),
+        pending_restart_reason: pending.map(convert).unwrap_or_default(),
+        scheduled_restart: snapshot.scheduled_restart.as_ref().map(|restart| json!(restart)),
+        guard: details.guard_weak.as_ref().map(|why| format!("weak: {why}")),
+        upstream,
+        delayed_replay,
+        topology_error,
+        logical_slots: convert(&json!(snapshot.logical_slots)),
+        dcs_last_seen: Some(last_contact),
+        tags: published_tags(&settings.tags),
+        patroni: Identity {
+            version: VERSION.to_owned(),
+            scope: settings.scope.clone(),
+            name: settings.name.to_string(),
+        },
+        primacy: extensions(snapshot, settings, node.is_some_and(|node| !node.is_restarting)),
     }
-    status.flag("pause", node.as_ref().is_some_and(|node| node.is_paused));
-    status.flag("watchdog_failed", snapshot.watchdog_failed);
-    status.flag("cluster_unlocked", node.as_ref().is_some_and(|node| node.is_unlocked));
-    if let Some(node) = node.as_ref().filter(|node| node.is_in_failsafe) {
-        status.put("failsafe_mode_is_active", true);
-        status.put("promised_by", &node.failsafe_grantors);
-    }
-    restarts(&mut status, snapshot);
-    status.optional("guard", details.guard_weak.as_ref().map(|why| format!("weak: {why}")));
-    upstream(&mut status, snapshot);
-    status.unless_empty("logical_slots", &snapshot.logical_slots);
-    status.put("dcs_last_seen", last_contact);
-    status.unless_empty("tags", published_tags(&settings.tags));
-    status.put("patroni", json!({"version": VERSION, "scope": settings.scope, "name": settings.name}));
-    let is_idle = node.as_ref().is_some_and(|node| !node.is_restarting);
-    status.put("primacy", extensions(snapshot, settings, is_idle));
-    Value::Object(status.0)
 }
 
-/// Adds the pending and the scheduled restart.
-fn restarts(fields: &mut Fields, snapshot: &Overview) {
-    fields.flag("pending_restart", snapshot.waits_for_restart().is_some());
-    fields.optional("pending_restart_reason", snapshot.waits_for_restart());
-    fields.optional("scheduled_restart", snapshot.scheduled_restart.as_ref());
-}
-
-/// Adds the source of a standby's WAL.
-fn upstream(fields: &mut Fields, snapshot: &Overview) {
-    for (field, value) in snapshot.upstream.fields(&snapshot.delay, snapshot.node.as_deref()) {
-        fields.put(field, value);
-    }
+/// Converts JSON that the agent has produced itself.
+fn convert<'a, T: Deserialize<'a> + Default>(value: &'a Value) -> T {
+    T::deserialize(value).unwrap_or_default()
 }
 
 /// The fields that other agents read. `is_idle` says that no restart is in progress.
-fn extensions(snapshot: &Overview, settings: &Settings, is_idle: bool) -> Value {
+fn extensions(snapshot: &Overview, settings: &Settings, is_idle: bool) -> Extensions {
     let knows_slots = settings.slots.logical.keys().all(|name| snapshot.logical_slots.contains_key(name));
-    let instance = snapshot.node.as_deref().map(|node| node.instance());
-    let may_be_primary = matches!(instance, None | Some(Instance::Unknown | Instance::Primary { .. }));
-    json!({
-        "version": env!("CARGO_PKG_VERSION"),
-        "candidacy": candidacy::encode(snapshot),
-        "store_access": snapshot.node.as_deref().and_then(|node| node.store_access(crate::host::clock::now())),
-        "restartable": snapshot.pending_restart().is_some() && is_idle,
-        "config_revision": snapshot.pending.as_ref().map_or(0, |pending| pending.revision),
-        "losses_unknown": may_be_primary && !(knows_slots && snapshot.unreplicated.is_some()),
-    })
+    let node = snapshot.node.as_deref();
+    let may_be_primary =
+        matches!(node.map(Node::instance), None | Some(Instance::Unknown | Instance::Primary { .. }));
+    Extensions {
+        version: Some(env!("CARGO_PKG_VERSION").to_owned()),
+        candidacy: Some(node.and_then(|node| node.candidacy(snapshot.replay_backlog()))),
+        store_access: node.and_then(|node| node.store_access(crate::host::clock::now())),
+        restartable: Some(snapshot.pending_restart().is_some() && is_idle),
+        config_revision: Some(snapshot.pending.as_ref().map_or(0, |pending| pending.revision)),
+        losses_unknown: Some(may_be_primary && !(knows_slots && snapshot.unreplicated.is_some())),
+        ..Extensions::default()
+    }
 }
 
-fn checksum_summary(status: &ChecksumStatus) -> Value {
-    json!({"enabled": status.enabled, "failures": status.failures, "last_failure": status.last_failure})
-}
-
-fn xlog(snapshot: &Overview, end: Lsn, instance: Option<&Instance>) -> Value {
+fn xlog(snapshot: &Overview, end: Lsn, instance: Option<&Instance>) -> Wal {
+    let details = &snapshot.details;
     match instance {
-        Some(Instance::Standby { .. }) => json!({
-            "received_location": snapshot.details.received.unwrap_or(end),
-            "replayed_location": snapshot.details.replayed.unwrap_or(end),
-            "replayed_timestamp": snapshot.details.replayed_timestamp.as_ref().map(|moment| &moment.text),
-            "paused": snapshot.details.paused,
-        }),
-        Some(_) | None => json!({"location": end}),
+        Some(Instance::Standby { .. }) => Wal {
+            location: None,
+            received_location: details.received.or(Some(end)),
+            replayed_location: details.replayed.or(Some(end)),
+            replayed_timestamp: Some(details.replayed_timestamp.as_ref().map(|moment| moment.text.clone())),
+            paused: Some(details.paused),
+        },
+        Some(_) | None => Wal { location: Some(end), ..Wal::default() },
     }
 }
 
@@ -261,7 +270,7 @@ mod tests {
             let logical_slots = slots.iter().map(|name| (name.to_string(), SlotHealth::Ready)).collect();
             let (node, unreplicated) = (Some(Arc::new(node.clone())), has_checked.then(Default::default));
             let overview = Overview { node, unreplicated, logical_slots, ..Overview::default() };
-            status(&overview, &settings, 0, Time(1))["primacy"]["losses_unknown"] == true
+            status(&overview, &settings, 0, Time(1)).losses().is_none()
         };
         assert!(is_unknown(false, &["cdc"]) && is_unknown(true, &[]) && !is_unknown(true, &["cdc"]));
     }
@@ -277,7 +286,7 @@ mod tests {
         for (progress, expected) in [(Some(progress), expected), (None, Value::Null)] {
             let mut snapshot = Overview { progress, ..Overview::default() };
             snapshot.work.activity = Some("creating replica");
-            assert_eq!(status(&snapshot, &settings, 0, Time(0))["progress"], expected);
+            assert_eq!(json!(status(&snapshot, &settings, 0, Time(0)))["progress"], expected);
             let mut contents = Contents::default();
             let key = serde_json::to_vec(&member(&snapshot, &settings, Time(0))).expect("a member");
             contents.update_member("b", &key);

@@ -4,11 +4,12 @@
 
 use crate::config::{Address, Endpoint, Settings};
 use crate::http;
+use crate::status::MemberStatus;
+use crate::status::member::Identity;
 use crate::status::routing::MemberUrls;
 use crate::store::addresses::Addresses;
 use futures_util::future::join_all;
-use primacy_core::{Epoch, Lsn, Position};
-use serde_json::Value;
+use primacy_core::Position;
 use std::fmt;
 use std::io::ErrorKind;
 use std::time::Duration;
@@ -48,8 +49,8 @@ pub struct Contact {
     pub agent: Port,
     /// The port of its PostgreSQL.
     pub postgres: Port,
-    /// Its `GET /patroni` document; null if its agent has sent none.
-    pub status: Value,
+    /// Its `GET /patroni` document, if its agent has sent one.
+    pub status: Option<MemberStatus>,
 }
 
 impl Contact {
@@ -64,13 +65,12 @@ impl Contact {
         let status =
             async { timeout(STATUS_TIMEOUT, http::status(&settings.rest, api.as_ref()?)).await.ok()? };
         let (agent, postgres, status) = tokio::join!(probe(&api), probe(&server), status);
-        let status = status.unwrap_or_default();
-        if let (Some(scope), Some(other)) =
-            (status["patroni"]["scope"].as_str(), status["patroni"]["name"].as_str())
-            && (scope, other) != (settings.scope.as_str(), name.as_str())
+        if let Some(Identity { scope, name: other, .. }) = status.as_ref().map(|status| &status.patroni)
+            && !other.is_empty()
+            && (scope, other) != (&settings.scope, &name)
         {
             let port = Port::Unknown(format!("its last address now belongs to {other} of cluster {scope}"));
-            return Contact { name, agent: port.clone(), postgres: port, status: Value::Null };
+            return Contact { name, agent: port.clone(), postgres: port, status: None };
         }
         Contact { name, agent, postgres, status }
     }
@@ -87,28 +87,29 @@ impl Contact {
 
     /// Whether its agent reports that it is the primary.
     pub fn is_primary(&self) -> bool {
-        matches!(self.status["role"].as_str(), Some("primary" | "master"))
+        self.status.as_ref().is_some_and(|status| matches!(status.role.as_str(), "primary" | "master"))
     }
 
     /// The system identifier of its data, as its agent reports it.
     pub fn system(&self) -> Option<&str> {
-        self.status["database_system_identifier"].as_str()
+        self.status.as_ref()?.database_system_identifier.as_deref()
     }
 
     /// The end of its WAL, as its agent reports it.
     pub fn position(&self) -> Option<Position> {
-        let ends = ["location", "received_location", "replayed_location"];
-        let ends = ends.map(|field| &self.status["xlog"][field]).into_iter();
-        let lsn =
-            ends.chain([&self.status["primacy"]["candidacy"]["end"]]).filter_map(Value::as_u64).max()?;
-        Some(Position { epoch: Epoch(self.status["timeline"].as_u64()?.try_into().ok()?), lsn: Lsn(lsn) })
+        self.status.as_ref()?.position()
+    }
+
+    /// The state of its PostgreSQL, as its agent reports it.
+    pub fn state(&self) -> Option<&str> {
+        Some(&self.status.as_ref()?.state)
     }
 }
 
 impl fmt::Display for Contact {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}: ", self.name)?;
-        if let (Some(role), Some(state)) = (self.status["role"].as_str(), self.status["state"].as_str()) {
+        if let Some(MemberStatus { role, state, .. }) = &self.status {
             write!(f, "reached; {role}, {state}")?;
             return self.position().map_or(Ok(()), |end| write!(f, ", WAL ends at {end}"));
         }
@@ -203,7 +204,7 @@ mod tests {
     use tokio::net::{TcpListener, TcpSocket};
 
     fn contact(name: &str, agent: Port, postgres: Port) -> Contact {
-        Contact { name: name.to_owned(), agent, postgres, status: Value::Null }
+        Contact { name: name.to_owned(), agent, postgres, status: None }
     }
 
     #[tokio::test]
@@ -244,7 +245,8 @@ mod tests {
     fn reports_the_role_and_the_end_of_the_wal() {
         let xlog = json!({"received_location": 32, "replayed_location": 16});
         let status = json!({"role": "replica", "state": "running", "timeline": 3, "xlog": xlog});
-        let member = Contact { status, ..contact("b", Port::Open, Port::Open) };
+        let member =
+            Contact { status: serde_json::from_value(status).ok(), ..contact("b", Port::Open, Port::Open) };
         assert_eq!(member.to_string(), "b: reached; replica, running, WAL ends at 0/20 on timeline 3");
     }
 }

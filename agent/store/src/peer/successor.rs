@@ -4,7 +4,7 @@ use super::client::PeerClient;
 use super::dns;
 use super::leader_probe::postgres_responds;
 use crate::host::clock::duration;
-use crate::patroni::candidacy;
+use crate::status::MemberStatus;
 use crate::store::directory::Member;
 use futures_util::future::{join, select_ok};
 use http_body_util::{BodyExt as _, Limited};
@@ -12,7 +12,6 @@ use hyper::Method;
 use primacy_core::inquiry::{Answer, StoreAccess};
 use primacy_core::successor::Candidacy;
 use primacy_core::{Lsn, Name, Span};
-use serde_json::Value;
 use tokio::time::timeout;
 
 /// The size limit for a member's status document.
@@ -24,7 +23,7 @@ pub(super) async fn query(client: &PeerClient, name: &Name, member: &Member, lim
     let postgres = async { postgres_responds(dns::resolve(member.address()).await).await };
     let (document, postgres) =
         join(timeout(limit, fetch_status(client, name, member)), timeout(limit, postgres)).await;
-    Some(Answer::Candidacy(candidacy::decode(&document.ok()??).filter(|_| postgres == Ok(true))))
+    Some(Answer::Candidacy(document.ok()??.candidacy().filter(|_| postgres == Ok(true))))
 }
 
 /// The member's access to the store, if it reports any.
@@ -35,11 +34,11 @@ pub(super) async fn store_access(
     limit: Span,
 ) -> Option<StoreAccess> {
     let document = timeout(duration(limit), fetch_status(client, name, member)).await.ok()??;
-    serde_json::from_value(document["primacy"]["store_access"].clone()).ok()
+    document.primacy.store_access
 }
 
 /// Returns the member's `GET /patroni` document, unless another member or cluster answers at its address.
-async fn fetch_status(client: &PeerClient, name: &Name, member: &Member) -> Option<Value> {
+async fn fetch_status(client: &PeerClient, name: &Name, member: &Member) -> Option<MemberStatus> {
     let endpoint = member.api_endpoint()?;
     let addresses = Some(client.resolve(&endpoint).await).filter(|addresses| !addresses.is_empty())?;
     let attempts =
@@ -47,9 +46,8 @@ async fn fetch_status(client: &PeerClient, name: &Name, member: &Member) -> Opti
     let (connection, _) = select_ok(attempts).await.ok()?;
     let response = connection.send(Method::GET, "/patroni", None, "").await.ok()?;
     let body = Limited::new(response.into_body(), STATUS_BYTES_MAX).collect().await.ok()?;
-    let document: Value = serde_json::from_slice(&body.to_bytes()).ok()?;
-    let identity = &document["patroni"];
-    (identity["name"] == name.as_str() && identity["scope"] == client.scope).then_some(document)
+    let document: MemberStatus = serde_json::from_slice(&body.to_bytes()).ok()?;
+    document.is_of(&client.scope, name.as_str()).then_some(document)
 }
 
 /// Derives the answer from the member key, for a member that is unreachable over REST.

@@ -3,12 +3,12 @@
 use crate::host::clock::{IDLE_TICK, now, sleep, tick};
 use crate::instance::context::Context;
 use crate::instance::timing::{FAST_PROBE_INTERVAL, probe_deadline};
+use crate::status::MemberStatus;
 use crate::status::upstream::WATCHES_STREAMS_FIELD;
 use primacy_base::http;
 use primacy_core::instance::Instance;
 use primacy_core::policy::topology::Upstream;
 use primacy_core::{Name, Node, Span};
-use serde_json::Value;
 use std::time::Duration;
 use tokio::time::timeout;
 
@@ -38,8 +38,8 @@ pub async fn release_slots(ctx: Context) {
         for member in ctx.postgres.silent_standbys() {
             let ctx = ctx.clone();
             tokio::spawn(async move {
-                let status = status_of(&ctx, &member).await.filter(|it| it["state"] == "running");
-                if status.is_some_and(|it| it["replication_state"] != "streaming") {
+                let status = status_of(&ctx, &member).await.filter(|it| it.state == "running");
+                if status.is_some_and(|it| !it.is_streaming()) {
                     ctx.postgres.release_standby(&member);
                 }
             });
@@ -110,9 +110,7 @@ async fn is_needed(ctx: &Context, leader: &Name) -> Option<bool> {
     let Some(status) = status_of(ctx, leader.as_str()).await else {
         return Some(is_listed(settings.name.as_str()));
     };
-    let senders = status["replication"].as_array().into_iter().flatten();
-    let usable = senders
-        .filter(|it| it["state"] == "streaming" && it["application_name"].as_str().is_some_and(counts));
+    let usable = status.replication.iter().filter(|sender| sender.streaming_name().is_some_and(counts));
     Some(usable.count() < required.needed)
 }
 
@@ -137,7 +135,7 @@ async fn terminate_blockers(ctx: &Context) {
     }
 }
 
-async fn status_of(ctx: &Context, member: &str) -> Option<Value> {
+async fn status_of(ctx: &Context, member: &str) -> Option<MemberStatus> {
     let endpoint = ctx.directory.get().last_seen.get(member)?.api_endpoint()?;
     timeout(STATUS_TIMEOUT, http::status(&ctx.settings().rest, &endpoint)).await.ok()?
 }

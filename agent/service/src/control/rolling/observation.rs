@@ -2,25 +2,24 @@
 
 use crate::config::{Endpoint, Rest};
 use crate::http;
-use crate::status::upstream::{DELAYED_FIELD, is_detached_by_design};
+use crate::status::MemberStatus;
 use crate::store::StoreClient;
 use crate::store::snapshot::{ReadError, Snapshot};
 use futures_util::future::join_all;
 use primacy_core::Name;
 use primacy_core::policy::rolling_restart::Member;
 use primacy_core::policy::standby_cluster::is_standby_cluster;
-use serde_json::Value;
 use std::collections::BTreeMap;
 
 pub(super) struct Observation {
     snapshot: Snapshot,
-    /// The `GET /patroni` document of each member that has a member key; null if it did not answer.
-    pub statuses: BTreeMap<String, Value>,
+    /// The `GET /patroni` document of each member that has a member key; `None` if it did not answer.
+    pub statuses: BTreeMap<String, Option<MemberStatus>>,
 }
 
 /// An agent of an earlier release reports no revision, and cannot be waited for.
-fn is_outdated(status: &Value, revision: i64) -> bool {
-    status["primacy"]["config_revision"].as_i64().is_some_and(|applied| applied < revision)
+fn is_outdated(status: Option<&MemberStatus>, revision: i64) -> bool {
+    status.and_then(|status| status.primacy.config_revision).is_some_and(|applied| applied < revision)
 }
 
 impl Observation {
@@ -28,7 +27,7 @@ impl Observation {
         let snapshot = Snapshot::read(store).await?;
         let requests = snapshot.contents.members.iter().map(|(name, member)| async move {
             let status = async { http::status(rest, &member.api_endpoint()?).await };
-            (name.clone(), status.await.unwrap_or_default())
+            (name.clone(), status.await)
         });
         let statuses = join_all(requests).await.into_iter().collect();
         Ok(Observation { snapshot, statuses })
@@ -46,36 +45,39 @@ impl Observation {
     /// A member whose pending parameters do not reflect the current dynamic configuration yet.
     pub fn outdated_member(&self) -> Option<&str> {
         let revision = self.snapshot.contents.dynamic.as_ref()?.revision;
-        self.statuses.iter().find(|(_, status)| is_outdated(status, revision)).map(|(name, _)| name.as_str())
+        self.statuses
+            .iter()
+            .find(|(_, status)| is_outdated(status.as_ref(), revision))
+            .map(|(name, _)| name.as_str())
     }
 
     pub fn endpoint(&self, name: &str) -> Option<Endpoint> {
         self.snapshot.contents.members.get(name)?.api_endpoint()
     }
 
-    /// A member's status document, or null.
-    pub fn status(&self, name: &str) -> &Value {
-        self.statuses.get(name).unwrap_or(&Value::Null)
+    /// A member's status document.
+    pub fn status(&self, name: &str) -> Option<&MemberStatus> {
+        self.statuses.get(name)?.as_ref()
     }
 
-    /// The leader's status document, or null.
-    pub fn primary(&self) -> &Value {
-        self.leader().map_or(&Value::Null, |leader| self.status(leader))
+    /// The leader's status document.
+    pub fn primary(&self) -> Option<&MemberStatus> {
+        self.status(self.leader()?)
     }
 
     /// The member's part in replication. The reasons for a restart are left unset.
     pub fn member<'a>(&self, name: &'a str) -> Member<'a> {
-        let (status, view) = (self.status(name), &self.snapshot.view);
-        let mut senders = self.primary()["replication"].as_array().into_iter().flatten();
-        let sender =
-            senders.find(|sender| sender["application_name"] == name && sender["state"] == "streaming");
+        let Some(status) = self.status(name) else { return Member { name, ..Member::default() } };
+        let view = &self.snapshot.view;
+        let mut senders = self.primary().into_iter().flat_map(|primary| &primary.replication);
+        let sender = senders.find(|sender| sender.streaming_name() == Some(name));
         let serves = if self.leader() == Some(name) {
-            status["role"] == "primary" || status["role"] == "standby_leader"
+            status.leads()
         } else {
-            (sender.is_some() && status["replication_state"] == "streaming") || is_detached_by_design(status)
+            (sender.is_some() && status.is_streaming()) || status.is_detached_by_design()
         };
         // The record lists a standby before PostgreSQL counts its acknowledgements.
-        let acknowledges = sender.is_some_and(|sender| sender["sync_state"] != "async");
+        let acknowledges = sender.is_some_and(|sender| sender.sync_state.as_deref() != Some("async"));
         let quorum = view
             .rule
             .as_ref()
@@ -83,11 +85,11 @@ impl Observation {
             .map(|record| &record.quorum);
         let (key, record) = (Name::from(name), view.members.get(&Name::from(name)));
         // The leader may never list these members, so they are neither waited for nor chosen as its successor.
-        let record = record.filter(|_| !is_detached_by_design(status) && status[DELAYED_FIELD] != true);
+        let record = record.filter(|_| !status.is_detached_by_design() && !status.delayed_replay);
         Member {
             name,
             // An agent of an earlier release does not report `restartable`.
-            available: serves && status["state"] == "running" && status["primacy"]["restartable"] != false,
+            available: serves && status.state == "running" && status.primacy.restartable != Some(false),
             priority: record.map_or(0, |record| record.priority),
             may_acknowledge: record.is_some_and(|record| record.may_acknowledge()),
             listed: quorum.is_some_and(|quorum| {
@@ -106,7 +108,11 @@ mod tests {
     #[test]
     fn only_a_member_with_an_older_revision_is_waited_for() {
         let with = |applied: i64| json!({"primacy": {"config_revision": applied}});
-        let statuses = [with(6), with(7), with(8), json!({"primacy": {}}), Value::Null];
-        assert_eq!(statuses.map(|status| is_outdated(&status, 7)), [true, false, false, false, false]);
+        let statuses = [with(6), with(7), with(8), json!({"primacy": {}}), json!(null)];
+        let statuses = statuses.map(|status| serde_json::from_value(status).ok());
+        assert_eq!(
+            statuses.map(|status| is_outdated(status.as_ref(), 7)),
+            [true, false, false, false, false]
+        );
     }
 }

@@ -1,11 +1,12 @@
 //! Runs one rolling restart: observes the cluster, asks the policy, and sends its step to a member.
 
 use super::observation::Observation;
-use super::selection::{Selection, pending_parameters};
+use super::selection::Selection;
 use crate::config::{STORE, Settings};
-use crate::control::unreplicated::{is_unknown, uncopied_slots, unready_copies, with_unlogged_tables};
 use crate::http::{self, Outcome};
+use crate::status::MemberStatus;
 use crate::store::StoreClient;
+use primacy_core::Lsn;
 use primacy_core::policy::rolling_restart::{Cluster, Member, Mode, Obstacle, Step, next};
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
@@ -56,9 +57,9 @@ pub struct Rollout<'a> {
     pub(super) automatic: bool,
     pub(super) attempts: Attempts,
     /// Each member's postmaster start time when it was first seen. A member that disappears later counts as down.
-    first_seen: BTreeMap<String, Value>,
+    first_seen: BTreeMap<String, Option<String>>,
     /// The start time of the running primary, and a WAL position after that start.
-    primary_start: (Value, u64),
+    primary_start: (Option<String>, Lsn),
     /// A switchover has been requested, or would lose data.
     keeps_primary: bool,
     began: Instant,
@@ -113,8 +114,12 @@ impl<'a> Rollout<'a> {
                 }
                 Ok(seen) => {
                     self.remember(&seen);
-                    let pending: Vec<_> =
-                        seen.statuses.values().map(|it| it["pending_restart_reason"].clone()).collect();
+                    let pending: Vec<_> = seen
+                        .statuses
+                        .values()
+                        .flatten()
+                        .map(|it| it.pending_restart_reason.clone())
+                        .collect();
                     if pending != settled.0 {
                         settled = (pending, Instant::now());
                     }
@@ -167,7 +172,8 @@ impl<'a> Rollout<'a> {
         waiting_since: Instant,
         report: &impl Fn(&str),
     ) -> bool {
-        let unlogged = with_unlogged_tables(seen.primary()).join(", ");
+        let losses = seen.primary().and_then(MemberStatus::losses);
+        let unlogged = losses.as_ref().map(|it| it.databases.join(", ")).unwrap_or_default();
         if !unlogged.is_empty() {
             report(&format!(
                 "not switching over, because that would empty the unlogged tables of these databases: {unlogged}"
@@ -175,8 +181,8 @@ impl<'a> Rollout<'a> {
             self.keeps_primary = true;
             return true;
         }
-        let uncopied = uncopied_slots(seen.primary());
-        let unready = unready_copies(seen.primary(), seen.status(candidate));
+        let uncopied = losses.as_ref().map(|it| it.slots.clone()).unwrap_or_default();
+        let unready = seen.primary().map(|it| it.unready_copies(seen.status(candidate))).unwrap_or_default();
         let may_wait = uncopied.is_empty() && waiting_since.elapsed() < COPY_WAIT.min(self.timeout / 2);
         let lost = [uncopied, unready].concat();
         if !lost.is_empty() && !may_wait {
@@ -185,51 +191,50 @@ impl<'a> Rollout<'a> {
                 lost.join(", ")
             ));
             self.keeps_primary = true;
-        } else if is_unknown(seen.primary()) && !may_wait {
+        } else if losses.is_none() && !may_wait {
             report(
                 "not switching over, because the primary has not found out which slots and tables that would lose",
             );
             self.keeps_primary = true;
         }
-        !lost.is_empty() || is_unknown(seen.primary()) || self.began.elapsed() < STATUS_AGE
+        !lost.is_empty() || losses.is_none() || self.began.elapsed() < STATUS_AGE
     }
 
     fn remember(&mut self, seen: &Observation) {
         for (name, status) in &seen.statuses {
             let first = self.first_seen.entry(name.clone()).or_default();
-            if first.is_null() {
-                first.clone_from(&status["postmaster_start_time"]);
+            if first.is_none() {
+                *first = status.as_ref().and_then(|status| status.postmaster_start_time.clone());
             }
         }
-        let (start, position) =
-            (&seen.primary()["postmaster_start_time"], seen.primary()["xlog"]["location"].as_u64());
-        if let Some(position) = position.filter(|_| *start != self.primary_start.0) {
-            self.primary_start = (start.clone(), position);
+        if let Some(primary) = seen.primary().filter(|it| it.postmaster_start_time != self.primary_start.0)
+            && let Some(position) = primary.written()
+        {
+            self.primary_start = (primary.postmaster_start_time.clone(), position);
         }
     }
 
     fn member<'n>(&self, seen: &Observation, name: &'n str) -> Member<'n> {
-        let status = seen.status(name);
-        let restarted = self.first_seen.get(name) != Some(&status["postmaster_start_time"]);
+        let Some(status) = seen.status(name) else { return seen.member(name) };
+        let restarted = self.first_seen.get(name) != Some(&status.postmaster_start_time);
         let need = self.selection.need(name, status, restarted);
         Member {
-            due: need.due
-                && self.parameter.is_none_or(|it| pending_parameters(status).any(|(name, _)| name == it)),
+            due: need.due && self.parameter.is_none_or(|it| status.pending_restart_reason.contains_key(it)),
             lowers_limit: need.lowers_limit,
             raises: need.raises,
             attempted: self.attempts.get(name) == Some(&self.reasons(seen, name)),
-            knows_limits: status["xlog"]["replayed_location"].as_u64() >= Some(self.primary_start.1),
+            knows_limits: status.replayed() >= Some(self.primary_start.1),
             ..seen.member(name)
         }
     }
 
     /// Everything on which the effect of a member's restart depends.
     fn reasons(&self, seen: &Observation, name: &str) -> Value {
-        let status = seen.status(name);
+        let Some(status) = seen.status(name) else { return Value::Null };
         let depends_on_primary =
             self.selection.need(name, status, false).lowers_limit && seen.leader() != Some(name);
-        let primary = depends_on_primary.then(|| &seen.primary()["postmaster_start_time"]);
-        json!([status["pending_restart_reason"], status["server_version"], primary])
+        let primary = seen.primary().filter(|_| depends_on_primary).map(|it| &it.postmaster_start_time);
+        json!([status.pending_restart_reason, status.server_version, primary])
     }
 
     fn cluster<'c>(
@@ -247,7 +252,7 @@ impl<'a> Rollout<'a> {
         let by_role = |name| {
             [&postgres.primary, &postgres.replica].iter().any(|role| role.parameters.contains_key(name))
         };
-        let belongs_to_role = pending_parameters(seen.primary()).any(|(name, _)| by_role(name));
+        let belongs_to_role = seen.primary().is_some_and(|it| it.pending_restart_reason.keys().any(by_role));
         let switchover_helps = !self.keeps_primary && !belongs_to_role;
         Cluster { primary, standbys, mode, switchover_helps, on_hold: self.automatic && seen.is_paused() }
     }
@@ -306,9 +311,10 @@ fn describe(obstacle: Obstacle<'_>) -> String {
     }
 }
 
-fn stuck(name: &str, status: &Value) -> String {
-    let parameters: Vec<&str> = pending_parameters(status).map(|(parameter, _)| parameter.as_str()).collect();
-    let version = status["server_version"].as_u64().unwrap_or_default();
+fn stuck(name: &str, status: Option<&MemberStatus>) -> String {
+    let parameters: Vec<&str> =
+        status.iter().flat_map(|it| it.pending_restart_reason.keys()).map(String::as_str).collect();
+    let version = status.and_then(|it| it.server_version).unwrap_or_default();
     if parameters.is_empty() {
         format!(
             "{name} still runs PostgreSQL {}.{} after its restart; install the new version on it",

@@ -1,6 +1,7 @@
 //! Decides from a member's status document whether it needs a restart, and what that restart would change.
 
 use crate::control::restart::parse_version;
+use crate::status::MemberStatus;
 use primacy_postgres::is_hot_standby_limit;
 use serde_json::{Value, json};
 use std::collections::BTreeSet;
@@ -26,16 +27,15 @@ pub(super) struct Need {
 
 impl Selection {
     /// `status` is the member's `GET /patroni` document. `restarted` is set if it has restarted since the rollout began.
-    pub(super) fn need(&self, name: &str, status: &Value, restarted: bool) -> Need {
+    pub(super) fn need(&self, name: &str, status: &MemberStatus, restarted: bool) -> Need {
         let counts_limits = self.pending || self.older_than.is_none();
-        let lowered =
-            if counts_limits { lowered_limits(&status["pending_restart_reason"]) } else { Vec::new() };
+        let lowered = if counts_limits { lowered_limits(&status.pending_restart_reason) } else { Vec::new() };
         let wanted = self.older_than.as_deref().and_then(|version| parse_version(version).ok());
-        let is_older = wanted.map(|wanted| status["server_version"].as_u64() < Some(wanted.into()));
+        let is_older = wanted.map(|wanted| status.server_version < Some(wanted));
         let lowers_limit = lowered.contains(&true);
         let due = match (self.pending, is_older) {
             (false, None) => !restarted || lowers_limit,
-            (pending, is_older) => (!pending || status["pending_restart"] == true) && is_older != Some(false),
+            (pending, is_older) => (!pending || status.pending_restart) && is_older != Some(false),
         };
         let due = due && self.names.as_ref().is_none_or(|names| names.contains(name));
         Need { due, lowers_limit, raises: lowered.contains(&false) || is_older == Some(true) }
@@ -47,15 +47,10 @@ impl Selection {
     }
 }
 
-/// The parameters that wait for a restart, each with its `old_value` and `new_value`.
-pub(super) fn pending_parameters(status: &Value) -> impl Iterator<Item = (&String, &Value)> {
-    status["pending_restart_reason"].as_object().into_iter().flatten()
-}
-
 /// For each limit such as `max_connections` among the pending parameters, whether the restart lowers it.
-pub fn lowered_limits(pending: &Value) -> Vec<bool> {
+pub fn lowered_limits<'a>(pending: impl IntoIterator<Item = (&'a String, &'a Value)>) -> Vec<bool> {
     let number = |value: &Value| value.as_str()?.parse::<u64>().ok();
-    let limits = pending.as_object().into_iter().flatten().filter(|(name, _)| is_hot_standby_limit(name));
+    let limits = pending.into_iter().filter(|(name, _)| is_hot_standby_limit(name));
     limits.map(|(_, it)| number(&it["new_value"]) < number(&it["old_value"])).collect()
 }
 
@@ -63,9 +58,11 @@ pub fn lowered_limits(pending: &Value) -> Vec<bool> {
 mod tests {
     use super::*;
 
-    fn status(parameter: &str, old: &str, new: &str) -> Value {
+    fn status(parameter: &str, old: &str, new: &str) -> MemberStatus {
         let reason = json!({parameter: {"old_value": old, "new_value": new}});
-        json!({"server_version": 150_018, "pending_restart": true, "pending_restart_reason": reason})
+        let document =
+            json!({"server_version": 150_018, "pending_restart": true, "pending_restart_reason": reason});
+        serde_json::from_value(document).expect("a status")
     }
 
     #[test]
@@ -81,12 +78,13 @@ mod tests {
             Need { due: true, lowers_limit: false, raises: true }
         );
         assert_eq!(need("shared_buffers", "128MB", "32MB"), Need { due: true, ..Need::default() });
-        assert!(!pending.need("a", &json!({}), false).due);
+        assert!(!pending.need("a", &MemberStatus::default(), false).due);
     }
 
     #[test]
     fn all_conditions_must_hold() {
-        let (idle, lowered) = (json!({"server_version": 150_018}), status("max_connections", "100", "90"));
+        let idle = MemberStatus { server_version: Some(150_018), ..MemberStatus::default() };
+        let lowered = status("max_connections", "100", "90");
         let older =
             |version: &str| Selection { older_than: Some(version.to_owned()), ..Selection::default() };
         assert_eq!(

@@ -166,11 +166,9 @@ async fn ask(
         Ok::<_, String>((answer.host, offset, (memory, copies)))
     };
     let (mut status, diagnostics) = tokio::join!(status, diagnostics);
-    if let (Ok(MemberStatus { primacy: Value::Object(fields), .. }), Ok((.., (memory, copies)))) =
-        (&mut status, &diagnostics)
-    {
-        fields.insert(ServerMemory::FIELD.to_owned(), memory.clone());
-        fields.insert("copies".to_owned(), copies.clone());
+    if let (Ok(status), Ok((.., (memory, copies)))) = (&mut status, &diagnostics) {
+        status.primacy.diagnostics[ServerMemory::FIELD] = memory.clone();
+        status.primacy.diagnostics["copies"] = copies.clone();
     }
     let clock_offset_ms = diagnostics.clone().map(|(_, offset, _)| offset);
     let host = Host { name: name.clone(), report: diagnostics.map(|(report, ..)| report), clock_offset_ms };

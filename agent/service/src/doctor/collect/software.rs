@@ -45,8 +45,8 @@ async fn ask(rest: &Rest, member: &directory::Member) -> Option<Fact<SoftwareRep
 /// Adds each report to the status of its member.
 pub(super) fn attach(members: &mut [Member], reports: &Reports) {
     for Member { name, status, .. } in members {
-        if let Some(fields) = status.as_mut().ok().and_then(|status| status.primacy.as_object_mut()) {
-            fields.insert(FIELD.to_owned(), json!(reports.get(name)));
+        if let Ok(status) = status {
+            status.primacy.diagnostics[FIELD] = json!(reports.get(name));
         }
     }
 }

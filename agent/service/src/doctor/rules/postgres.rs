@@ -46,8 +46,12 @@ pub(super) fn fencing(facts: &Facts) -> Vec<Outcome> {
 
 pub(super) fn archive(facts: &Facts) -> Vec<Outcome> {
     each_member(facts, |_, status| {
-        if let Some(role) =
-            status.primacy["archiving"]["recorded_in_role"].as_str().filter(|_| status.role == "primary")
+        if let Some(role) = status
+            .primacy
+            .archiving
+            .as_ref()
+            .and_then(|it| it.recorded_in_role.as_ref())
+            .filter(|_| status.role == "primary")
         {
             return Outcome::warning(
                 "this database was archived before, but archive_mode is now off or archive_command discards the WAL, so new \
@@ -87,8 +91,9 @@ pub(super) fn unarchived(facts: &Facts) -> Vec<Outcome> {
         if status.role != "primary" || status.archive.is_none() {
             return Outcome::skipped("it is not a primary that archives");
         }
-        let seconds = |field: &str| status.primacy["archiving"][field].as_u64();
-        let Some((age, timeout)) = seconds("unarchived_seconds").zip(seconds("timeout_seconds")) else {
+        let seconds =
+            status.primacy.archiving.as_ref().and_then(|it| it.unarchived_seconds.zip(it.timeout_seconds));
+        let Some((age, timeout)) = seconds else {
             return if_running(
                 status,
                 Outcome::unknown("its agent has not reported the age of unarchived commits"),
@@ -161,7 +166,7 @@ pub(super) fn versions(facts: &Facts) -> Vec<Outcome> {
 
 pub(super) fn software(facts: &Facts) -> Vec<Outcome> {
     let report = |status: &MemberStatus| {
-        serde_json::from_value::<Fact<SoftwareReport>>(status.primacy[FIELD].clone()).ok()
+        serde_json::from_value::<Fact<SoftwareReport>>(status.primacy.diagnostics[FIELD].clone()).ok()
     };
     let primary = answering(facts)
         .find(|(_, status)| super::cluster::is_primary(status))

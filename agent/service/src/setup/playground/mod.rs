@@ -149,8 +149,7 @@ impl Playground {
             }
             for Installed { settings, .. } in &self.members {
                 let status = http::status(&settings.rest, &settings.rest.endpoint()).await;
-                if status.is_some_and(|status| status["role"] == "primary")
-                    && primary != settings.name.as_str()
+                if status.is_some_and(|status| status.role == "primary") && primary != settings.name.as_str()
                 {
                     primary = settings.name.to_string();
                     self.link_primary(&primary)?;
