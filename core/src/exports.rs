@@ -3,7 +3,7 @@
 pub use crate::compat::root::*;
 pub use crate::node::Node;
 pub use crate::policy::{archive, rebuild, rejoin, signals};
-pub use crate::protocol::conditions::Conditions;
+pub use crate::protocol::conditions::{Conditions, Finding};
 pub use crate::protocol::effect::Effect;
 pub use crate::protocol::event::Event;
 pub use crate::protocol::input::{Command, Guard, Input};

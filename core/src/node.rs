@@ -24,7 +24,7 @@ use crate::rules::offer::Offer;
 use crate::state::State;
 use crate::state::lease::Lease;
 use crate::state::role::Role;
-use crate::types::{Config, Incarnation, LastSeen, Lsn, Name, Options, Time};
+use crate::types::{Config, Epoch, Incarnation, LastSeen, Lsn, Name, Options, Time};
 use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -152,6 +152,11 @@ impl Node {
     /// The options in effect.
     pub fn options(&self) -> &Options {
         self.state.options()
+    }
+
+    /// The highest timeline that the node knows to be in the archive. An election that it wins begins a higher one.
+    pub fn archived_timeline(&self) -> Epoch {
+        self.state.archived_timeline()
     }
 
     /// The cached records of the store.

@@ -4,18 +4,12 @@
 //! A member with outdated settings would otherwise reverse a promotion or a demotion.
 
 use crate::config::Settings;
-use crate::status::Overview;
 use crate::store::directory::Directory;
 use primacy_core::store::Key;
 use primacy_core::{Node, Options, Revision};
 
 /// The options for `node`. The directory receives each change of the store before the node, so it is at least as current.
-pub(super) fn options(
-    settings: &Settings,
-    status: &Overview,
-    directory: &Directory,
-    node: Option<&Node>,
-) -> Options {
+pub(super) fn options(settings: &Settings, directory: &Directory, node: Option<&Node>) -> Options {
     let mut options = settings.options();
     let contents = directory.get();
     let stored = match contents.dynamic {
@@ -27,10 +21,6 @@ pub(super) fn options(
     let revision = node.filter(|_| stored.is_some()).map(|node| node.view().revision(&Key::Initialize));
     options.standby_cluster_as_of = revision.unwrap_or(Revision(0));
     // The directory has the configuration once the node has a lease record.
-    options.awaits_configuration =
-        status.demotion_pending || node.is_none_or(|node| node.view().reign.is_none());
-    // `demote-cluster` is the request that this site waits for.
-    options.awaits_configuration |= status.promoted_site.is_some() && !options.standby_cluster;
-    options.archived_timeline = status.archived_timeline;
+    options.awaits_configuration = node.is_none_or(|node| node.view().reign.is_none());
     options
 }

@@ -12,7 +12,7 @@ use crate::patroni;
 use crate::peer::client::PeerClient;
 use crate::peer::inquiries::Peers;
 use crate::status::elections::Elections;
-use crate::status::{CloneOptions, Commands, Shared, StatusHandle};
+use crate::status::{CloneOptions, Commands, StatusHandle, Writer};
 use crate::store::Published;
 use crate::store::directory::Directory;
 use crate::telemetry;
@@ -51,8 +51,8 @@ type Caller = (oneshot::Sender<Reply>, Option<CloneOptions>);
 /// The agent's implementation of [`ExternalIo`].
 pub(super) struct AgentIo {
     status: StatusHandle,
-    node: Shared<Option<Arc<Node>>>,
-    last_input: Shared<Time>,
+    node: Writer<Option<Arc<Node>>>,
+    last_input: Writer<Time>,
     directory: Directory,
     settings: LiveSettings,
     peers: Peers,
@@ -153,7 +153,7 @@ impl AgentIo {
     pub(super) async fn publish_during_operations(&self) -> Infallible {
         loop {
             tick(OPERATION_PUBLISH_INTERVAL).await;
-            if let Some(node) = self.status.work.get().activity.and_then(|_| self.status.node()) {
+            if let Some(node) = self.status.activity.get().and_then(|_| self.status.node()) {
                 self.publish(now(), &node);
             }
         }
@@ -180,10 +180,7 @@ impl AgentIo {
 
     /// The options that `node` should have now.
     fn options(&self, node: Option<&Node>) -> Options {
-        let status = self.status.overview();
-        let mut options = cluster_mode::options(&self.settings.get(), &status, &self.directory, node);
-        options.commit_free_wal = status.kept_wal.commit_free;
-        options
+        cluster_mode::options(&self.settings.get(), &self.directory, node)
     }
 
     /// Publishes the node's new state to REST, the event feed, callbacks and the member key.
@@ -343,7 +340,7 @@ impl ExternalIo for AgentIo {
         let (command, caller) = loop {
             match receive(&self.commands).await {
                 // The clone is waiting for space, and needs only the new options.
-                (_, sender, options @ Some(_)) if self.status.work.get().space_wait.is_some() => {
+                (_, sender, options @ Some(_)) if self.status.space_wait.get().is_some() => {
                     self.answer((sender, options), Reply::Reinitializes)
                 }
                 (command, sender, options) => break (command, (sender, options)),

@@ -13,6 +13,7 @@ use crate::control::restart::RestartScheduler;
 use crate::control::switchover::SwitchoverScheduler;
 use crate::control::{Handles, pause, rolling, stopped_demotion};
 use crate::host::clock::{BootClock, now};
+use crate::host::tasks::{self, spawn_permanent};
 use crate::host::{machine, priority, random, systemd};
 use crate::instance::{InstanceManager, adoption, preflight, previous_cluster};
 use crate::patroni;
@@ -61,7 +62,10 @@ pub async fn main(config: Option<&Path>) -> ExitCode {
         eprintln!("primacy: could not start logging: {error}");
         return ExitCode::FAILURE;
     }
-    let result = async { run(settings, source, document, signals?).await }.await;
+    let result = tokio::select! {
+        result = async { run(settings, source, document, signals?).await } => result,
+        error = tasks::failure() => Err(error),
+    };
     if let Err(error) = &result {
         tracing::error!("{error:#}");
     }
@@ -72,7 +76,7 @@ pub async fn main(config: Option<&Path>) -> ExitCode {
 async fn run(settings: Settings, source: Source, document: Value, signals: Signals) -> anyhow::Result<()> {
     pki::renew_at_start(&settings).await;
     if settings.witness {
-        tokio::spawn(pki::keep_renewed(LiveSettings::new(settings.clone()), None));
+        spawn_permanent(pki::keep_renewed(LiveSettings::new(settings.clone()), None));
         return super::witness::run(settings, source, signals).await;
     }
     run_member(settings, source, document, signals).await
@@ -141,7 +145,7 @@ async fn run_member(
         PostgresReloader::new(instance.postgres(), live.clone(), status.clone(), run_dir, dynamic.clone());
     let agent = AgentReloader::new(source, (as_read, document), dynamic, targets, status.clone());
     spawn_reloaders(agent, postgres, signals.hangup, &directory);
-    tokio::spawn(shut_down_on(signals.shutdown, status.clone(), directory.clone()));
+    spawn_permanent(shut_down_on(signals.shutdown, status.clone(), directory.clone()));
 
     announce_start(&settings);
     let (inputs, published) = ((commands, config_changes, instance.clone_request()), (published, resumed));
@@ -193,8 +197,8 @@ fn announce_start(settings: &Settings) {
 /// Starts the tasks that apply configuration changes to the agent and then to PostgreSQL.
 fn spawn_reloaders(agent: AgentReloader, postgres: PostgresReloader, hangup: Signal, directory: &Directory) {
     let (jobs, queue) = mpsc::unbounded_channel();
-    tokio::spawn(postgres.run(queue, directory.clone()));
-    tokio::spawn(agent.run(hangup, directory.clone(), jobs));
+    spawn_permanent(postgres.run(queue, directory.clone()));
+    spawn_permanent(agent.run(hangup, directory.clone(), jobs));
 }
 
 /// Completes the configured settings with the facts of this host.
@@ -212,25 +216,29 @@ fn on_this_host(as_read: &Settings, has_dynamic: bool, held: &Held) -> anyhow::R
 fn spawn_schedulers(agent: &Handles, run_dir: &Path, dynamic: Option<&Section>) -> anyhow::Result<()> {
     let Handles { client, settings: live, status, directory } = agent;
     let settings = live.get();
-    tokio::spawn(rolling::automatic::run(agent.clone()));
-    tokio::spawn(super::checks::repeat_failed(live.clone()));
+    spawn_permanent(rolling::automatic::run(agent.clone()));
+    spawn_permanent(super::checks::repeat_failed(live.clone()));
     crate::proxy::embed(live);
-    tokio::spawn(crate::pgbouncer::run(live.clone(), status.clone()));
-    tokio::spawn(crate::control::slot_restart::run(settings.name.clone(), status.clone(), directory.clone()));
-    tokio::spawn(pki::revocation::keep_saved(live.clone(), client.clone(), directory.clone()));
-    tokio::spawn(clear_removal(client.clone(), settings.name.to_string()));
-    tokio::spawn(pause::run(agent.clone(), settings.core.paused));
-    tokio::spawn(SwitchoverScheduler { agent: agent.clone(), me: settings.name.clone() }.run());
+    spawn_permanent(crate::pgbouncer::run(live.clone(), status.clone()));
+    spawn_permanent(crate::control::slot_restart::run(
+        settings.name.clone(),
+        status.clone(),
+        directory.clone(),
+    ));
+    spawn_permanent(pki::revocation::keep_saved(live.clone(), client.clone(), directory.clone()));
+    spawn_permanent(clear_removal(client.clone(), settings.name.to_string()));
+    spawn_permanent(pause::run(agent.clone(), settings.core.paused));
+    spawn_permanent(SwitchoverScheduler { agent: agent.clone(), me: settings.name.clone() }.run());
     stopped_demotion::start(agent, run_dir, dynamic)
 }
 
 /// Starts the tasks that run scheduled restarts, renew the certificates, warm the cache and take backups.
 fn spawn_upkeep(agent: &Handles, instance: &InstanceManager, restarts: RestartScheduler, backups: Backups) {
-    tokio::spawn(restarts.run());
-    tokio::spawn(backups.run(instance.postgres()));
+    spawn_permanent(restarts.run());
+    spawn_permanent(backups.run(instance.postgres()));
     let Handles { settings: live, status, directory, .. } = agent.clone();
-    tokio::spawn(pki::keep_renewed(live.clone(), Some(instance.postgres())));
-    tokio::spawn(crate::warming::start(live, status, directory, instance.postgres()));
+    spawn_permanent(pki::keep_renewed(live.clone(), Some(instance.postgres())));
+    spawn_permanent(crate::warming::start(live, status, directory, instance.postgres()));
 }
 
 /// Undoes an earlier `primacy forget` of this member, as soon as etcd answers.

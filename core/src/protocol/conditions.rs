@@ -1,6 +1,6 @@
 //! What the agent measures on its host, apart from PostgreSQL.
 
-use crate::types::Name;
+use crate::types::{Epoch, Name, Position};
 use alloc::collections::BTreeMap;
 
 /// The free space of all members.
@@ -60,4 +60,19 @@ pub enum Standbys {
     Streaming,
     /// None streams from this member.
     Disconnected,
+}
+
+/// The subject of a [`Message::Found`](crate::Message::Found). It holds until the next one of its kind.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(rename_all = "snake_case"))]
+#[non_exhaustive]
+pub enum Finding {
+    /// The range for [`Options::commit_free_wal`](crate::Options::commit_free_wal).
+    CommitFreeWal(Position, Position),
+    /// The timeline for [`Options::archived_timeline`](crate::Options::archived_timeline).
+    ArchivedTimeline(Epoch),
+    /// Whether a request for the demotion of the cluster is still to be stored. The node then stays out of elections.
+    DemotionPending(bool),
+    /// Whether another site was promoted while this one was down. The node then stays out of elections until its cluster is demoted.
+    OtherSitePromoted(bool),
 }

@@ -1,6 +1,6 @@
 //! The argument and the result of [`Node::step`](crate::Node::step). Unlike [`Input`] and [`Effect`], these types can gain variants.
 
-use super::conditions::{Conditions, LocalAddress, Standbys};
+use super::conditions::{Conditions, Finding, LocalAddress, Standbys};
 use super::effect::Effect;
 use super::input::Input;
 use super::inquiry::{Answer, Inquiry};
@@ -52,6 +52,8 @@ pub enum Message {
     StorageFails(bool),
     /// A leader that cannot reach the store asks this standby to release its lease.
     Release(Release),
+    /// Something that the caller has found out on its own.
+    Found(Finding),
 }
 
 impl From<Input> for Message {

@@ -27,7 +27,10 @@ pub(crate) fn wants_demotion(state: &State) -> bool {
 
 /// Whether this member must stay out of elections, because it cannot tell yet whether the winner may be promoted.
 pub(crate) fn awaits_confirmation(state: &State) -> bool {
-    state.options().awaits_configuration || is_configured_only(state) && !is_confirmed(state)
+    let (options, found) = (state.options(), state.host.findings());
+    let awaits_demotion =
+        found.is_demotion_pending || found.is_other_site_promoted && !options.standby_cluster;
+    options.awaits_configuration || awaits_demotion || is_configured_only(state) && !is_confirmed(state)
 }
 
 fn is_configured_only(state: &State) -> bool {

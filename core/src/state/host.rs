@@ -1,9 +1,10 @@
 //! The last measurements of the host.
 
-use crate::protocol::conditions::{Conditions, Level, LocalAddress, Standbys};
+use crate::protocol::conditions::{Conditions, Finding, Level, LocalAddress, Standbys};
 use crate::rules::address::{Reachability, Verdict};
 use crate::rules::disk_space::FullDisk;
-use crate::types::Time;
+use crate::types::{Epoch, Position, Time};
+use alloc::boxed::Box;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
@@ -15,6 +16,18 @@ pub(crate) struct Host {
     missing_address: Option<MissingAddress>,
     #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "core::ops::Not::not"))]
     storage_fails: bool,
+    #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "Option::is_none"))]
+    findings: Option<Box<Findings>>,
+}
+
+/// The last [`Finding`] of each kind.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(default))]
+pub(crate) struct Findings {
+    pub commit_free_wal: Option<(Position, Position)>,
+    pub archived_timeline: Epoch,
+    pub is_demotion_pending: bool,
+    pub is_other_site_promoted: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -26,6 +39,20 @@ struct MissingAddress {
 }
 
 impl Host {
+    pub fn findings(&self) -> Findings {
+        self.findings.as_deref().copied().unwrap_or_default()
+    }
+
+    pub fn note_finding(&mut self, finding: Finding) {
+        let findings = self.findings.get_or_insert_default();
+        match finding {
+            Finding::CommitFreeWal(from, end) => findings.commit_free_wal = Some((from, end)),
+            Finding::ArchivedTimeline(timeline) => findings.archived_timeline = timeline,
+            Finding::DemotionPending(is_pending) => findings.is_demotion_pending = is_pending,
+            Finding::OtherSitePromoted(is_promoted) => findings.is_other_site_promoted = is_promoted,
+        }
+    }
+
     pub fn conditions(&self) -> &Conditions {
         &self.conditions
     }

@@ -26,7 +26,7 @@ pub(crate) mod store;
 pub(crate) mod version;
 
 use crate::protocol::instance::{Instance, PersistentState};
-use crate::types::{Config, Incarnation, Name, Options};
+use crate::types::{Config, Epoch, Incarnation, Name, Options};
 use alloc::sync::Arc;
 
 /// All components of one node.
@@ -104,6 +104,11 @@ impl State {
 
     pub fn options(&self) -> &Options {
         self.settings.options()
+    }
+
+    /// The highest timeline that this member has found in the archive.
+    pub fn archived_timeline(&self) -> Epoch {
+        self.options().archived_timeline.max(self.host.findings().archived_timeline)
     }
 
     /// This member's name.

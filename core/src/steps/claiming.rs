@@ -102,7 +102,7 @@ fn new_timeline(state: &State, kind: ClaimKind, lease: LeaseKind, own: Epoch) ->
         // The first epoch is the timeline that `initdb` or the recovery of a backup has begun.
         return highest_used_epoch(state, Epoch(own.0.saturating_sub(1))).next();
     }
-    let used = highest_used_epoch(state, own).max(state.options().archived_timeline);
+    let used = highest_used_epoch(state, own).max(state.archived_timeline());
     let skipped = if lease == LeaseKind::Primary { 0 } else { state.options().timelines_to_skip };
     Epoch(used.0.saturating_add(skipped)).next()
 }

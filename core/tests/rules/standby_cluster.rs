@@ -3,7 +3,7 @@
 use crate::host::*;
 use primacy_core::instance::{Op, PersistentState};
 use primacy_core::store::{Record, View};
-use primacy_core::{Epoch, Guard, Input, Options, Span, Time};
+use primacy_core::{Epoch, Finding, Guard, Input, Message, Options, Span, Time};
 
 #[test]
 fn member_on_a_later_timeline_follows_once_the_leader_has_its_wal() {
@@ -80,4 +80,21 @@ fn timeline_from_before_the_promotion_of_the_cluster_is_not_a_newer_one() {
         ],
     );
     assert!(!is_eligible(&store));
+}
+
+#[test]
+fn findings_postpone_an_election_and_raise_its_timeline() {
+    for finding in [Finding::DemotionPending, Finding::OtherSitePromoted] {
+        let mut options = Options::default();
+        options.awaits_configuration = true;
+        let mut host = returning_leader(options);
+        host.step(Message::Found(finding(true)));
+        host.step(Message::Found(Finding::ArchivedTimeline(Epoch(3))));
+        host.step(Message::Configure(config("a").into(), Some(Options::default())));
+        host.settle();
+        assert_eq!(host.role(), "standby");
+        host.step(Message::Found(finding(false)));
+        host.settle_until("claiming");
+        assert_eq!(host.take_claim().lease_record().epoch, Epoch(4));
+    }
 }

@@ -23,7 +23,7 @@ pub mod wait_reason;
 pub mod warming;
 
 pub use member::MemberStatus;
-pub use topic::{Shared, Topic};
+pub use topic::{Shared, Topic, Writer};
 
 use crate::config::STORE;
 use crate::status::archive::ArchiveStatus;
@@ -34,7 +34,7 @@ use primacy_core::effect::Reply;
 use primacy_core::policy::reclone_space::Consent;
 use primacy_core::policy::slots::logical::SlotHealth;
 use primacy_core::policy::standby_cluster::Verdict;
-use primacy_core::{Command, Epoch, Lsn, Message, Node, Position, Status, Time};
+use primacy_core::{Command, Epoch, Lsn, Message, Node, Status, Time};
 use primacy_postgres::{ChecksumStatus, Timestamp};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
@@ -64,10 +64,6 @@ pub struct StatusHandle {
     pub proxies: proxies::Proxies,
     /// The results of cache warming, and the requests to hurry it.
     pub warming: warming::Warming,
-    /// The state of managed backups, if they are set up. Only the backup thread writes it.
-    pub backup: Shared<Option<backup::Report>>,
-    /// The extent to which commits reach the archive, while PostgreSQL reports it. Only the coverage watch writes it.
-    pub archive_coverage: Shared<Option<primacy_postgres::archive::Coverage>>,
     /// The records to publish in the store. Each key has one writer, and all run on the event loop's thread.
     pub notes: Shared<Notes>,
     topics: Arc<Topics>,
@@ -104,9 +100,19 @@ topics! {
     node: Option<Arc<Node>>,
     /// Event loop: when the node handled that input.
     last_input: Time,
-    /// Instance context: the present operation, and what keeps PostgreSQL from working.
-    work: Work,
-    /// Instance context: the condition of the permanent logical slots. That of a slot without an entry is not known yet.
+    /// Operation reporter: the operation in progress, as a value of Patroni's `state` field.
+    activity: Option<&'static str>,
+    /// Clone request: while a clone waits for disk space, the shortage and the operator's choices.
+    space_wait: Option<String>,
+    /// Monitor: the error of the last start of PostgreSQL, if that has failed or the agent would have refused it.
+    start_error: Option<String>,
+    /// Replica creator: the origin of the data directory.
+    creation: Creation,
+    /// Follower: why this member gets no WAL from the upstream of its standby cluster.
+    remote_problem: Option<String>,
+    /// Follower: the result of the last comparison with the WAL of the standby leader or of its upstream.
+    source_verdict: Option<Verdict>,
+    /// Slot manager: the condition of the permanent logical slots. That of a slot without an entry is not known yet.
     logical_slots: BTreeMap<String, SlotHealth>,
     /// Monitor: the details from the last probe of PostgreSQL.
     details: Details,
@@ -124,8 +130,14 @@ topics! {
     delay: upstream::DelayStatus,
     /// Check of a primary: what a failover would lose; `None` until the check is complete, and on a standby.
     unreplicated: Option<Unreplicated>,
-    /// Checks of kept WAL and of replay: whether this member may have commits that the leader lacks.
+    /// Check of kept WAL: whether this member may have commits that the leader lacks.
     kept_wal: KeptWal,
+    /// Check of replay: why this standby cannot replay the leader's WAL, and the operator's choices.
+    replay_conflict: Option<String>,
+    /// Coverage watch: the extent to which commits reach the archive, while PostgreSQL reports it.
+    archive_coverage: Option<primacy_postgres::archive::Coverage>,
+    /// Backup thread: the state of managed backups, if they are set up.
+    backup: Option<backup::Report>,
     /// Address tracker: where the members connect from.
     addresses: Addresses,
     /// Archiver: the state of WAL archiving, if it is enabled.
@@ -140,8 +152,6 @@ topics! {
     pending: Option<PendingRestart>,
     /// Restart scheduler: the scheduled restart, until it starts.
     scheduled_restart: Option<ScheduledRestart>,
-    /// Demoter: `demote-cluster` was run while this member was stopped, and the dynamic configuration does not show that yet.
-    demotion_pending: bool,
     /// etcd's supervisor: the state of the local etcd member, if the agent runs one.
     etcd: Option<etcd::EtcdReport>,
     /// Startup: `watchdog.mode` is `required`, but the device cannot be used.
@@ -166,8 +176,8 @@ impl Topics {
 
     /// The node, unless an operation is changing PostgreSQL.
     pub fn idle_node(&self) -> Option<Arc<Node>> {
-        let Overview { node, work, .. } = self.overview();
-        node.filter(|_| work.activity.is_none())
+        let Overview { node, activity, .. } = self.overview();
+        node.filter(|_| activity.is_none())
     }
 
     /// All topics, as they were between two consecutive inputs of the node.
@@ -181,21 +191,13 @@ impl Topics {
     }
 }
 
-/// The findings of the operations on PostgreSQL, and of the work between them.
+/// The last attempt to create the data directory of a standby.
 #[derive(Clone, Default)]
-pub struct Work {
-    /// The operation in progress, as a value of Patroni's `state` field.
-    pub activity: Option<&'static str>,
-    /// Set while a clone waits for disk space: the shortage and the operator's choices.
-    pub space_wait: Option<String>,
-    /// The error of the last start of PostgreSQL, if that has failed or the agent would have refused it.
-    pub start_error: Option<String>,
-    /// Why this member gets no data from the upstream of its standby cluster.
-    pub remote_problem: Option<String>,
-    /// The result of the last comparison with the WAL of the standby leader or of its upstream.
-    pub source_verdict: Option<Verdict>,
-    /// A replica method has restored the data directory, and the standby has not streamed yet.
+pub struct Creation {
+    /// A replica method has restored it, and the standby has not streamed yet.
     pub is_fresh_backup: bool,
+    /// Why it could not be cloned from the upstream of a standby cluster.
+    pub remote_error: Option<String>,
 }
 
 /// What only the primary has.
@@ -214,8 +216,8 @@ pub struct Unreplicated {
 pub struct KeptWal {
     /// Set while it may contain commits: its contents and the operator's choices.
     pub commits: Option<String>,
-    /// The last range that was found to contain no commit.
-    pub commit_free: Option<(Position, Position)>,
+    /// A data directory that has diverged from the leader, with the result of the comparison.
+    pub diverged: Option<(primacy_core::DataDirId, Verdict)>,
 }
 
 /// The addresses from which the members connect. They are known without the store and without DNS.
@@ -251,13 +253,25 @@ impl Overview {
         let reason = self.node.as_deref().and_then(Node::needs_operator);
         reason
             .map(|reason| STORE.name_in(&reason.to_string()))
-            .or_else(|| self.kept_wal.commits.as_ref().or(self.unfit_standby()).cloned())
+            .or_else(|| self.unique_commits().or(self.unfit_standby()).cloned())
+    }
+
+    /// Set while this member may have commits that the leader lacks: the finding and the operator's choices.
+    pub fn unique_commits(&self) -> Option<&String> {
+        self.kept_wal.commits.as_ref().or(self.replay_conflict.as_ref())
+    }
+
+    /// How the local WAL compares with that of its source; `None` unless they have been compared.
+    pub fn verdict(&self) -> Option<Verdict> {
+        let own = self.node.as_deref().map(|node| node.persistent_state().copy);
+        let kept = self.kept_wal.diverged.filter(|(data_dir, _)| Some(*data_dir) == own);
+        kept.map(|(_, verdict)| verdict).or(self.source_verdict)
     }
 
     /// Why the running standby must not serve clients: its data is not known to be a state that the primary has had.
     pub fn unfit_standby(&self) -> Option<&String> {
         let node = self.node.as_deref().filter(|node| node.instance().is_running())?;
-        if node.is_reverted() { self.work.start_error.as_ref() } else { self.kept_wal.commits.as_ref() }
+        if node.is_reverted() { self.start_error.as_ref() } else { self.unique_commits() }
     }
 
     /// Whether this member needs an operator and has a database, even a damaged one or one of another major version.
@@ -273,20 +287,20 @@ impl Overview {
 
     /// Why PostgreSQL does not start; `None` while it runs, also if an operator has started it.
     pub fn failed_start(&self) -> Option<&String> {
-        self.work
-            .start_error
+        self.start_error
             .as_ref()
             .filter(|_| !self.node.as_deref().is_some_and(|node| node.instance().is_running()))
     }
 
     /// The local reason for which this member cannot proceed, if there is one.
     pub fn local_wait(&self) -> Option<String> {
+        let has_data = self.node.as_deref().is_some_and(|node| node.instance().data().is_some());
         let start = || Some(format!("PostgreSQL does not start: {}", self.failed_start()?));
-        self.work
-            .space_wait
+        self.space_wait
             .clone()
             .or_else(|| self.disk_limit.problem(&self.disk))
-            .or_else(|| self.work.remote_problem.clone())
+            .or_else(|| self.remote_problem.clone())
+            .or_else(|| self.creation.remote_error.clone().filter(|_| !has_data))
             .or_else(start)
     }
 
@@ -364,8 +378,7 @@ impl StatusHandle {
             pgbouncer: pgbouncer::PgBouncers::default(),
             proxies: proxies::Proxies::default(),
             warming: warming::Warming::default(),
-            backup: Shared::default(),
-            archive_coverage: Shared::default(),
+
             notes: Shared::default(),
             topics: Arc::default(),
             commands,

@@ -60,9 +60,30 @@ impl<T: Clone> Topic<T> {
     /// # Panics
     /// If the topic has had an owner.
     #[track_caller]
-    pub fn claim(&self) -> Shared<T> {
+    pub fn claim(&self) -> Writer<T> {
         assert!(!self.has_owner.swap(true, Ordering::Relaxed), "a topic has only one owner");
-        self.value.clone()
+        Writer(self.value.clone())
+    }
+}
+
+/// The right to write a [`Topic`]. It cannot be cloned. The default one belongs to no topic.
+#[derive(Default)]
+pub struct Writer<T>(Shared<T>);
+
+impl<T: Clone> Writer<T> {
+    /// See [`Shared::get`].
+    pub fn get(&self) -> Arc<T> {
+        self.0.get()
+    }
+
+    /// See [`Shared::set`].
+    pub fn set(&self, value: T) -> Arc<T> {
+        self.0.set(value)
+    }
+
+    /// See [`Shared::update`].
+    pub fn update<R>(&self, change: impl FnOnce(&mut T) -> R) -> R {
+        self.0.update(change)
     }
 }
 

@@ -2,38 +2,59 @@
 
 use crate::config::live::LiveSettings;
 use crate::config::{STORE, Settings};
-use crate::status::{CloneOptions, Shared, StatusHandle, Work};
+use crate::status::{CloneOptions, Shared, StatusHandle, Writer};
 use crate::store::directory::Directory;
 use primacy_core::instance::{Failure, PersistentState};
-use primacy_core::policy::slots::logical::SlotHealth;
+use primacy_core::policy::reclone_space::Consent;
 use primacy_core::policy::standby_cluster;
 use primacy_core::store::View;
 use primacy_core::{Epoch, Name, Node, lineage};
 use primacy_postgres::{Position, Postgres, TimelineHistory, Upstream};
-use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::sync::Arc;
 
-/// The options of the re-clone that an operator has requested, until it has ended.
+/// The present clone: the options with which an operator has requested it, and its wait for space.
 #[derive(Clone, Default)]
-pub struct CloneRequest(pub(super) Shared<CloneOptions>);
+pub struct CloneRequest {
+    options: Shared<CloneOptions>,
+    space_wait: Arc<Writer<Option<String>>>,
+}
 
 impl CloneRequest {
+    pub(super) fn new(status: &StatusHandle) -> CloneRequest {
+        CloneRequest { options: Shared::default(), space_wait: status.space_wait.claim().into() }
+    }
+
     /// The options in effect.
     pub fn options(&self) -> CloneOptions {
-        *self.0.get()
+        *self.options.get()
+    }
+
+    /// Publishes why the clone waits for space, if it does. Returns whether it has waited before.
+    pub(super) fn wait_for_space(&self, reason: Option<String>) -> bool {
+        self.space_wait.set(reason).is_some()
+    }
+
+    /// Records that the data has been copied.
+    pub(super) fn copied(&self) {
+        self.options.update(|options| options.from_leader = false);
+    }
+
+    /// Records that the re-clone has ended or is no longer needed. The consent was for that one only.
+    pub(super) fn end(&self) {
+        self.space_wait.set(None);
+        self.options.update(|options| options.delete_for_space = Consent::Never);
     }
 
     /// Applies a request that has been accepted. An earlier consent for the same re-clone stays valid.
     pub fn accept(&self, new: CloneOptions) {
-        self.0.update(|old| {
+        self.options.update(|old| {
             *old = CloneOptions { delete_for_space: new.delete_for_space.max(old.delete_for_space), ..new }
         });
     }
 }
 
-/// Access to the settings, the node's status, the other members and PostgreSQL. It also owns the topics that the
-/// operations hand over to the work between them.
+/// Access to the settings, the node's status, the other members and PostgreSQL.
 #[derive(Clone)]
 pub struct Context {
     /// The settings, which a reload may replace at any time.
@@ -48,10 +69,6 @@ pub struct Context {
     pub directory: Directory,
     /// The PostgreSQL adapter.
     pub postgres: Postgres,
-    /// The operation in progress, and its findings.
-    pub work: Shared<Work>,
-    /// The condition of the permanent logical slots.
-    pub logical_slots: Shared<BTreeMap<String, SlotHealth>>,
     /// The operator's options for the present re-clone.
     pub clone_request: CloneRequest,
 }

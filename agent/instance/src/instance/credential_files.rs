@@ -5,6 +5,7 @@
 
 use crate::config::live::LiveSettings;
 use crate::config::{Address, Login, Settings};
+use crate::host::tasks::spawn_permanent;
 use crate::store::directory::Directory;
 use anyhow::{Context as _, ensure};
 use primacy_postgres::files;
@@ -23,7 +24,7 @@ const INTERVAL: Duration = Duration::from_secs(5);
 /// Writes the decrypted keys, and starts the task that keeps all files current.
 pub async fn start(live: LiveSettings, directory: Directory, run_dir: PathBuf) {
     refresh_keys(&live.get(), &run_dir).await;
-    tokio::spawn(async move {
+    spawn_permanent(async move {
         let mut reported = Vec::new();
         loop {
             let (settings, run_dir) = (live.get(), run_dir.clone());

@@ -11,6 +11,7 @@ use super::timing::{RETRY_INTERVAL, probe_deadline};
 use super::{adapter, archive, former_primary};
 use crate::config::live::LiveSettings;
 use crate::host::clock::sleep_until;
+use crate::host::tasks::spawn_permanent;
 use crate::status::StatusHandle;
 use crate::store::directory::Directory;
 use anyhow::Context as _;
@@ -61,30 +62,19 @@ impl InstanceManager {
         let guard = Rc::new(GuardClient::new(Location { program, options }).context("could not open /proc")?);
         guard.set_watchdog_timing(&settings.core.clone().for_absence(absence), settings.watchdog_policy);
         let postgres = adapter::create(&settings, run_dir.clone())?;
-        let (work, logical_slots) = (status.work.claim(), status.logical_slots.claim());
-        let clone_request = CloneRequest::default();
-        let ctx = Context {
-            live,
-            data_dir,
-            run_dir,
-            status,
-            directory,
-            postgres,
-            work,
-            logical_slots,
-            clone_request,
-        };
+        let clone_request = CloneRequest::new(&status);
+        let ctx = Context { live, data_dir, run_dir, status, directory, postgres, clone_request };
 
         let archiver = archive::start(&ctx);
         losses::publish_existing(&ctx);
-        tokio::spawn(former_primary::run(ctx.clone()));
-        let kept = ctx.status.kept_wal.claim();
-        tokio::spawn(kept_wal::run(ctx.clone(), kept.clone()));
-        tokio::spawn(replay_check::run(ctx.clone(), kept));
-        tokio::spawn(reconnection::release_slots(ctx.clone()));
-        tokio::spawn(reconnection::end_conflicts(ctx.clone()));
-        tokio::spawn(retention::run(ctx.clone()));
-        tokio::spawn(crate::telemetry::log_rotation::run(ctx.postgres.log_path()));
+        spawn_permanent(former_primary::run(ctx.clone()));
+
+        spawn_permanent(kept_wal::run(ctx.clone()));
+        spawn_permanent(replay_check::run(ctx.clone()));
+        spawn_permanent(reconnection::release_slots(ctx.clone()));
+        spawn_permanent(reconnection::end_conflicts(ctx.clone()));
+        spawn_permanent(retention::run(ctx.clone()));
+        spawn_permanent(crate::telemetry::log_rotation::run(ctx.postgres.log_path()));
         let unmanaged = fencing::take_over(&ctx, &guard).await;
 
         let follower = Rc::new(Follower::new(ctx.clone()));

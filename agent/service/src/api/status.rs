@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 pub(super) fn snapshot(api: &Api) -> Overview {
     let mut snapshot = api.status.overview();
     if snapshot.details.postmaster.is_some_and(has_exited) {
-        snapshot.work.activity.get_or_insert(PostgresState::Stopped.as_str());
+        snapshot.activity.get_or_insert(PostgresState::Stopped.as_str());
         snapshot.details.rejects_connections = true;
     }
     snapshot

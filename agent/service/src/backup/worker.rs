@@ -85,9 +85,10 @@ fn spawn_thread(agent: Handles, postgres: Postgres) {
         |error: anyhow::Error| tracing::error!(%error, "could not start managed backups; restart the agent");
     let work = async move || {
         let agent = Handles { client: agent.client.reconnect()?, ..agent };
-        let mut changes = agent.settings.subscribe();
+        let _permanent = crate::host::tasks::Permanent::here();
+        let (mut changes, topic) = (agent.settings.subscribe(), agent.status.backup.claim());
         loop {
-            agent.status.backup.set(None);
+            topic.set(None);
             let settings = changes.wait_for(|settings| settings.backup().is_some()).await?.clone();
             let Some(backup) = settings.backup() else { continue };
             let (location, state) = (Some(backup.location()), RefCell::default());
@@ -104,7 +105,7 @@ fn spawn_thread(agent: Handles, postgres: Postgres) {
             });
             tokio::select! {
                 moved = moved => drop(moved?),
-                _ = async { tokio::join!(worker.publish(), worker.watch(), worker.back_up(), worker.verify()) } => {}
+                _ = async { tokio::join!(worker.publish(&topic), worker.watch(), worker.back_up(), worker.verify()) } => {}
             }
         }
     };
@@ -179,7 +180,7 @@ impl Worker<'_> {
         self.state.borrow_mut().report.progress = step.map(str::to_owned);
     }
 
-    async fn publish(&self) {
+    async fn publish(&self, topic: &crate::status::Writer<Option<Report>>) {
         loop {
             let results = |queue| {
                 let (record, mut results) = (self.record(queue), Results::default());
@@ -203,7 +204,7 @@ impl Worker<'_> {
                     is_expected && is_known && schedule::is_overdue(&self.backup.borrow(), taken, seconds());
                 report.clone()
             };
-            self.agent.status.backup.set(Some(report));
+            topic.set(Some(report));
             sleep(POLL_INTERVAL).await;
         }
     }

@@ -9,7 +9,7 @@ use crate::host::clock::{IDLE_TICK, now, tick};
 use crate::http::{Answer, Outcome};
 use crate::patroni;
 use crate::status::restart::{RestartConditions, ScheduledRestart};
-use crate::status::{Overview, Shared, StatusHandle};
+use crate::status::{Overview, StatusHandle, Writer};
 use jiff::Timestamp;
 use primacy_core::effect::Reply;
 use primacy_core::policy::schedule::{CancelReason, Decision, Restart};
@@ -78,7 +78,7 @@ pub struct RestartScheduler {
     /// Describes this member, and carries commands to the node.
     pub status: StatusHandle,
     file: PathBuf,
-    scheduled: Shared<Option<ScheduledRestart>>,
+    scheduled: Arc<Writer<Option<ScheduledRestart>>>,
     /// Held while the schedule changes, so that the file and the topic stay consistent.
     update_lock: Arc<Mutex<()>>,
 }
@@ -98,7 +98,7 @@ impl RestartScheduler {
     /// Creates the scheduler with the restart that a previous run of the agent saved, if any.
     pub fn load(status: StatusHandle, run_dir: &Path) -> RestartScheduler {
         let file = run_dir.join(FILE);
-        let scheduled = status.scheduled_restart.claim();
+        let scheduled = Arc::new(status.scheduled_restart.claim());
         scheduled.set(fs::read(&file).ok().and_then(|text| format::decode(&text).ok()));
         RestartScheduler { status, file, scheduled, update_lock: Arc::default() }
     }

@@ -5,11 +5,11 @@
 
 use super::Handles;
 use crate::config::{Section, patch};
-use crate::status::Shared;
+use crate::host::tasks::spawn_permanent;
 use crate::store::dynamic_config::{Change, change};
 use anyhow::Context;
 use primacy_core::policy::standby_cluster::is_promotion;
-use primacy_core::{Epoch, Node, rebuild};
+use primacy_core::{Epoch, Finding, Message, Node, rebuild};
 use primacy_postgres::{files, format};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -68,17 +68,15 @@ impl Request {
 /// As [`Request::load`].
 pub fn start(agent: &Handles, run_dir: &Path, dynamic: Option<&Section>) -> anyhow::Result<()> {
     if let Some(request) = Request::load(run_dir)? {
-        let pending = agent.status.demotion_pending.claim();
-        pending.set(true);
+        agent.status.tell(Message::Found(Finding::DemotionPending(true)));
         let fallback = dynamic.cloned().unwrap_or_default();
-        tokio::spawn(Demoter { agent: agent.clone(), pending, fallback }.run(request, path(run_dir)));
+        spawn_permanent(Demoter { agent: agent.clone(), fallback }.run(request, path(run_dir)));
     }
     Ok(())
 }
 
 struct Demoter {
     agent: Handles,
-    pending: Shared<bool>,
     /// The configuration for a store that was rebuilt without one.
     fallback: Section,
 }
@@ -92,10 +90,10 @@ impl Demoter {
         if let Err(error) = std::fs::remove_file(&path) {
             tracing::warn!(%error, path = %path.display(), "could not remove the request for the demotion");
         }
-        self.pending.set(false);
+        self.agent.status.tell(Message::Found(Finding::DemotionPending(false)));
     }
 
-    /// Whether the directory shows the demotion, or the request is outdated. Otherwise it tries to store the demotion.
+    /// Whether the node knows of the demotion, or the request is outdated. Otherwise it tries to store the demotion.
     async fn is_settled(&self, request: &Request) -> bool {
         let epochs =
             |node: &Node| Some((rebuild::last_epoch(node.view()), node.view().reign.as_ref()?.epoch));
@@ -105,7 +103,7 @@ impl Demoter {
         let stored = self.agent.directory.get().dynamic.clone();
         let section = stored.as_ref().and_then(|stored| stored.section.get(KEY)).unwrap_or(&Value::Null);
         if !matches!(crate::config::StandbyCluster::parse(section), Ok(None)) {
-            return true;
+            return self.agent.status.node_is(|node| node.options().standby_cluster);
         }
         if is_promotion(request.epoch.max(rebuilt), epoch) {
             tracing::warn!(

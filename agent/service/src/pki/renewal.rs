@@ -10,6 +10,7 @@ use super::{CA_CERTIFICATE, MEMBER_CERTIFICATE, MEMBER_KEY};
 use crate::config::live::LiveSettings;
 use crate::config::{Pki, Settings};
 use crate::host::files::{self, PRIVATE, PUBLIC};
+use crate::host::tasks::spawn_permanent;
 use anyhow::Context as _;
 use jiff::{SignedDuration, Timestamp};
 use primacy_postgres::Postgres;
@@ -139,7 +140,7 @@ pub async fn renew_at_start(settings: &Settings) {
 /// handshake. `postgres` is also reloaded for the certificates of other issuers. Never ends.
 pub async fn keep_renewed(live: LiveSettings, postgres: Option<Postgres>) {
     if let Some(postgres) = postgres.clone() {
-        tokio::spawn(server_files::watch(postgres));
+        spawn_permanent(server_files::watch(postgres));
     }
     let mut changes = live.subscribe();
     // An earlier agent may have ended between a renewal and the reload.

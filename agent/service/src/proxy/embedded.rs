@@ -4,6 +4,7 @@ use super::service::Service;
 use crate::config::live::LiveSettings;
 use crate::config::{ProxySettings, Settings};
 use crate::host::clock::now;
+use crate::host::tasks::spawn_permanent;
 use crate::telemetry::rate_limit::LogRateLimiter;
 use std::sync::Arc;
 use std::time::Duration;
@@ -17,10 +18,13 @@ const RESERVED_FILES: usize = 512;
 /// Runs the proxy from the time at which the settings ask for one until the agent exits.
 pub fn embed(settings: &LiveSettings) {
     let settings = settings.clone();
-    tokio::spawn(async move {
+    spawn_permanent(async move {
         let _ = settings.subscribe().wait_for(is_wanted).await;
         let serve = move || match tokio::runtime::Builder::new_current_thread().enable_all().build() {
-            Ok(runtime) => runtime.block_on(run(&settings)),
+            Ok(runtime) => {
+                let _permanent = crate::host::tasks::Permanent::here();
+                runtime.block_on(run(&settings));
+            }
             Err(error) => tracing::error!(standing = "proxy thread", %error, "could not start the proxy"),
         };
         if let Err(error) = std::thread::Builder::new().name("routing".to_owned()).spawn(serve) {

@@ -35,7 +35,10 @@ pub async fn start(live: LiveSettings, status: StatusHandle, directory: Director
     let worker = Worker { live, status, directory, postgres, sessions: Handle::current() };
     let failed = |error| tracing::warn!(%error, "could not start warming the cache; restart the agent");
     let run = move || match Builder::new_current_thread().enable_all().build() {
-        Ok(runtime) => runtime.block_on(worker.run()),
+        Ok(runtime) => {
+            let _permanent = crate::host::tasks::Permanent::here();
+            runtime.block_on(worker.run());
+        }
         Err(error) => failed(error),
     };
     std::thread::Builder::new().name("warming".to_owned()).spawn(run).map_or_else(failed, drop);

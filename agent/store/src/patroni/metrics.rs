@@ -331,7 +331,7 @@ mod tests {
         let server = details.postmaster_start_time.clone();
         let pending = Some(PendingRestart { parameters: serde_json::json!({"a": {}}), revision: 0, server });
         let mut snapshot = Overview { details, pending, ..Overview::default() };
-        snapshot.work.activity = Some("starting");
+        snapshot.activity = Some("starting");
         let page = metrics(&snapshot, &settings("x"), 17, Time(1));
         let values = values(&page);
         let value = |name: &str| values.get(name).map(|(_, value)| *value);

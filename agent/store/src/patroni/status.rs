@@ -21,7 +21,7 @@ pub(super) const VERSION: &str = "4.1.0";
 
 /// The `state` field of all documents: the operation in progress, or else the state of PostgreSQL.
 pub fn state(snapshot: &Overview, node: Option<&Status>) -> &'static str {
-    let state = match (snapshot.work.activity, node) {
+    let state = match (snapshot.activity, node) {
         (Some(_), Some(node)) if node.is_restarting => return "restarting",
         (Some(activity), _) => return activity,
         (None, Some(_)) if snapshot.details.rejects_connections => PostgresState::Starting,
@@ -68,7 +68,7 @@ pub fn member(snapshot: &Overview, settings: &Settings, now: Time) -> Member {
     more.flag("pause", node.as_ref().is_some_and(|node| node.is_paused));
     more.optional("needs_operator", snapshot.needs_operator());
     more.flag(WAITS_WITH_DATA_FIELD, snapshot.waits_with_data());
-    more.flag("diverged", snapshot.work.source_verdict.is_some_and(|verdict| verdict.needs_repair()));
+    more.flag("diverged", snapshot.verdict().is_some_and(|verdict| verdict.needs_repair()));
     let level = Some(snapshot.disk.level).filter(|level| *level != Default::default());
     more.optional(crate::status::disk::LEVEL_FIELD, level);
     more.optional("guard", snapshot.details.guard_weak.as_ref().map(|_| "weak"));
@@ -285,7 +285,7 @@ mod tests {
         let expected = json!({"what": "copy", "seconds": 0, "percent": 42});
         for (progress, expected) in [(Some(progress), expected), (None, Value::Null)] {
             let mut snapshot = Overview { progress, ..Overview::default() };
-            snapshot.work.activity = Some("creating replica");
+            snapshot.activity = Some("creating replica");
             assert_eq!(json!(status(&snapshot, &settings, 0, Time(0)))["progress"], expected);
             let mut contents = Contents::default();
             let key = serde_json::to_vec(&member(&snapshot, &settings, Time(0))).expect("a member");

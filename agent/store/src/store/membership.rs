@@ -12,6 +12,7 @@ use super::record_store::RecordStore;
 use super::status_key;
 use crate::config::Settings;
 use crate::config::live::LiveSettings;
+use crate::host::tasks::spawn_permanent;
 use futures_util::future::OptionFuture;
 use std::sync::Arc;
 use tokio::sync::watch;
@@ -34,7 +35,7 @@ impl StoreClient {
         let lease = SharedLease::default();
         let (published, receiver) = watch::channel(Published { member, ..Published::default() });
         let publisher = Publisher::new(self.clone(), settings.clone(), directory.clone(), lease.clone());
-        tokio::spawn(status_key::run(self.clone(), directory.clone(), receiver.clone()));
+        spawn_permanent(status_key::run(self.clone(), directory.clone(), receiver.clone()));
         let registrar = match self {
             StoreClient::Consul(client) => {
                 Some(tokio::spawn(services::register(client.clone(), settings.clone(), receiver.clone())))
@@ -52,8 +53,8 @@ impl StoreClient {
             OptionFuture::from(registrar).await;
         });
         self.reconfigure(&settings.get());
-        tokio::spawn(follow_settings(self.clone(), settings.subscribe()));
-        tokio::spawn(latency::recover(self.clone(), settings.clone(), directory.clone()));
+        spawn_permanent(follow_settings(self.clone(), settings.subscribe()));
+        spawn_permanent(latency::recover(self.clone(), settings.clone(), directory.clone()));
         let store = RecordStore::new(self.clone(), settings.clone(), directory.clone(), lease);
         Membership { store, published, publisher }
     }

@@ -11,6 +11,7 @@ use super::watch::Watcher;
 use crate::config::live::LiveSettings;
 use crate::host::clock::{RecentMaximum, duration, now};
 use crate::host::tasks::receive;
+use crate::host::tasks::spawn_permanent;
 use primacy_core::store::{Request, Response, Txn, TxnResult, View, WatchEvent};
 use primacy_core::{Span, Time};
 use primacy_driver::Store;
@@ -74,7 +75,7 @@ impl RecordStore {
             may_bootstrap: client.bootstrap_check(&settings.get()),
         };
         let (newest, invalid_records) = (store.newest.clone(), store.invalid_records.clone());
-        tokio::spawn(Watcher { client, settings, directory, newest, invalid_records, events }.run());
+        spawn_permanent(Watcher { client, settings, directory, newest, invalid_records, events }.run());
         store
     }
 

@@ -5,9 +5,9 @@ use super::survey::{self, Survey};
 use crate::host::clock::tick;
 use crate::instance::context::Context;
 use crate::status::archive::{ArchiveStatus, PromotedSite};
-use crate::status::{Shared, StatusHandle};
+use crate::status::{StatusHandle, Writer};
 use crate::store::directory::Directory;
-use primacy_core::{Epoch, Name};
+use primacy_core::{Epoch, Finding, Message, Name};
 use primacy_postgres::{Error, Instant, Postgres};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -33,11 +33,11 @@ pub struct Archiver {
     pub(super) postgres: Postgres,
     pub(super) status: StatusHandle,
     pub(super) directory: Directory,
-    pub(super) published: Shared<Option<ArchiveStatus>>,
-    pub(super) archived_timeline: Shared<Epoch>,
+    pub(super) published: Arc<Writer<Option<ArchiveStatus>>>,
+    pub(super) archived_timeline: Arc<Writer<Epoch>>,
     /// The last timeline for which PostgreSQL's archiver was enabled.
-    opened: Shared<Epoch>,
-    pub(super) promoted_site: Shared<Option<PromotedSite>>,
+    opened: Arc<Writer<Epoch>>,
+    pub(super) promoted_site: Arc<Writer<Option<PromotedSite>>>,
     state: Arc<Mutex<State>>,
     /// Notified after each survey. There are none while archiving is off.
     pub(super) surveyed: Arc<Notify>,
@@ -49,21 +49,30 @@ impl Archiver {
     /// Loads the state from the run directory.
     pub(super) fn new(ctx: &Context) -> Archiver {
         let (postgres, status, directory) = (ctx.postgres.clone(), ctx.status.clone(), ctx.directory.clone());
-        let (mut state, promoted_site) = (State::load(&postgres), status.promoted_site.claim());
-        promoted_site.set(state.persistent.promoted_site.take());
+        let mut state = State::load(&postgres);
+        let site = state.persistent.promoted_site.take();
         let state = Arc::new(Mutex::new(state));
-        Archiver {
+        let archiver = Archiver {
             me: ctx.settings().name.clone(),
-            published: status.archive.claim(),
-            archived_timeline: status.archived_timeline.claim(),
-            opened: status.archiver_opened.claim(),
-            promoted_site,
+            published: Arc::new(status.archive.claim()),
+            archived_timeline: Arc::new(status.archived_timeline.claim()),
+            opened: Arc::new(status.archiver_opened.claim()),
+            promoted_site: Arc::new(status.promoted_site.claim()),
             postgres,
             status,
             directory,
             state,
             surveyed: Arc::default(),
             held: Arc::default(),
+        };
+        archiver.set_promoted_site(site);
+        archiver
+    }
+
+    /// Publishes the promotion of another site, and tells the node.
+    pub(super) fn set_promoted_site(&self, site: Option<PromotedSite>) {
+        if self.promoted_site.set(site).is_some() != site.is_some() {
+            self.status.tell(Message::Found(Finding::OtherSitePromoted(site.is_some())));
         }
     }
 

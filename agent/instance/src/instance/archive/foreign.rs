@@ -184,7 +184,7 @@ impl Archiver {
         {
             let is_leader = self.leads(own);
             self.wait_for_node(|node| {
-                node.options().archived_timeline >= used && (!is_leader || reserved(node.view()) >= used)
+                node.archived_timeline() >= used && (!is_leader || reserved(node.view()) >= used)
             })
             .await;
         }
@@ -207,7 +207,7 @@ impl Archiver {
             );
         }
         let used = *self.archived_timeline.get();
-        self.wait_for_node(|node| used <= own || node.options().archived_timeline >= used).await;
+        self.wait_for_node(|node| used <= own || node.archived_timeline() >= used).await;
     }
 
     fn own_timeline(&self) -> Option<Epoch> {
@@ -231,7 +231,10 @@ impl Archiver {
     }
 
     fn note_archived(&self, used: Epoch) {
-        self.archived_timeline.update(|known| *known = used.max(*known));
+        if used > *self.archived_timeline.get() {
+            self.archived_timeline.set(used);
+            self.status.tell(primacy_core::Message::Found(primacy_core::Finding::ArchivedTimeline(used)));
+        }
     }
 
     fn node_has(&self, condition: impl Fn(&Node) -> bool) -> bool {

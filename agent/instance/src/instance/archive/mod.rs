@@ -24,18 +24,19 @@ pub use foreign::{highest_used, latest_history, shared_timelines};
 pub use state::record_adoption;
 
 use super::context::Context;
+use crate::host::tasks::spawn_permanent;
 
 /// Starts the tasks, which end with the runtime.
 pub(super) fn start(ctx: &Context) -> Archiver {
     let archiver = Archiver::new(ctx);
-    tokio::spawn(archiver.clone().survey_files());
-    tokio::spawn(archiver.clone().retain_wal());
-    tokio::spawn(archiver.clone().upload_files());
-    tokio::spawn(archiver.clone().upload_histories());
-    tokio::spawn(archiver.clone().end_holds());
-    tokio::spawn(archiver.clone().watch_timelines());
-    tokio::spawn(archiver.clone().watch_archiver());
-    tokio::spawn(archiver.clone().maintain_standby_cluster());
-    tokio::spawn(archiver.clone().yield_to_promoted_site());
+    spawn_permanent(archiver.clone().survey_files());
+    spawn_permanent(archiver.clone().retain_wal());
+    spawn_permanent(archiver.clone().upload_files());
+    spawn_permanent(archiver.clone().upload_histories());
+    spawn_permanent(archiver.clone().end_holds());
+    spawn_permanent(archiver.clone().watch_timelines());
+    spawn_permanent(archiver.clone().watch_archiver());
+    spawn_permanent(archiver.clone().maintain_standby_cluster());
+    spawn_permanent(archiver.clone().yield_to_promoted_site());
     archiver
 }

@@ -27,7 +27,7 @@ impl Archiver {
             PromotedSite { timeline, fork: Position { epoch: Epoch(fork.timeline), lsn: Lsn(fork.lsn) } };
         self.state().startup.observe(node.view(), node.lease().is_some());
         if is_other(&node, site) && self.state().startup.yields_to(site.fork) {
-            self.promoted_site.set(Some(site));
+            self.set_promoted_site(Some(site));
         }
     }
 
@@ -41,10 +41,10 @@ impl Archiver {
             let Some(site) = reported.or(*self.promoted_site.get()) else { continue };
             let applies =
                 is_other(&node, site) && (reported.is_some() || self.state().startup.yields_to(site.fork));
-            self.promoted_site.set(applies.then_some(site));
+            self.set_promoted_site(applies.then_some(site));
             if !applies || self.is_gone(site, &mut reader).await {
                 (reported, reader) = (None, None);
-                self.promoted_site.set(None);
+                self.set_promoted_site(None);
                 continue;
             }
             // The lease in `node` may have ended during the lookup.

@@ -42,10 +42,11 @@ pub struct Generations {
 }
 
 impl Generations {
-    /// Begins a new generation in the background if the server has been started or its WAL has advanced.
-    pub fn observe(&self, ctx: &Context, id: DataDirId, instance: &Instance) {
+    /// Begins a new generation in the background if the server has been started or its WAL has advanced. `refused` receives the
+    /// reason why a running standby must not be used.
+    pub fn observe(&self, ctx: &Context, id: DataDirId, instance: &Instance, refused: impl FnOnce(String)) {
         let Some(data) = instance.data().filter(|_| instance.is_running()) else { return };
-        if !self.verify(ctx, id, instance)
+        if !self.verify(ctx, id, instance, refused)
             || self.last.get().is_some_and(|(at, end)| end == data.position || now().since(at) < INTERVAL)
         {
             return;
@@ -67,7 +68,13 @@ impl Generations {
     }
 
     /// Whether the running server is known to use the current data directory. Until then a new generation would erase the evidence.
-    fn verify(&self, ctx: &Context, id: DataDirId, instance: &Instance) -> bool {
+    fn verify(
+        &self,
+        ctx: &Context,
+        id: DataDirId,
+        instance: &Instance,
+        refused: impl FnOnce(String),
+    ) -> bool {
         let Some(postmaster) = ctx.status.details.get().postmaster else { return false };
         if self.verified.get() == Some(postmaster) {
             return true;
@@ -80,10 +87,8 @@ impl Generations {
             self.last.take();
             return true;
         };
-        if matches!(instance, Instance::Standby { .. })
-            && ctx.work.update(|work| work.start_error.replace(reason.clone())).is_none()
-        {
-            tracing::warn!("needs an operator: {reason}");
+        if matches!(instance, Instance::Standby { .. }) {
+            refused(reason);
         }
         ctx.status.tell(Message::Reverted(id));
         false

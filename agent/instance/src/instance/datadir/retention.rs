@@ -2,6 +2,7 @@
 //! space. Also keeps the inventory by which the remains of a deleted data directory are recognized.
 
 use crate::host::clock::tick;
+use crate::host::tasks::spawn_permanent;
 use crate::instance::context::Context;
 use primacy_postgres::{Instant, Postgres};
 use std::collections::BTreeSet;
@@ -20,7 +21,7 @@ const LOW_SPACE_REPEAT: Duration = Duration::from_secs(6 * 3_600);
 
 /// Applies the retention settings periodically, for as long as the runtime runs.
 pub async fn run(ctx: Context) {
-    tokio::spawn(update_inventory(ctx.clone()));
+    spawn_permanent(update_inventory(ctx.clone()));
     let (mut reported, mut next_error) = (BTreeSet::new(), Instant::now());
     loop {
         let until = Instant::now() + INTERVAL;

@@ -145,7 +145,7 @@ pub async fn require_room(ctx: &Context, source: &Upstream, operation: &Operatio
     let (assessed, volume) = match assessed.map(|it| (it.plan(allowed), it)) {
         Some((Plan::Wait { volume }, assessed)) => (assessed, volume),
         other => {
-            ctx.work.update(|work| work.space_wait = None);
+            ctx.clone_request.wait_for_space(None);
             return Ok(match other {
                 Some((Plan::Clone { evacuate, delete }, assessed)) => assessed.room(&evacuate, &delete),
                 _ => Room::default(),
@@ -153,7 +153,7 @@ pub async fn require_room(ctx: &Context, source: &Upstream, operation: &Operatio
         }
     };
     let reason = assessed.describe(volume, ctx.settings().name.as_str());
-    if ctx.work.update(|work| work.space_wait.replace(reason.clone())).is_none() {
+    if !ctx.clone_request.wait_for_space(Some(reason.clone())) {
         tracing::error!("{reason}");
     }
     let (space, until) = (&assessed.survey.volumes[volume], now() + WAIT);
@@ -201,9 +201,8 @@ pub async fn check_request(
     let postgres = adapter::create(&settings, run_dir.clone()).ok()?;
     let (live, status, directory) = (live.clone(), status.clone(), directory.clone());
     // This context only assesses the request, and owns no topic.
-    let (work, logical_slots, clone_request) = Default::default();
-    let ctx =
-        Context { live, data_dir, run_dir, status, directory, postgres, work, logical_slots, clone_request };
+    let clone_request = Default::default();
+    let ctx = Context { live, data_dir, run_dir, status, directory, postgres, clone_request };
     ctx.clone_request.accept(options);
     if will_be_reused(&ctx) {
         return None;

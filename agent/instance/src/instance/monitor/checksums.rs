@@ -3,23 +3,24 @@
 use crate::host::clock::now;
 use crate::instance::context::Context;
 use crate::instance::timing::probe_deadline;
-use crate::status::Shared;
+use crate::status::Writer;
 use primacy_core::instance::Instance;
 use primacy_core::{Span, Time};
 use primacy_postgres::ChecksumStatus;
 use std::cell::Cell;
+use std::sync::Arc;
 
 const INTERVAL: Span = Span::secs(10);
 
 /// Reads the checksum statistics at intervals, without delaying the probes.
 pub struct ChecksumWatch {
-    topic: Shared<Option<ChecksumStatus>>,
+    topic: Arc<Writer<Option<ChecksumStatus>>>,
     due: Cell<Time>,
 }
 
 impl ChecksumWatch {
     pub fn new(ctx: &Context) -> ChecksumWatch {
-        ChecksumWatch { topic: ctx.status.checksums.claim(), due: Cell::default() }
+        ChecksumWatch { topic: ctx.status.checksums.claim().into(), due: Cell::default() }
     }
 
     /// Starts a query if one is due and the last probe, which found `instance`, shows that it can succeed.
@@ -41,7 +42,7 @@ impl ChecksumWatch {
     }
 }
 
-async fn publish(ctx: Context, topic: Shared<Option<ChecksumStatus>>) {
+async fn publish(ctx: Context, topic: Arc<Writer<Option<ChecksumStatus>>>) {
     let status = ctx.postgres.checksum_status(probe_deadline()).await;
     let status = status.inspect_err(|error| tracing::debug!(%error, "no checksum statistics")).ok();
     let failures = status.as_ref().map_or(0, |status| status.failures);

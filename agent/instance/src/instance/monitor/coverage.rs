@@ -3,9 +3,12 @@
 use crate::host::clock::now;
 use crate::instance::context::Context;
 use crate::instance::timing::probe_deadline;
+use crate::status::Writer;
 use primacy_core::instance::Instance;
 use primacy_core::{Span, Time};
+use primacy_postgres::archive::Coverage;
 use std::cell::Cell;
+use std::sync::Arc;
 use tokio::task::JoinHandle;
 
 const INTERVAL: Span = Span::secs(10);
@@ -14,14 +17,22 @@ const INTERVAL: Span = Span::secs(10);
 const BEGINNING_INTERVAL: Span = Span::millis(500);
 
 /// Determines the archive's coverage at intervals, without delaying the probes.
-#[derive(Default)]
 pub struct CoverageWatch {
+    topic: Arc<Writer<Option<Coverage>>>,
     /// When the last query was started, and whether on a primary.
     last: Cell<Option<(Time, bool)>>,
     query: Cell<Option<JoinHandle<()>>>,
 }
 
 impl CoverageWatch {
+    pub fn new(ctx: &Context) -> CoverageWatch {
+        CoverageWatch {
+            topic: ctx.status.archive_coverage.claim().into(),
+            last: Cell::default(),
+            query: Cell::default(),
+        }
+    }
+
     /// Starts a query if one is due and the last probe, which found `instance`, shows that it can succeed.
     pub fn observe(&self, ctx: &Context, instance: &Instance) {
         let is_primary = match instance {
@@ -29,7 +40,7 @@ impl CoverageWatch {
             Instance::Standby { ready: true, .. } => false,
             Instance::Unknown => return,
             _ => {
-                ctx.status.archive_coverage.set(None);
+                self.topic.set(None);
                 return self.last.set(None);
             }
         };
@@ -43,15 +54,15 @@ impl CoverageWatch {
         let mut query = self.query.take().filter(|query| !query.is_finished());
         if is_due && query.is_none() {
             self.last.set(Some((now(), is_primary)));
-            query = Some(tokio::spawn(publish(ctx.clone())));
+            query = Some(tokio::spawn(publish(ctx.clone(), self.topic.clone())));
         }
         self.query.set(query);
     }
 }
 
-async fn publish(ctx: Context) {
+async fn publish(ctx: Context, topic: Arc<Writer<Option<Coverage>>>) {
     let previous = Option::clone(&ctx.status.archive_coverage.get()).unwrap_or_default();
     let coverage = ctx.postgres.archive_coverage(&previous, probe_deadline()).await;
     let coverage = coverage.inspect_err(|error| tracing::debug!(%error, "the archive's coverage is unknown"));
-    ctx.status.archive_coverage.set(coverage.ok());
+    topic.set(coverage.ok());
 }

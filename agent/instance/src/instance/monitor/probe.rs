@@ -8,6 +8,7 @@ use super::space::SpaceCheck;
 use super::{address, observation, progress, remote_apply};
 use crate::host::clock::{deadline, duration, now, sleep, tick};
 use crate::host::process::has_exited;
+use crate::host::tasks::spawn_permanent;
 use crate::instance::adapter;
 use crate::instance::context::Context;
 use crate::instance::convert::data;
@@ -18,7 +19,7 @@ use crate::instance::timing::{
     ADMISSION_PROBE_INTERVAL, FAST_PROBE_INTERVAL, PROBE_TIMEOUT, RETRY_INTERVAL, probe_deadline,
 };
 use crate::status::wait_reason::wait_reason;
-use crate::status::{Details, Shared};
+use crate::status::{Details, Writer};
 use crate::telemetry::rate_limit::LogRateLimiter;
 use primacy_core::instance::{Foreign, Instance, Observation, Op};
 use primacy_core::quorum::SyncStandbys;
@@ -59,7 +60,8 @@ pub struct Monitor {
     space: SpaceCheck,
     checksums: ChecksumWatch,
     coverage: CoverageWatch,
-    details: Shared<Details>,
+    details: Writer<Details>,
+    start_error: Writer<Option<String>>,
     exits: RefCell<Exits>,
     wal_writer: RefCell<Option<Rc<AsyncFd<OwnedFd>>>>,
     /// Notified when an operation begins.
@@ -79,15 +81,16 @@ impl Monitor {
     /// Creates a monitor that has not probed yet, and starts publishing the progress of operations.
     pub fn new(ctx: Context, guard: Rc<GuardClient>, follower: Rc<Follower>, unmanaged: bool) -> Monitor {
         let operations = Arc::new(Notify::new());
-        tokio::spawn(progress::publish(ctx.postgres.clone(), ctx.status.clone(), Arc::clone(&operations)));
-        tokio::spawn(address::watch(ctx.clone()));
+        spawn_permanent(progress::publish(ctx.postgres.clone(), ctx.status.clone(), Arc::clone(&operations)));
+        spawn_permanent(address::watch(ctx.clone()));
         Monitor {
             operations,
             health: HealthCheck::new(ctx.clone()),
             space: SpaceCheck::start(ctx.clone()),
             checksums: ChecksumWatch::new(&ctx),
-            coverage: CoverageWatch::default(),
+            coverage: CoverageWatch::new(&ctx),
             details: ctx.status.details.claim(),
+            start_error: ctx.status.start_error.claim(),
             ctx,
             guard,
             follower,
@@ -308,12 +311,17 @@ impl Monitor {
         true
     }
 
+    /// Publishes why PostgreSQL does not start or must not run, if there is a reason. Returns whether there was one before.
+    pub fn record_start_error(&self, error: Option<String>) -> bool {
+        self.start_error.set(error).is_some()
+    }
+
     fn report_exit(&self) {
         if let Some(delay) = self.exits.borrow_mut().stopped(now()) {
             let cause = self.ctx.postgres.last_failure().map(|line| format!("; its last error was: {line}"));
             if delay > Span::ZERO {
                 let error = format!("it keeps exiting{}", cause.as_deref().unwrap_or_default());
-                self.ctx.work.update(|work| work.start_error = Some(error));
+                self.start_error.set(Some(error));
             }
             tracing::warn!(
                 postgres_log = %self.ctx.postgres.log_path().display(),

@@ -76,7 +76,7 @@ pub async fn publish(postgres: Postgres, status: StatusHandle, operations: Arc<N
         {
             status.events.emit("progress", report, report);
         }
-        if report.is_some() || status.work.get().activity.is_some() {
+        if report.is_some() || status.activity.get().is_some() {
             busy_at = Instant::now();
         }
         topic.set(report);

@@ -2,6 +2,7 @@
 
 use super::reserve::{self, Shared};
 use crate::host::clock::{deadline, now};
+use crate::host::tasks::spawn_permanent;
 use crate::instance::context::Context;
 use crate::instance::timing::probe_deadline;
 use crate::status::disk::{DiskLimit, LEVEL_FIELD, published_level};
@@ -35,7 +36,7 @@ impl SpaceCheck {
             tracing::error!(standing = "disk", %error, "cannot watch the free disk space; restart the agent");
         }
         let check = SpaceCheck { ctx, shared };
-        tokio::spawn(restrict(check.clone()));
+        spawn_permanent(restrict(check.clone()));
         check
     }
 

@@ -88,7 +88,10 @@ impl StorageCheck {
         let faults = Arc::new(Faults::default());
         let shared = (Arc::clone(&began), Arc::clone(&faults));
         let named = std::thread::Builder::new().name("storage".to_owned());
-        if let Err(error) = named.spawn(move || serve(&receiver, &shared.0, &shared.1, writes)) {
+        if let Err(error) = named.spawn(move || {
+            let _permanent = crate::host::tasks::Permanent::here();
+            serve(&receiver, &shared.0, &shared.1, writes);
+        }) {
             tracing::warn!(%error, "could not start the storage check; hung storage will go undetected");
         }
         StorageCheck { began, faults, requests, pause, next_round: Cell::default() }

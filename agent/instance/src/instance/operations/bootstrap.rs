@@ -1,5 +1,6 @@
 //! Creates a new cluster, and runs the `post_bootstrap` script at most once for it.
 
+use super::report::OperationReporter;
 use super::restore;
 use super::script::Failures;
 use crate::host::clock::instant;
@@ -26,6 +27,7 @@ const MEMBER_CHECK_INTERVAL: Duration = Duration::from_millis(50);
 pub async fn create_cluster(
     ctx: &Context,
     failures: &Failures,
+    reporter: &OperationReporter,
     operation: &Operation,
 ) -> Result<(), Failure> {
     let allowed = preflight::check_initdb(&ctx.settings(), &ctx.directory);
@@ -33,7 +35,7 @@ pub async fn create_cluster(
     volume::check_mounted(ctx)?;
     state_file::end_rewind(&ctx.data_dir).map_err(state_failure)?;
     if ctx.settings().methods.bootstrap.is_some() {
-        restore::bootstrap(ctx, failures, operation).await?;
+        restore::bootstrap(ctx, failures, reporter, operation).await?;
         if let Err(error) = files::replace(&ctx.data_dir.join(RESTORED), b"") {
             tracing::error!(%error, "could not mark the cluster as restored; its logical slots will be reported as lost");
         }

@@ -114,7 +114,7 @@ async fn clone_from(
                 ),
             };
             let reason = format!("not enough disk space for the clone: {error}. {choice}");
-            ctx.work.update(|work| work.space_wait = Some(reason.clone()));
+            ctx.clone_request.wait_for_space(Some(reason.clone()));
             Err(Error::Unfit(reason))
         }
         Ok(()) => {

@@ -21,7 +21,6 @@ use crate::instance::timing::RETRY_INTERVAL;
 use primacy_core::instance::{Failure, Instance, Op, Operation, PersistentState};
 use primacy_core::policy::copied;
 use primacy_core::policy::disk_space::Level;
-use primacy_core::policy::reclone_space::Consent;
 use primacy_core::policy::standby_cluster::REMOTE;
 use primacy_core::rebuild::LastSeen;
 use primacy_core::{DataDirId, Node, Span};
@@ -93,7 +92,11 @@ impl Executor {
             && !self.lacks_identity(&found)
         {
             self.last_id.set(found.copy);
-            self.generations.observe(&self.ctx, found.copy, instance);
+            self.generations.observe(&self.ctx, found.copy, instance, |reason| {
+                if !self.monitor.record_start_error(Some(reason.clone())) {
+                    tracing::warn!("needs an operator: {reason}");
+                }
+            });
             let seen = self.ctx.with_node(Node::last_seen).flatten();
             if instance.is_running() && self.last_seen.replace(seen) != seen {
                 tokio::spawn(last_seen::save(self.ctx.clone()));
@@ -107,7 +110,7 @@ impl Executor {
     }
 
     /// Publishes that `op` is in progress, until the returned value is dropped.
-    pub fn publish_activity(&self, op: &Op) -> impl Drop + use<> {
+    pub fn publish_activity(&self, op: &Op) -> impl Drop + use<'_> {
         self.reporter.publish_activity(op)
     }
 
@@ -127,9 +130,7 @@ impl Executor {
         if matches!(operation.op, Op::StartStandby | Op::StartInPlace | Op::Follow(_) | Op::Promote)
             && self.ctx.with_node(Node::awaits_reclone) != Some(true)
         {
-            // The re-clone has ended or is no longer needed, and the consent was for that one only.
-            self.ctx.work.update(|work| work.space_wait = None);
-            self.ctx.clone_request.0.update(|options| options.delete_for_space = Consent::Never);
+            self.ctx.clone_request.end();
         }
         // A new primary is the source of rewinds once it has settled, and may have gained a tablespace since its start.
         if matches!(operation.op, Op::StartStandby | Op::StartInPlace | Op::Settle | Op::Rewind(_)) {
@@ -157,7 +158,16 @@ impl Executor {
         if !matches!(operation.op, Op::Checkpoint | Op::Stop) {
             self.stop_lease.restore();
         }
-        self.reporter.log(operation, self.dispatch(operation)).await
+        let result = self.reporter.log(operation, self.dispatch(operation)).await;
+        match (&operation.op, &result) {
+            (Op::StartStandby | Op::StartInPlace, Err(Failure::Other(error))) => {
+                _ = self.monitor.record_start_error(Some(error.to_string()))
+            }
+            (Op::StartStandby | Op::StartInPlace, _) => _ = self.monitor.record_start_error(None),
+            (Op::SetAside | Op::Promote, Ok(())) => self.follower.forget_verdict(),
+            _ => {}
+        }
+        result
     }
 
     async fn dispatch(&self, operation: &Operation) -> Result<(), Failure> {
@@ -169,7 +179,7 @@ impl Executor {
             Op::Look => Ok(()),
             Op::Initdb => {
                 set_aside_leftovers(ctx, operation).await?;
-                bootstrap::create_cluster(ctx, &self.bootstrap_failures, operation).await
+                bootstrap::create_cluster(ctx, &self.bootstrap_failures, &self.reporter, operation).await
             }
             Op::Clone(source) if source.as_str() == REMOTE => {
                 standby_cluster::clone(ctx, &self.replicas, operation).await

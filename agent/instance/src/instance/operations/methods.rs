@@ -9,6 +9,7 @@ use crate::instance::context::Context;
 use crate::instance::convert::state_failure;
 use crate::instance::datadir::{state_file, volume};
 use crate::instance::timing::probe_deadline;
+use crate::status::{Creation, Writer};
 use primacy_core::Name;
 use primacy_core::instance::{Data, Failure, Instance, Operation, PersistentState};
 use primacy_core::policy::copied;
@@ -28,6 +29,7 @@ pub enum Origin {
 pub struct ReplicaCreator {
     ctx: Context,
     failures: Failures,
+    creation: Writer<Creation>,
     /// The method that restored the data directory, until the standby has streamed.
     unproven: RefCell<Option<String>>,
 }
@@ -35,7 +37,12 @@ pub struct ReplicaCreator {
 impl ReplicaCreator {
     /// Creates the component without earlier failures.
     pub fn new(ctx: Context) -> ReplicaCreator {
-        ReplicaCreator { ctx, failures: Failures::default(), unproven: RefCell::default() }
+        ReplicaCreator {
+            creation: ctx.status.creation.claim(),
+            ctx,
+            failures: Failures::default(),
+            unproven: RefCell::default(),
+        }
     }
 
     /// Records the result of a probe. A backup that is too old to catch up must not be restored again and again.
@@ -43,13 +50,18 @@ impl ReplicaCreator {
         let Instance::Standby { streaming, starved, ready, .. } = *instance else { return };
         let method = self.unproven.borrow_mut().take_if(|_| starved || (streaming && ready));
         if method.is_some() {
-            self.ctx.work.update(|work| work.is_fresh_backup = false);
+            self.creation.update(|it| it.is_fresh_backup = false);
         }
         if let Some(method) = method.filter(|_| starved) {
             let reason = "its backup needs WAL that neither the leader nor the archive has; set restore_command, or \
                           take a new backup";
             self.failures.record(&self.ctx, &method, Some(&MethodError::permanent(reason)));
         }
+    }
+
+    /// Publishes the result of a clone from the upstream of a standby cluster.
+    pub fn record_remote(&self, result: &Result<(), Failure>) {
+        self.creation.update(|it| it.remote_error = result.as_ref().err().map(ToString::to_string));
     }
 
     /// Creates a standby of `leader`, which is empty if there is none, with the configured methods.
@@ -63,7 +75,7 @@ impl ReplicaCreator {
             source => Some(source?),
         };
         self.create_replica(&methods, source.as_ref(), operation, Origin::Cluster).await?;
-        ctx.clone_request.0.update(|options| options.from_leader = false);
+        ctx.clone_request.copied();
         Ok(())
     }
 
@@ -79,7 +91,7 @@ impl ReplicaCreator {
         volume::check_mounted(ctx)?;
         state_file::end_rewind(&ctx.data_dir).map_err(state_failure)?;
         self.unproven.take();
-        ctx.work.update(|work| work.is_fresh_backup = false);
+        self.creation.update(|it| it.is_fresh_backup = false);
         let mut errors = Vec::new();
         for method in methods.iter().filter(|method| source.is_some() || method.needs_no_leader()) {
             set_aside_leftovers(ctx, operation).await?;
@@ -136,7 +148,7 @@ impl ReplicaCreator {
         let finish = async |data| self.finish(&data, operation, origin).await;
         let result = script::restore(ctx, method, &argv, operation, finish).await;
         self.failures.record(ctx, &method.name, result.as_ref().err());
-        ctx.work.update(|work| work.is_fresh_backup = result.is_ok());
+        self.creation.update(|it| it.is_fresh_backup = result.is_ok());
         match &result {
             Ok(()) => drop(self.unproven.replace(Some(method.name.clone()))),
             Err(error) => tracing::error!("the replica method {} failed: {error}", method.name),

@@ -2,13 +2,14 @@
 
 use crate::host::clock::now;
 use crate::instance::context::Context;
-use crate::status::{Shared, Work};
+use crate::status::Writer;
 use crate::telemetry::rate_limit::LogRateLimiter;
 use primacy_core::instance::{Failure, Op, Operation};
 
 /// Reports the operations that start, stop or replace the instance. The core reports failures.
 pub struct OperationReporter {
     ctx: Context,
+    activity: Writer<Option<&'static str>>,
     /// Limits the messages of an operation that keeps failing and is retried.
     retries: LogRateLimiter,
 }
@@ -16,16 +17,21 @@ pub struct OperationReporter {
 impl OperationReporter {
     /// Creates a reporter that publishes to the member's status.
     pub fn new(ctx: Context) -> OperationReporter {
-        OperationReporter { ctx, retries: LogRateLimiter::default() }
+        OperationReporter { activity: ctx.status.activity.claim(), ctx, retries: LogRateLimiter::default() }
     }
 
     /// Publishes that `op` is in progress, until the returned value is dropped.
-    pub fn publish_activity(&self, op: &Op) -> Activity {
-        self.ctx.work.update(|work| work.activity = patroni_state(op));
-        Activity(self.ctx.work.clone())
+    pub fn publish_activity(&self, op: &Op) -> Activity<'_> {
+        self.activity.set(patroni_state(op));
+        Activity(self)
     }
 
-    /// Runs `work`, and logs when `operation` begins and when it succeeds. The error of a start is published.
+    /// Publishes another `state` for the operation in progress.
+    pub fn show(&self, state: &'static str) {
+        self.activity.set(Some(state));
+    }
+
+    /// Runs `work`, and logs when `operation` begins and when it succeeds.
     pub async fn log(
         &self,
         operation: &Operation,
@@ -39,15 +45,7 @@ impl OperationReporter {
         if self.retries.is_due(began, &begins).is_some() {
             tracing::info!("{begins}");
         }
-        let result = work.await;
-        if matches!(operation.op, Op::StartStandby | Op::StartInPlace) {
-            let error = match &result {
-                Err(Failure::Other(error)) => Some(error.to_string()),
-                Ok(()) | Err(_) => None,
-            };
-            self.ctx.work.update(|work| work.start_error = error);
-        }
-        result?;
+        work.await?;
         self.retries.reset();
         tracing::info!(duration_ms = now().since(began).0 / 1_000, "{succeeded}");
         Ok(())
@@ -55,11 +53,11 @@ impl OperationReporter {
 }
 
 /// Clears the published activity when it is dropped, also if the operation is cancelled.
-pub struct Activity(Shared<Work>);
+pub struct Activity<'a>(&'a OperationReporter);
 
-impl Drop for Activity {
+impl Drop for Activity<'_> {
     fn drop(&mut self) {
-        self.0.update(|work| work.activity = None);
+        self.0.activity.set(None);
     }
 }
 

@@ -1,5 +1,6 @@
 //! Restores the first data directory of a cluster with `bootstrap.method`.
 
+use super::report::OperationReporter;
 use super::script::{self, Failures, MethodError};
 use crate::config::{BootstrapMethod, RECOVERY_TARGETS};
 use crate::host::clock::{instant, sleep};
@@ -54,7 +55,12 @@ pub fn removed_cluster(ctx: &Context) -> Intent {
 
 /// Runs the configured method and recovers its backup. After a failure, it first waits until the method may run again; the
 /// member keeps its bootstrap claim meanwhile.
-pub async fn bootstrap(ctx: &Context, failures: &Failures, operation: &Operation) -> Result<(), Failure> {
+pub async fn bootstrap(
+    ctx: &Context,
+    failures: &Failures,
+    reporter: &OperationReporter,
+    operation: &Operation,
+) -> Result<(), Failure> {
     let method = loop {
         let Some(method) = ctx.settings().methods.bootstrap.clone() else {
             return Err(Failure::Other("bootstrap.method was removed".into()));
@@ -65,15 +71,15 @@ pub async fn bootstrap(ctx: &Context, failures: &Failures, operation: &Operation
         if ctx.with_node(|node| matches!(node.role(), Role::Bootstrap)) == Some(false) {
             return Err(Failure::Other("this member no longer holds the bootstrap claim".into()));
         }
-        ctx.work.update(|work| work.activity = Some("custom bootstrap failed"));
+        reporter.show("custom bootstrap failed");
         sleep(RETRY_POLL).await;
     };
     let name = &method.0.name;
     let intent =
         Intent { member: ctx.settings().name.to_string(), method: name.clone(), ..removed_cluster(ctx) };
     publish(ctx, &intent);
-    ctx.work.update(|work| work.activity = Some("running custom bootstrap script"));
-    let result = run(ctx, &method, operation).await;
+    reporter.show("running custom bootstrap script");
+    let result = run(ctx, &method, reporter, operation).await;
     failures.record(ctx, name, result.as_ref().err());
     result.map_err(|error| Failure::Other(format!("bootstrap.method {name}: {error}").into()))
 }
@@ -115,13 +121,18 @@ fn check_discarded(written: &Parameters, configured: &Parameters) -> Result<(), 
     }
 }
 
-async fn run(ctx: &Context, method: &BootstrapMethod, operation: &Operation) -> Result<(), MethodError> {
+async fn run(
+    ctx: &Context,
+    method: &BootstrapMethod,
+    reporter: &OperationReporter,
+    operation: &Operation,
+) -> Result<(), MethodError> {
     let (settings, dir) = (ctx.settings(), ctx.data_dir.to_string_lossy());
     let argv =
         method.argv(&[("scope", &settings.scope), ("datadir", &dir)]).map_err(MethodError::permanent)?;
     let configured = method.recovery_conf().map_err(MethodError::permanent)?;
     let finish = async |data: Data| {
-        ctx.work.update(|work| work.activity = Some("starting after custom bootstrap"));
+        reporter.show("starting after custom bootstrap");
         let written = ctx.postgres.configure_restored().await.map_err(|error| error.to_string())?;
         let mut parameters = if method.keeps_recovery_conf() {
             written

@@ -26,7 +26,7 @@ pub async fn clone(ctx: &Context, creator: &ReplicaCreator, operation: &Operatio
         creator.create_replica(&methods, source.as_ref(), operation, Origin::Remote).await
     };
     let result = result.await;
-    ctx.work.update(|work| work.remote_problem = result.as_ref().err().map(ToString::to_string));
+    creator.record_remote(&result);
     result
 }
 

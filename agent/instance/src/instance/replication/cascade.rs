@@ -4,7 +4,7 @@
 use crate::config::{Settings, tags};
 use crate::host::clock::now;
 use crate::instance::context::Context;
-use crate::status::Shared;
+use crate::status::Writer;
 use crate::status::upstream::UpstreamStatus;
 use crate::telemetry::rate_limit::LogRateLimiter;
 use primacy_core::instance::Instance;
@@ -21,7 +21,7 @@ const NO_ARCHIVE: &str =
 /// Chooses this standby's upstream, and publishes the choice.
 pub(super) struct Router {
     ctx: Context,
-    topic: Shared<UpstreamStatus>,
+    topic: Writer<UpstreamStatus>,
     fallback: RefCell<Fallback>,
     errors: LogRateLimiter,
 }

@@ -14,13 +14,16 @@ use crate::host::clock::now;
 use crate::instance::context::Context;
 use crate::instance::convert::failure;
 use crate::instance::timing::probe_deadline;
+use crate::status::Writer;
 use primacy_core::instance::{Failure, Instance};
+use primacy_core::policy::standby_cluster::Verdict;
 use primacy_core::policy::standby_cluster::{REMOTE, is_standby_cluster};
 use primacy_core::policy::supervision::{ReplayPause, ReplicationStall};
 use primacy_core::policy::topology::Upstream;
 use primacy_core::{Epoch, Name, Node, Span, Time};
 use primacy_postgres::{Instant, RestoreChoice, WalSources};
 use std::cell::{Cell, RefCell};
+use std::rc::Rc;
 
 /// How long a standby creates sparse WAL segments at most, if it does not reach the leader's timeline.
 const SPARSE_PERIOD: Span = Span::secs(2);
@@ -28,6 +31,8 @@ const SPARSE_PERIOD: Span = Span::secs(2);
 /// The upstream of the local standby, and the state of its replication.
 pub struct Follower {
     ctx: Context,
+    /// Written by the check of the source that is in use.
+    verdict: Rc<Writer<Option<Verdict>>>,
     /// The leader and epoch being followed. It is `None` after a restart of the agent, which makes the core
     /// issue its instruction to follow again.
     source: RefCell<Option<(Name, Epoch)>>,
@@ -52,12 +57,19 @@ pub struct Follower {
 }
 
 impl Follower {
+    /// Forgets the last comparison with the source, after the data directory has been promoted or moved away.
+    pub fn forget_verdict(&self) {
+        self.verdict.set(None);
+    }
+
     /// Creates a follower without a source.
     pub fn new(ctx: Context) -> Follower {
+        let verdict = Rc::new(ctx.status.source_verdict.claim());
         Follower {
             router: Router::new(ctx.clone()),
-            remote: Remote::new(ctx.clone()),
-            leader_check: LeaderCheck::new(ctx.clone()),
+            remote: Remote::new(ctx.clone(), verdict.clone()),
+            leader_check: LeaderCheck::new(ctx.clone(), verdict.clone()),
+            verdict,
             delay: DelayWatch::new(ctx.clone()),
             ctx,
             source: RefCell::default(),

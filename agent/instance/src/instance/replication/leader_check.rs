@@ -3,14 +3,18 @@
 
 use super::history_check::{LocalHistory, SourceCheck, difference, must_verify};
 use crate::instance::context::Context;
+use crate::status::Writer;
 use primacy_core::Name;
 use primacy_core::instance::Instance;
+use primacy_core::policy::standby_cluster::Verdict;
 use primacy_postgres::{RestoreChoice, WalSources};
 use std::cell::Cell;
+use std::rc::Rc;
 
 /// The checks of a member's sources.
 pub(super) struct LeaderCheck {
     ctx: Context,
+    verdict: Rc<Writer<Option<Verdict>>>,
     leader: SourceCheck,
     archive: SourceCheck,
     was_streaming: Cell<bool>,
@@ -19,9 +23,9 @@ pub(super) struct LeaderCheck {
 }
 
 impl LeaderCheck {
-    pub fn new(ctx: Context) -> LeaderCheck {
+    pub fn new(ctx: Context, verdict: Rc<Writer<Option<Verdict>>>) -> LeaderCheck {
         let (leader, archive, was_streaming, restricts) = Default::default();
-        LeaderCheck { ctx, leader, archive, was_streaming, restricts }
+        LeaderCheck { ctx, verdict, leader, archive, was_streaming, restricts }
     }
 
     pub fn reset(&self) {
@@ -58,7 +62,7 @@ impl LeaderCheck {
         let Instance::Standby { data, streaming, .. } = instance else { return false };
         if !must_verify(&self.ctx, data) {
             self.reset();
-            self.ctx.work.update(|work| work.source_verdict = None);
+            self.verdict.set(None);
             return self.restricts.get();
         }
         // A standby leader that is re-cloned returns with another history, before the store says so.
@@ -71,7 +75,7 @@ impl LeaderCheck {
         let changed = self.archive.poll_archive(local.clone(), command).await;
         let Some(source) = self.ctx.upstream(leader).ok().filter(|_| streams) else { return changed };
         let is_new = self.leader.poll(async move { local.check_member(&source).await }).await;
-        self.ctx.work.update(|work| work.source_verdict = self.leader.verdict());
+        self.verdict.set(self.leader.verdict());
         if let Some(how) = self.leader.verdict().and_then(difference).filter(|_| is_new) {
             tracing::warn!("this member has diverged from {leader} {how}");
         }

@@ -1,5 +1,6 @@
 //! The work on logical slots that belongs to a standby's start and to a promotion.
 
+use super::logical_upkeep::Health;
 use super::logical_upkeep::{logical, original};
 use super::slot_plan::Plan;
 use crate::host::clock::{deadline, now, sleep};
@@ -15,8 +16,8 @@ use std::collections::BTreeSet;
 const TIMEOUT: Span = Span::secs(10);
 
 /// Installs the missing copies while a standby is stopped, so that it needs no second restart after a clone or a rewind.
-pub(super) async fn before_start(ctx: &Context, plan: &Plan) -> Result<(), Error> {
-    let (postgres, health) = (&ctx.postgres, ctx.logical_slots.set(Default::default()));
+pub(super) async fn before_start(ctx: &Context, topic: &Health, plan: &Plan) -> Result<(), Error> {
+    let (postgres, health) = (&ctx.postgres, topic.set(Default::default()));
     let leader = ctx.with_node(live_leader).flatten().and_then(|name| ctx.upstream(&name).ok());
     for name in plan.logical.keys().filter(|name| postgres.has_slot_on_disk(name)) {
         postgres.set_slot_synced(name, !plan.cascaded).await?;
@@ -110,9 +111,9 @@ pub(super) async fn after_cluster_promotion(ctx: &Context) -> Result<(), Error> 
 }
 
 /// Makes the copies safe for their consumers, after the promotion and before the first commit.
-pub(super) async fn after_promotion(ctx: &Context) -> Result<(), Error> {
+pub(super) async fn after_promotion(ctx: &Context, topic: &Health) -> Result<(), Error> {
     let (postgres, settings, by) = (&ctx.postgres, ctx.settings(), deadline(TIMEOUT));
-    let health = ctx.logical_slots.set(Default::default());
+    let health = topic.set(Default::default());
     let local = postgres.list_slots(probe_deadline()).await?;
     let fork = Lsn(local.replayed);
     // PostgreSQL synchronizes the users' failover slots, but does nothing for a consumer that is ahead of the copy.

@@ -14,6 +14,9 @@ use primacy_core::{Lsn, Span, Time};
 use primacy_postgres::{Error, ListedSlot, SlotList, Upstream};
 use std::collections::{BTreeMap, BTreeSet};
 
+/// The right to publish the condition of each slot.
+pub(super) type Health = crate::status::Writer<BTreeMap<String, SlotHealth>>;
+
 /// The timeout for creating a slot, which waits for running transactions, and for fetching the WAL of a copy.
 const LONG_TIMEOUT: Span = Span::secs(3_600);
 
@@ -69,11 +72,18 @@ pub(super) fn original(
 
 impl LogicalUpkeep {
     /// Runs a round, and publishes the condition of each slot.
-    pub(super) async fn run(&mut self, ctx: &Context, server: &Server, plan: &Plan, found: &Findings) {
+    pub(super) async fn run(
+        &mut self,
+        ctx: &Context,
+        topic: &Health,
+        server: &Server,
+        plan: &Plan,
+        found: &Findings,
+    ) {
         let result = match (server, &found.on_leader) {
-            (Server::Leader(_), _) => self.on_leader(ctx, plan, found).await,
+            (Server::Leader(_), _) => self.on_leader(ctx, topic, plan, found).await,
             (Server::Standby { leader: Some(leader), .. }, Some(on_leader)) => {
-                self.on_standby(ctx, plan, found, (leader, on_leader)).await
+                self.on_standby(ctx, topic, plan, found, (leader, on_leader)).await
             }
             (Server::Standby { .. }, _) => {
                 // The primary may drop the feedback of a standby that is not streaming.
@@ -86,8 +96,14 @@ impl LogicalUpkeep {
         }
     }
 
-    async fn on_leader(&mut self, ctx: &Context, plan: &Plan, found: &Findings) -> Result<(), Error> {
-        self.drop_unwanted(ctx, plan, found).await?;
+    async fn on_leader(
+        &mut self,
+        ctx: &Context,
+        topic: &Health,
+        plan: &Plan,
+        found: &Findings,
+    ) -> Result<(), Error> {
+        self.drop_unwanted(ctx, topic, plan, found).await?;
         if found.local.timeline.is_none() || ctx.settings().options().standby_cluster {
             return Ok(());
         }
@@ -105,7 +121,7 @@ impl LogicalUpkeep {
             };
             let health = match on_primary(wanted, slot.as_ref(), past) {
                 PrimaryStep::Keep => SlotHealth::Ready,
-                PrimaryStep::Create => memory.create(ctx, name, wanted, &found.local).await,
+                PrimaryStep::Create => memory.create(ctx, topic, name, wanted, &found.local).await,
                 PrimaryStep::Recreate => {
                     tracing::warn!(
                         slot = name,
@@ -125,7 +141,7 @@ impl LogicalUpkeep {
             if health == SlotHealth::Ready {
                 ctx.postgres.manage_slots(&BTreeSet::from([name.clone()])).await?;
             }
-            publish(ctx, name, memory.check_plugin(name, wanted, &found.local, health));
+            publish(topic, name, memory.check_plugin(name, wanted, &found.local, health));
         }
         record(ctx, &recorded, &mut stored).await
     }
@@ -133,12 +149,13 @@ impl LogicalUpkeep {
     async fn on_standby(
         &mut self,
         ctx: &Context,
+        topic: &Health,
         plan: &Plan,
         found: &Findings,
         (leader, on_leader): (&Upstream, &SlotList),
     ) -> Result<(), Error> {
         ctx.postgres.manage_slots(&own_slots(plan, &found.local)).await?;
-        let leftovers = self.drop_unwanted(ctx, plan, found).await?;
+        let leftovers = self.drop_unwanted(ctx, topic, plan, found).await?;
         // A synchronization also copies the user's own failover slots, which then need the next one to move on.
         let is_stale = |slot: &ListedSlot| {
             slot.synced && on_leader.get(&slot.name).is_none_or(|it| it.confirmed_lsn > slot.confirmed_lsn)
@@ -154,7 +171,11 @@ impl LogicalUpkeep {
             let Some(original) = original(ctx, on_leader, name, wanted) else {
                 memory.check = CopyCheck::default();
                 // The copy is kept, because it may be the last one.
-                publish(ctx, name, if copy.is_some() { SlotHealth::Unverified } else { SlotHealth::Missing });
+                publish(
+                    topic,
+                    name,
+                    if copy.is_some() { SlotHealth::Unverified } else { SlotHealth::Missing },
+                );
                 if let Some(copy) = &copy {
                     must_synchronize |= release_if_needed(ctx, name, copy, found).await?;
                 }
@@ -178,13 +199,13 @@ impl LogicalUpkeep {
             must_synchronize |= [Some(step), update].contains(&Some(CopyStep::Synchronize));
             let health = match (step, update, &copy) {
                 (CopyStep::Copy, ..) | (_, Some(CopyStep::Copy), _) => {
-                    memory.prepare_copy(ctx, name, leader).await
+                    memory.prepare_copy(ctx, topic, name, leader).await
                 }
                 (_, Some(_), _) => SlotHealth::Unverified,
                 (_, None, Some(copy)) => memory.check.observe(&original, copy, feedback, replayed),
                 (_, None, None) => SlotHealth::Missing,
             };
-            publish(ctx, name, memory.check_plugin(name, wanted, &found.local, health));
+            publish(topic, name, memory.check_plugin(name, wanted, &found.local, health));
         }
         if must_synchronize
             && !found.local.has_sync_worker
@@ -204,7 +225,13 @@ impl LogicalUpkeep {
 
     /// Drops the managed slots that no longer belong here. Returns whether some remain that only PostgreSQL's slot
     /// synchronization or a restart can remove.
-    async fn drop_unwanted(&mut self, ctx: &Context, plan: &Plan, found: &Findings) -> Result<bool, Error> {
+    async fn drop_unwanted(
+        &mut self,
+        ctx: &Context,
+        topic: &Health,
+        plan: &Plan,
+        found: &Findings,
+    ) -> Result<bool, Error> {
         let (settings, managed, mut leftovers) =
             (ctx.settings(), ctx.postgres.managed_slots()?, BTreeSet::new());
         for slot in
@@ -234,7 +261,7 @@ impl LogicalUpkeep {
         }
         self.slots.retain(|name, _| plan.logical.contains_key(name));
         let health = if plan.cascaded { SlotHealth::AwaitsRestart } else { SlotHealth::Unusable };
-        ctx.logical_slots.update(|slots| {
+        topic.update(|slots| {
             slots.retain(|name, _| plan.logical.contains_key(name));
             slots.extend(leftovers.iter().map(|name| ((*name).clone(), health)));
         });
@@ -249,7 +276,14 @@ impl LogicalUpkeep {
 }
 
 impl Memory {
-    async fn create(&mut self, ctx: &Context, name: &str, wanted: &Decoding, local: &SlotList) -> SlotHealth {
+    async fn create(
+        &mut self,
+        ctx: &Context,
+        topic: &Health,
+        name: &str,
+        wanted: &Decoding,
+        local: &SlotList,
+    ) -> SlotHealth {
         // A slot that is listed here is being created by another session.
         let is_pending = local.get(name).is_some_and(|slot| slot.plugin.is_some());
         if is_pending || ctx.in_maintenance() || now() < self.retry_at {
@@ -261,7 +295,7 @@ impl Memory {
             self.error(name, &format!("cannot create a logical slot while wal_level is {level}; {remedy}"));
             return SlotHealth::Missing;
         }
-        publish(ctx, name, SlotHealth::Missing);
+        publish(topic, name, SlotHealth::Missing);
         let Decoding { database, plugin } = wanted;
         match ctx.postgres.create_logical_slot(name, database, plugin, deadline(LONG_TIMEOUT)).await {
             Ok(()) => {
@@ -341,12 +375,18 @@ impl Memory {
     }
 
     /// Makes sure that the next start can install a copy, which then has little left to fetch.
-    async fn prepare_copy(&mut self, ctx: &Context, name: &str, leader: &Upstream) -> SlotHealth {
+    async fn prepare_copy(
+        &mut self,
+        ctx: &Context,
+        topic: &Health,
+        name: &str,
+        leader: &Upstream,
+    ) -> SlotHealth {
         self.check = CopyCheck::default();
-        if ctx.logical_slots.get().get(name) == Some(&SlotHealth::AwaitsRestart) {
+        if topic.get().get(name) == Some(&SlotHealth::AwaitsRestart) {
             return SlotHealth::AwaitsRestart;
         }
-        publish(ctx, name, SlotHealth::Missing);
+        publish(topic, name, SlotHealth::Missing);
         if now() < self.retry_at {
             return SlotHealth::Missing;
         }
@@ -430,8 +470,8 @@ async fn record(ctx: &Context, names: &BTreeSet<String>, stored: &mut BTreeSet<S
     Ok(())
 }
 
-fn publish(ctx: &Context, name: &str, health: SlotHealth) {
-    let before = ctx.logical_slots.update(|slots| slots.insert(name.to_owned(), health));
+fn publish(topic: &Health, name: &str, health: SlotHealth) {
+    let before = topic.update(|slots| slots.insert(name.to_owned(), health));
     if health == SlotHealth::Ready && before == Some(SlotHealth::Unverified) {
         tracing::info!(slot = name, "the logical slot is ready for use");
     }

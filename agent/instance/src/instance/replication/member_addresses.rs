@@ -4,8 +4,9 @@
 //! routing table selects for the others. Host names are resolved here: in `pg_hba.conf` they would need reverse DNS.
 
 use crate::host::clock::{duration, tick};
+use crate::host::tasks::spawn_permanent;
 use crate::instance::context::Context;
-use crate::status::{self, SOURCE_ADDRESSES_FIELD, Shared};
+use crate::status::{self, SOURCE_ADDRESSES_FIELD, Writer};
 use crate::store::addresses::{self, Addresses};
 use crate::store::directory::Member;
 use futures_util::future::join_all;
@@ -83,11 +84,11 @@ pub fn track(ctx: Context) {
     tracker.ctx.postgres.set_member_addresses(tracker.addresses());
     let topic = tracker.ctx.status.addresses.claim();
     topic.update(|known| known.others = tracker.addresses());
-    tokio::spawn(tracker.run(topic));
+    spawn_permanent(tracker.run(topic));
 }
 
 impl Tracker {
-    async fn run(mut self, topic: Shared<status::Addresses>) {
+    async fn run(mut self, topic: Writer<status::Addresses>) {
         let changed = self.ctx.directory.member_changed.clone();
         let (mut applied, mut cached, mut failed) = (None, Vec::new(), false);
         loop {

@@ -10,6 +10,7 @@ use crate::host::clock::{deadline, now};
 use crate::instance::context::Context;
 use crate::instance::convert::{data, failure, wal_position};
 use crate::instance::timing::probe_deadline;
+use crate::status::Writer;
 use crate::telemetry::rate_limit::LogRateLimiter;
 use primacy_core::instance::{Data, Failure, Instance};
 use primacy_core::policy::standby_cluster::Verdict;
@@ -19,6 +20,7 @@ use primacy_postgres::{
     Error, Instant, Loss, Postgres, RestoreChoice, SlotChoice, SourceHistory, Upstream, WalSources,
 };
 use std::cell::{Cell, RefCell};
+use std::rc::Rc;
 use std::sync::Arc;
 use tokio::task::JoinHandle;
 
@@ -39,6 +41,8 @@ const NOT_CONFIGURED: &str = "the dynamic configuration has no valid standby_clu
 /// The standby leader's connection to the upstream.
 pub(super) struct Remote {
     ctx: Context,
+    verdict: Rc<Writer<Option<Verdict>>>,
+    problem: Writer<Option<String>>,
     /// The settings that PostgreSQL was last configured from.
     applied: RefCell<Option<Arc<Settings>>>,
     /// The server of those settings that was found to have this cluster's history. PostgreSQL compares only timeline numbers, which
@@ -75,10 +79,12 @@ enum Finding {
 }
 
 impl Remote {
-    pub fn new(ctx: Context) -> Remote {
+    pub fn new(ctx: Context, verdict: Rc<Writer<Option<Verdict>>>) -> Remote {
         let (applied, verified, stall, check, next_check, rewindable, rewinds, errors) = Default::default();
         let (replayed, diverged, archive, branch, bridge) = Default::default();
         Remote {
+            problem: ctx.status.remote_problem.claim(),
+            verdict,
             ctx,
             applied,
             verified,
@@ -160,7 +166,7 @@ impl Remote {
     fn forget_problem(&self) {
         self.check.take().inspect(JoinHandle::abort);
         self.errors.reset();
-        self.ctx.work.update(|work| work.remote_problem = None);
+        self.problem.set(None);
     }
 
     /// Whether the next probe may be able to start streaming.
@@ -190,7 +196,7 @@ impl Remote {
             self.reconnect().await;
         }
         if let Some(how) = self.archive.verdict().and_then(difference).filter(|_| cluster.hosts.is_empty()) {
-            self.ctx.work.update(|work| work.source_verdict = self.archive.verdict());
+            self.verdict.set(self.archive.verdict());
             return self.report(diverged(&settings, "archive", &how, None));
         }
         self.bridge_placeholders(&local, &settings).await;
@@ -213,11 +219,11 @@ impl Remote {
                 return;
             }
             Some(Ok(Finding::Wait)) => {
-                self.ctx.work.update(|work| work.source_verdict = None);
+                self.verdict.set(None);
                 self.forget_problem();
             }
             Some(Ok(Finding::Diverged(verdict, problem))) => {
-                self.ctx.work.update(|work| work.source_verdict = Some(verdict));
+                self.verdict.set(Some(verdict));
                 self.next_check.set(now() + DIVERGED_INTERVAL);
                 self.verified.take();
                 if !self.diverged.replace(true) {
@@ -226,7 +232,7 @@ impl Remote {
                 self.report(problem);
             }
             Some(Ok(Finding::Stream(server))) => {
-                self.ctx.work.update(|work| work.source_verdict = None);
+                self.verdict.set(None);
                 self.verified.replace(Some(server));
                 self.diverged.set(false);
                 self.rewindable.set(false);
@@ -308,7 +314,7 @@ impl Remote {
         if self.errors.is_due(now(), &problem).is_some() {
             tracing::error!("{problem}");
         }
-        self.ctx.work.update(|work| work.remote_problem = Some(problem));
+        self.problem.set(Some(problem));
     }
 }
 

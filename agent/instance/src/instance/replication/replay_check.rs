@@ -6,7 +6,6 @@
 use crate::host::clock::{deadline, now, tick};
 use crate::instance::context::Context;
 use crate::instance::timing::probe_deadline;
-use crate::status::{KeptWal, Shared};
 use primacy_core::instance::Instance;
 use primacy_core::{Lsn, Message, Name, Node};
 use primacy_postgres::{Instant, ServerStatus};
@@ -16,17 +15,15 @@ use std::time::Duration;
 const INTERVAL: Duration = Duration::from_secs(3);
 
 /// Keeps the status current. Never ends.
-pub async fn run(ctx: Context, kept: Shared<KeptWal>) {
-    let (mut last, mut was_found, mut reported) = (None, false, None);
+pub async fn run(ctx: Context) {
+    let (topic, mut last, mut was_found) = (ctx.status.replay_conflict.claim(), None, false);
     let mut flushed = None;
     loop {
         tick(INTERVAL).await;
         let replayed = ctx.status.details.get().replayed;
         if std::mem::replace(&mut last, replayed) != replayed {
             was_found = false;
-            if let Some(reason) = reported.take() {
-                kept.update(|kept| kept.commits.take_if(|shown| *shown == reason));
-            }
+            topic.set(None);
             continue;
         }
         if ctx.in_maintenance() && replayed.is_some() && std::mem::replace(&mut flushed, replayed) != replayed
@@ -47,8 +44,7 @@ pub async fn run(ctx: Context, kept: Shared<KeptWal>) {
              --accept-loss {}`",
             ctx.settings().name
         );
-        kept.update(|kept| kept.commits = Some(reason.clone()));
-        if reported.replace(reason.clone()).is_none() {
+        if topic.set(Some(reason.clone())).is_none() {
             tracing::warn!(postgres_log = %ctx.postgres.log_path().display(), "needs an operator: {reason}");
         }
     }

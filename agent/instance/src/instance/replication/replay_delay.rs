@@ -3,7 +3,7 @@
 use crate::host::clock::now;
 use crate::instance::context::Context;
 use crate::instance::timing::probe_deadline;
-use crate::status::Shared;
+use crate::status::Writer;
 use crate::status::upstream::DelayStatus;
 use primacy_core::instance::Instance;
 use primacy_core::policy::supervision::ReplayDelay;
@@ -16,7 +16,7 @@ const STREAMING_INTERVAL: Span = Span::secs(5);
 /// The last known state of `recovery_min_apply_delay`.
 pub(super) struct DelayWatch {
     ctx: Context,
-    topic: Shared<DelayStatus>,
+    topic: Writer<DelayStatus>,
     delay: RefCell<ReplayDelay>,
     queried_at: Cell<Option<Time>>,
 }

@@ -166,7 +166,7 @@ fn is_settled(ctx: &Context, plan: &Plan, local: &SlotList, report: &SlotReport)
     let limit = |slot: &SlotState| if slot.name == plan.leader { report.redo } else { report.end };
     plan.permanent.is_empty()
         && ctx.settings().slots.logical.is_empty()
-        && ctx.logical_slots.get().is_empty()
+        && ctx.status.logical_slots.get().is_empty()
         && local.slots.iter().all(|slot| slot.plugin.is_none() && plan.members.contains(&slot.name))
         && report.slots.iter().all(|slot| slot.active || slot.restart_lsn >= limit(slot))
 }

@@ -3,10 +3,11 @@
 mod unreplicated;
 
 use super::logical_transitions;
-use super::logical_upkeep::LogicalUpkeep;
+use super::logical_upkeep::{Health, LogicalUpkeep};
 use super::slot_plan::Plan;
 use super::slot_upkeep::{Server, Upkeep};
 use crate::host::clock::{deadline, now};
+use crate::host::tasks::spawn_permanent;
 use crate::instance::context::Context;
 use primacy_core::instance::Instance;
 use primacy_core::policy::slots::SlotRetention;
@@ -32,6 +33,7 @@ const BRIEF_TIMEOUT: Span = Span::millis(300);
 
 /// Runs the slot upkeep in a background task, so that probes never wait for it.
 pub struct SlotManager {
+    health: Arc<Health>,
     ctx: Context,
     retention: RefCell<SlotRetention>,
     rounds: RefCell<Rounds>,
@@ -81,7 +83,7 @@ impl Drop for Rounds {
 }
 
 impl Worker {
-    async fn run(&mut self, ctx: Context, server: Server, plan: Plan) {
+    async fn run(&mut self, ctx: Context, health: Arc<Health>, server: Server, plan: Plan) {
         // Take the lock first: findings that are older than the end of the last task would contradict its work.
         let logical = Arc::clone(&self.logical).try_lock_owned();
         let found = match self.physical.run(&ctx, &server, &plan).await {
@@ -91,7 +93,7 @@ impl Worker {
         self.interval = Some(found.wal.check_interval());
         while self.logical_tasks.try_join_next().is_some() {}
         if let Ok(mut logical) = logical {
-            self.logical_tasks.spawn(async move { logical.run(&ctx, &server, &plan, &found).await });
+            self.logical_tasks.spawn(async move { logical.run(&ctx, &health, &server, &plan, &found).await });
         }
     }
 }
@@ -99,8 +101,13 @@ impl Worker {
 impl SlotManager {
     /// Creates a manager that has not seen any member yet, and starts the check for what a failover would lose.
     pub fn new(ctx: Context) -> SlotManager {
-        tokio::spawn(unreplicated::run(ctx.clone()));
-        SlotManager { ctx, retention: RefCell::default(), rounds: RefCell::default() }
+        spawn_permanent(unreplicated::run(ctx.clone()));
+        SlotManager {
+            health: ctx.status.logical_slots.claim().into(),
+            ctx,
+            retention: RefCell::default(),
+            rounds: RefCell::default(),
+        }
     }
 
     /// Starts a round of upkeep if one is due. `is_primary` may be newer than the last probe, which found `instance`.
@@ -117,7 +124,8 @@ impl SlotManager {
         }
         let Some(server) = self.server(instance, is_primary) else { return };
         let (ctx, worker, plan) = (self.ctx.clone(), Arc::clone(&rounds.worker), inputs.0.clone());
-        let task = tokio::spawn(async move { worker.lock().await.run(ctx, server, plan).await });
+        let health = self.health.clone();
+        let task = tokio::spawn(async move { worker.lock().await.run(ctx, health, server, plan).await });
         (rounds.inputs, rounds.began, rounds.task) = (inputs, Some(now()), Some(task));
     }
 
@@ -129,7 +137,7 @@ impl SlotManager {
             wanted.no_member_slot != settings.slots.no_member_slots || plan.feedback && !wanted.feedback;
         wanted.no_member_slot = settings.slots.no_member_slots;
         // Dropping a synchronized copy needs the same feedback and access as advancing it.
-        wanted.feedback = plan.feedback || !self.ctx.logical_slots.get().is_empty();
+        wanted.feedback = plan.feedback || !self.health.get().is_empty();
         wanted.admit_synchronization |=
             !settings.slots.logical.is_empty() && postgres.current_settings().has(Feature::FailoverSlots);
         let is_own = [&settings.postgres.parameters, &settings.postgres.primary.parameters]
@@ -155,7 +163,7 @@ impl SlotManager {
     /// Prepares the slots of a stopped server for its start as a standby.
     pub async fn before_standby_start(&self) {
         self.rounds.take();
-        if let Err(error) = logical_transitions::before_start(&self.ctx, &self.plan()).await {
+        if let Err(error) = logical_transitions::before_start(&self.ctx, &self.health, &self.plan()).await {
             tracing::warn!(%error, "could not copy the logical slots before the start; trying again afterwards");
         }
     }
@@ -172,7 +180,6 @@ impl SlotManager {
 
     /// Prepares the slots of a server that has just been promoted. `instance` is the result of the last probe.
     pub async fn after_promotion(&self, instance: &Instance) {
-        self.ctx.work.update(|work| work.source_verdict = None);
         // The quorum record has the upstream's timeline until a primary is activated, however many attempts that takes.
         let replaces_upstream = |node: &Node| {
             node.view().rule.as_ref().is_some_and(|record| is_promotion(record.epoch, node.view().epoch()))
@@ -185,7 +192,7 @@ impl SlotManager {
         let has_copies =
             self.ctx.postgres.stored_slots().is_ok_and(|slots| slots.iter().any(|slot| slot.is_logical));
         if (has_copies || !self.ctx.settings().slots.logical.is_empty())
-            && let Err(error) = logical_transitions::after_promotion(&self.ctx).await
+            && let Err(error) = logical_transitions::after_promotion(&self.ctx, &self.health).await
         {
             tracing::error!(%error, "could not prepare the logical slots; a consumer that was ahead of this member may skip changes");
         }

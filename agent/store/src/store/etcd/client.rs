@@ -6,6 +6,7 @@ use super::{health, maintenance, srv, watch};
 use crate::config::{Address, Settings, StoreSettings};
 use crate::host::clock::duration;
 use crate::host::machine;
+use crate::host::tasks::spawn_permanent;
 use crate::store::backend::{
     Backend, Cause, Entry, Health, LeaseId, News, Outcome, StoreError, Write, timeout_limit,
 };
@@ -40,11 +41,11 @@ impl EtcdClient {
         let client = EtcdClient::new(config, &settings.prefix).context("etcd3.hosts")?;
         client.etcd.limit_timeout(timeout_limit(&settings.core));
         if has_local_member {
-            tokio::spawn(maintenance::prefer_local_member(client.etcd.clone()));
+            spawn_permanent(maintenance::prefer_local_member(client.etcd.clone()));
         }
-        tokio::spawn(maintenance::monitor(client.etcd.clone(), run_dir.to_owned()));
+        spawn_permanent(maintenance::monitor(client.etcd.clone(), run_dir.to_owned()));
         if let Some(records) = settings.store.srv.clone() {
-            tokio::spawn(srv::follow(
+            spawn_permanent(srv::follow(
                 client.etcd.clone(),
                 records,
                 settings.store.discover_members,
@@ -52,7 +53,7 @@ impl EtcdClient {
             ));
         } else if settings.store.managed.is_none() {
             // The supervisor of a managed etcd supplies the members.
-            tokio::spawn(maintenance::discover_members(client.etcd.clone()));
+            spawn_permanent(maintenance::discover_members(client.etcd.clone()));
         }
         Ok(client)
     }

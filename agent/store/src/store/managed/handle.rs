@@ -8,6 +8,7 @@ use super::sampler;
 use super::supervisor::{Outputs, Supervisor};
 use super::upkeep::Upkeep;
 use crate::config::Settings;
+use crate::host::tasks::spawn_permanent;
 use crate::status::StatusHandle;
 use crate::status::etcd::EtcdReport;
 use crate::store::StoreClient;
@@ -72,14 +73,14 @@ impl Supervision {
     pub fn connect(&self, client: &StoreClient, status: &StatusHandle) {
         let StoreClient::Etcd(client) = client else { return };
         let (mut roster, client) = (self.roster.clone(), client.etcd.clone());
-        tokio::spawn(async move {
+        spawn_permanent(async move {
             while roster.changed().await.is_ok() {
                 let voters = roster.borrow_and_update().as_ref().map(Roster::voter_endpoints);
                 voters.inspect(|voters| client.set_others(voters));
             }
         });
         let (mut report, shared) = (self.report(), status.etcd.claim());
-        tokio::spawn(async move {
+        spawn_permanent(async move {
             while report.changed().await.is_ok() {
                 shared.set(Some(report.borrow_and_update().clone()));
             }
@@ -92,7 +93,7 @@ impl Supervision {
             }
         });
         let (replaced, status) = (self.replaced(), status.clone());
-        tokio::spawn(async move {
+        spawn_permanent(async move {
             replaced.await;
             status.send(Command::Shutdown);
         });
@@ -154,9 +155,9 @@ async fn supervise(local: &LocalEtcd, mut outputs: Outputs) {
         Ok(observer) => observer,
         Err(error) => return drop(outputs.ready.take().map(|ready| ready.send(Err(error)))),
     };
-    tokio::spawn(super::restart::end_short_log(local.clone()));
-    tokio::spawn(super::versions::watch_program(local.clone()));
-    tokio::spawn(log_rotation::run(local.path(LOG_FILE)));
+    spawn_permanent(super::restart::end_short_log(local.clone()));
+    spawn_permanent(super::versions::watch_program(local.clone()));
+    spawn_permanent(log_rotation::run(local.path(LOG_FILE)));
     outputs.roster.send_replace(load_roster(local));
     let timeouts =
         Options::load(&local.config.data_dir).map_or(Timeouts::DEFAULT, |options| options.timeouts());
