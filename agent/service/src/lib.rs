@@ -7,6 +7,7 @@
 //! |---|---|
 //! | [`proxy`] | routing of clients to the primary and the standbys |
 //! | [`api`] | the REST API |
+//! | [`offline`] | adoption, removal and rebuild of a cluster whose agents are stopped |
 //! | [`setup`] | the files of a new member |
 //! | [`doctor`] | health checks of hosts, cluster and etcd |
 //! | [`backup`] | managed backups, and restores beside the cluster |
@@ -26,6 +27,7 @@ pub mod doctor;
 #[cfg(test)]
 mod fuzz;
 mod memory;
+pub mod offline;
 pub mod pgbouncer;
 pub mod pki;
 pub mod proxy;

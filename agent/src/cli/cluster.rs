@@ -1,11 +1,10 @@
 //! Resolves a command's arguments to settings, the cluster's state and its members.
 
 use super::args::{Cluster, Members, Role};
-use super::failure::{Code, Failure};
+use super::failure::Failure;
 use crate::config::{ClientOptions, Endpoint, Settings, Source};
-use crate::store::StoreClient;
+pub use crate::control::access::{read_cluster, read_store, store_client};
 use crate::store::directory::{Contents, Member};
-use crate::store::snapshot::{ReadError, Snapshot};
 
 /// The configuration named by `-c` or by patronictl's environment variable, or else a default one.
 pub fn source(cluster: &Cluster) -> Source {
@@ -54,33 +53,6 @@ pub fn settings_and_names(args: &Members) -> Result<(Settings, Vec<String>), Fai
 /// Reads the settings without the dynamic configuration.
 pub fn read_settings(source: &Source) -> Result<Settings, Failure> {
     source.read(None).map(|(settings, _)| settings).map_err(Failure::not_done)
-}
-
-/// Creates a client for the cluster's store.
-pub fn store_client(settings: &Settings) -> Result<StoreClient, Failure> {
-    // With `srv`, creating the client needs DNS.
-    let code = if settings.store.srv.is_some() { Code::Unreachable } else { Code::NotDone };
-    StoreClient::for_command(settings).map_err(|error| Failure(code, error.to_string()))
-}
-
-/// Reads the cluster's keys. There may be none.
-pub async fn read_store(settings: &Settings) -> Result<Snapshot, Failure> {
-    Snapshot::read(&store_client(settings)?).await.map_err(|error| match error {
-        ReadError::Store(error) => Failure::unreachable(error),
-        newer @ ReadError::NewerFormat(..) => Failure::not_done(newer),
-    })
-}
-
-/// Reads the cluster's keys, and fails if there are none, which usually means a wrong `scope` or `namespace`.
-pub async fn read_cluster(settings: &Settings) -> Result<Snapshot, Failure> {
-    let snapshot = read_store(settings).await?;
-    if snapshot.is_empty() {
-        let (scope, prefix) = (&settings.scope, &settings.prefix);
-        return Err(Failure::not_done(format!(
-            "no cluster {scope:?} is in the store: there are no keys below {prefix}; check scope and namespace"
-        )));
-    }
-    Ok(snapshot)
 }
 
 /// Whether the member has `role` according to the store.

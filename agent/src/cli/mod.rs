@@ -1,7 +1,6 @@
 //! The command line. Commands print their results to stdout and everything else to stderr; see [`Code`] for the exit
 //! codes.
 
-mod adopt;
 mod adopt_args;
 mod args;
 pub mod arguments;
@@ -17,9 +16,7 @@ mod etcd_args;
 mod events;
 mod explain;
 mod failover;
-mod failure;
 mod forget;
-mod former;
 mod generate;
 mod history;
 mod init;
@@ -31,10 +28,8 @@ mod playground;
 mod provision;
 mod proxy;
 mod query;
-mod rebuild;
 mod reinit;
 mod reload;
-mod remove;
 mod restart;
 mod rotate;
 mod setup_proxy;
@@ -49,6 +44,7 @@ mod upgrade;
 mod validate;
 mod version;
 
+use crate::control::failure;
 use args::Members;
 pub use args::{Cli, Command};
 use clap::CommandFactory as _;
@@ -104,10 +100,10 @@ pub async fn run(command: Command) -> Code {
         Command::Backup(command) => backup::run(&command).await,
         Command::Restore(args) => backup::restore::run(&args).await,
         Command::Etcd(command) => etcd::run(&command).await,
-        Command::RebuildStore(args) => rebuild::run(&args).await,
+        Command::RebuildStore(args) => offline::rebuild(&args).await,
         Command::Forget(args) => forget::run(&args).await,
-        Command::Remove(args) => remove::run(&args).await,
-        Command::Adopt { cluster, args } => adopt::run(&cluster, &args).await,
+        Command::Remove(args) => offline::remove(&args).await,
+        Command::Adopt { cluster, args } => offline::adopt(&cluster, &args).await,
     };
     match result {
         Ok(()) => Code::Done,

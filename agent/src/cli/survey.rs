@@ -2,11 +2,13 @@
 
 use super::cluster::read_cluster;
 use super::failure::{Code, Failure};
+use super::offline::Terminal;
 use super::terminal::notify;
 use crate::config::{Endpoint, Rest, Settings};
 use crate::http;
+use crate::offline::Operator;
 use crate::peer::contact::Contacts;
-use crate::store::addresses::{self, Addresses};
+use crate::store::addresses;
 use crate::store::directory::{Contents, Member};
 use crate::store::snapshot::Snapshot;
 use futures_util::future::join_all;
@@ -96,16 +98,7 @@ pub(super) fn is_leader_cut_off(contents: &Contents) -> bool {
 /// Contacts the agent and PostgreSQL of every member that `snapshot` or this host knows, apart from `except`, and prints
 /// what each has answered. Without a store, pass an empty snapshot.
 pub async fn contact_members(settings: &Settings, snapshot: &Snapshot, except: Option<&str>) -> Contacts {
-    let mut members = addresses::known(settings, &snapshot.contents, &snapshot.view);
-    members.retain(|name, _| Some(name.as_str()) != except);
-    print_contacts(settings, members).await
-}
-
-/// Like [`contact_members`], for the given `members`.
-pub async fn print_contacts(settings: &Settings, members: Addresses) -> Contacts {
-    let contacts = Contacts::ask(settings, members).await;
-    notify(&contacts.to_string());
-    contacts
+    <dyn Operator>::contact_all(&Terminal, settings, snapshot, except).await
 }
 
 async fn ask_agents(settings: &Settings, seeds: BTreeSet<Endpoint>) -> Snapshot {

@@ -1,5 +1,7 @@
 //! Operator actions and their schedules. [`primacy_core::policy::schedule`] decides when a scheduled action is due.
 
+pub mod access;
+pub mod failure;
 mod handles;
 pub mod pause;
 mod pooled_clients;

@@ -6,7 +6,7 @@ mod status;
 use super::args::Cluster;
 use super::cluster::{check_member, read_store, settings};
 use super::etcd_args::{Config, EtcdCommand};
-use super::failure::{Code, Failure};
+use super::failure::Failure;
 use super::terminal::{confirm, notify, print_line};
 use crate::config::Settings;
 use crate::host::service_user;
@@ -84,15 +84,4 @@ fn report_removal(member: &str, voters: usize) -> Result<(), Failure> {
         );
     }
     print_line(&format!("{member} is no longer an etcd member; voting members: {voters}"))
-}
-
-impl From<managed::Error> for Failure {
-    fn from(error: managed::Error) -> Failure {
-        let code = match error {
-            managed::Error::Unreachable(_) => Code::Unreachable,
-            managed::Error::Unknown(_) => Code::Unknown,
-            managed::Error::NotDone(_) => Code::NotDone,
-        };
-        Failure(code, error.to_string())
-    }
 }

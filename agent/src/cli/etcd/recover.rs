@@ -4,10 +4,11 @@
 //! conditions.
 
 use crate::cli::failure::Failure;
-use crate::cli::rebuild::{Plan, unknown_members};
+use crate::cli::offline::Terminal;
 use crate::cli::terminal::{confirm_loss, notify, print};
 use crate::config::{Address, Settings};
 use crate::instance::offline;
+use crate::offline::rebuild::{Plan, unknown_members};
 use crate::peer::contact::Port;
 use crate::store::managed::Recovery;
 use futures_util::future::join_all;
@@ -38,7 +39,7 @@ pub(super) async fn run(
     let others = recovery.other_members(hosts);
     check_etcd_stopped(&others).await?;
     let old = recovery.read(snapshot).await?;
-    let plan = Plan::new(settings, &instance, &old.cluster, hosts).await?;
+    let plan = Plan::new(&Terminal, settings, &instance, &old.cluster, hosts).await?;
     if hosts.is_empty() && plan.others.is_empty() && !recovery.knows_members() {
         return Err(unknown_members());
     }

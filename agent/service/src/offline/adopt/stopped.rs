@@ -1,21 +1,17 @@
 //! `primacy adopt` for a stopped server: its data directory starts a cluster, or joins the one in the store.
 
 use super::report::Report;
-use super::source::Source;
+use super::source::{Adoption, Source};
 use super::{access, first};
-use crate::cli::adopt_args::AdoptArgs;
-use crate::cli::args::Cluster;
-use crate::cli::cluster::{settings, store_client};
-use crate::cli::failure::Failure;
-use crate::cli::former::LastLeader;
-use crate::cli::offline::write_records;
-use crate::cli::survey::contact_members;
-use crate::cli::terminal::{confirm_loss, notify, print};
 use crate::config::{Settings, pause};
+use crate::control::access::store_client;
+use crate::control::failure::Failure;
 use crate::host::random;
 use crate::instance::adoption::{Candidate, step_deadline};
 use crate::instance::offline::{self, OfflineInstance};
 use crate::instance::{archive, preflight, state_file};
+use crate::offline::former::LastLeader;
+use crate::offline::operator::write_records;
 use crate::peer::contact::Contacts;
 use crate::store::dynamic_config::{self, Change};
 use anyhow::Context as _;
@@ -25,31 +21,31 @@ use primacy_core::{DataDirId, Nonce, rebuild};
 use primacy_postgres::adoption::Leftovers;
 use std::path::Path;
 
-pub async fn run(cluster: &Cluster, args: &AdoptArgs) -> Result<(), Failure> {
-    preflight::check_data_version(&settings(cluster)?).await?;
+pub async fn run(args: &Adoption<'_>) -> Result<(), Failure> {
+    preflight::check_data_version(&args.settings).await?;
     let mut report = Report::default();
-    let source = Source::read(cluster, &mut report).await?;
+    let source = Source::read(args, &mut report).await?;
     let (me, view) = (&source.settings.name, &source.snapshot.view);
     let locked = if args.dry_run { None } else { Some(offline::inspect(source.settings.clone()).await?) };
     let local = Candidate::examine(&source.settings).await?;
     check(&source, &local, locked.as_ref().map_or(&local.saved, |instance| &instance.saved), &mut report);
     check_upgrade(&local, &mut report).await;
     let others = match adopt::cluster_exists(view) {
-        true => contact_members(&source.settings, &source.snapshot, Some(me.as_str())).await,
+        true => args.operator.contact_all(&source.settings, &source.snapshot, Some(me.as_str())).await,
         false => first::check(&source, &local, args, &mut report).await,
     };
-    let hba = source.compare(&local, None, &mut report).await;
+    let hba = source.compare(args, &local, None, &mut report).await;
     describe_files(&local, &hba, &source.settings, &mut report);
-    let Some(instance) = locked else { return report.print(me) };
+    let Some(instance) = locked else { return report.print(args.operator, me) };
     report.require_clear()?;
-    report.announce_changes();
+    report.announce_changes(args.operator);
 
     let (data, joins) = (&instance.data, adopt::cluster_exists(view));
     let fresh =
         FreshIds { data_dir: DataDirId(random::nonzero_u64()?), nonce: Nonce(random::nonzero_u64()?) };
     let state = adopt::adopted_state(view, &instance.saved, data, instance.standby, fresh);
     if !joins {
-        confirm_loss(
+        args.operator.confirm_loss(
             args.accept_loss,
             &warning(&source, &local, &others),
             "Start the cluster from this data directory?",
@@ -59,14 +55,14 @@ pub async fn run(cluster: &Cluster, args: &AdoptArgs) -> Result<(), Failure> {
             "{me} has WAL from {start} to {} that the cluster lacks. Its transactions are discarded when {me} joins",
             data.position
         );
-        confirm_loss(args.accept_loss, &warning, "Discard them?")?;
+        args.operator.confirm_loss(args.accept_loss, &warning, "Discard them?")?;
     }
-    prepare_files(&local, &hba, &source.settings)?;
+    prepare_files(args, &local, &hba, &source.settings)?;
     if !joins {
-        return start_cluster(&source, &instance, &state).await;
+        return start_cluster(args, &source, &instance, &state).await;
     }
     save_state(&source.settings, &state).await?;
-    print(&format!("adopted the data directory of {me} into the cluster; start its agent"))
+    args.operator.print(&format!("adopted the data directory of {me} into the cluster; start its agent"))
 }
 
 fn check(source: &Source, local: &Candidate, saved: &PersistentState, report: &mut Report) {
@@ -132,8 +128,13 @@ fn describe_files(local: &Candidate, hba: &Path, settings: &Settings, report: &m
     }
 }
 
-fn prepare_files(local: &Candidate, hba: &Path, settings: &Settings) -> anyhow::Result<()> {
-    access::save_replaced(&settings.postgres, hba)?;
+fn prepare_files(
+    args: &Adoption<'_>,
+    local: &Candidate,
+    hba: &Path,
+    settings: &Settings,
+) -> anyhow::Result<()> {
+    access::save_replaced(args.operator, &settings.postgres, hba)?;
     if hba.exists() {
         local.postgres.import_hba(hba)?;
     }
@@ -142,6 +143,7 @@ fn prepare_files(local: &Candidate, hba: &Path, settings: &Settings) -> anyhow::
 
 /// Writes the records with which this data directory becomes the cluster's first primary.
 async fn start_cluster(
+    args: &Adoption<'_>,
     source: &Source,
     instance: &OfflineInstance,
     state: &PersistentState,
@@ -167,11 +169,11 @@ async fn start_cluster(
             return Err(Failure::not_done("the cluster's keys changed meanwhile; stop all agents and retry"));
         }
     } else if dynamic.as_ref().is_some_and(|section| section.contains_key(pause::PAUSE)) {
-        end_pause(settings).await;
+        end_pause(args, settings).await;
     }
     write_records(settings, snapshot, &records).await?;
     LastLeader::forget(settings);
-    print(&format!(
+    args.operator.print(&format!(
         "created the cluster from the data directory of {me}; start its agent. Then adopt each other member that has a \
          copy of this database; a member without data, as after pg_upgrade, clones it when its agent starts"
     ))
@@ -211,12 +213,12 @@ async fn save_state(settings: &Settings, state: &PersistentState) -> anyhow::Res
 }
 
 /// Turns off the maintenance mode in which Patroni was stopped. While it is on, agents do not start PostgreSQL.
-async fn end_pause(settings: &Settings) {
+async fn end_pause(args: &Adoption<'_>, settings: &Settings) {
     let Ok(client) = store_client(settings) else { return };
     if let Err(error) =
         dynamic_config::change(&client, Change::Patch(pause::disable()), async |_, _| Ok(())).await
     {
-        notify(&format!(
+        args.operator.notify(&format!(
             "primacy: could not turn off Patroni's maintenance mode ({error}); PostgreSQL will not start until you run \
              `primacy resume`"
         ));

@@ -1,9 +1,9 @@
 //! What is known about a cluster whose agents are stopped, or that another manager has run: its members, and how far the WAL
 //! of its last leader has reached.
 
-use super::cluster::store_client;
-use super::failure::{Code, Failure};
 use crate::config::{Address, Endpoint, Settings};
+use crate::control::access::store_client;
+use crate::control::failure::{Code, Failure};
 use crate::status::routing::MemberUrls;
 use crate::store::addresses::{self, Addresses};
 use crate::store::adoption::FormerKeys;

@@ -2,8 +2,8 @@
 
 use crate::host::escape::notify;
 use crate::http;
-use crate::store::StoreError;
 use crate::store::dynamic_config::ChangeError;
+use crate::store::{StoreError, managed};
 use std::fmt::Display;
 
 /// The exit code of a command. clap also exits with 2, for an invalid command line.
@@ -69,6 +69,17 @@ impl From<anyhow::Error> for Failure {
 impl From<ChangeError> for Failure {
     fn from(error: ChangeError) -> Failure {
         let code = if matches!(error, ChangeError::Store(_)) { Code::Unknown } else { Code::NotDone };
+        Failure(code, error.to_string())
+    }
+}
+
+impl From<managed::Error> for Failure {
+    fn from(error: managed::Error) -> Failure {
+        let code = match error {
+            managed::Error::Unreachable(_) => Code::Unreachable,
+            managed::Error::Unknown(_) => Code::Unknown,
+            managed::Error::NotDone(_) => Code::NotDone,
+        };
         Failure(code, error.to_string())
     }
 }

@@ -3,16 +3,14 @@
 //! `--accept-loss` overrides everything except a server that answers.
 
 use super::report::Report;
-use super::source::{Source, former_config};
-use crate::cli::adopt_args::AdoptArgs;
-use crate::cli::former::{self, LastLeader};
-use crate::cli::survey::print_contacts;
+use super::source::{Adoption, Source, former_config};
 use crate::config::{Address, Endpoint};
 use crate::instance::adoption::Candidate;
+use crate::offline::former::{self, LastLeader};
 use crate::peer::contact::{Contacts, Port};
 
 /// Adds the obstacles to `report`, and returns the answers of the other members.
-pub async fn check(source: &Source, local: &Candidate, args: &AdoptArgs, report: &mut Report) -> Contacts {
+pub async fn check(source: &Source, local: &Candidate, args: &Adoption<'_>, report: &mut Report) -> Contacts {
     let Source { settings, snapshot, keys, .. } = source;
     let me = settings.name.as_str();
     if keys.in_v2 && !keys.members().is_empty() {
@@ -31,7 +29,7 @@ pub async fn check(source: &Source, local: &Candidate, args: &AdoptArgs, report:
     let nowhere =
         members.iter().filter(|(_, urls)| urls.as_ref().is_none_or(|urls| urls.conn_url.is_empty()));
     let confirmed: Vec<_> = nowhere.map(|(name, _)| name).chain(&args.exclude).cloned().collect();
-    let others = print_contacts(settings, members).await;
+    let others = args.operator.contact(settings, members).await;
     let stopped =
         if args.accept_loss { others.require_none_running() } else { others.require_stopped(&confirmed) };
     report.steps.extend(stopped.err());
@@ -52,7 +50,7 @@ async fn newer_copy(
     source: &Source,
     local: &Candidate,
     others: &Contacts,
-    args: &AdoptArgs,
+    args: &Adoption<'_>,
 ) -> Option<String> {
     let (excluded, mut is_running) = (&args.exclude, false);
     let (me, end) = (source.settings.name.as_str(), local.data.position);

@@ -1,11 +1,9 @@
 //! `primacy adopt --hold-dns`: keeps a member in Consul's DNS while neither Patroni nor the agent answers its check.
 
 use super::report::Report;
-use super::source::Source;
-use crate::cli::args::Cluster;
-use crate::cli::failure::Failure;
-use crate::cli::terminal::{notify, print};
+use super::source::{Adoption, Source};
 use crate::config::{Settings, StoreKind};
+use crate::control::failure::Failure;
 use crate::store::hold_consul_dns;
 
 fn is_registered(settings: &Settings) -> bool {
@@ -13,27 +11,29 @@ fn is_registered(settings: &Settings) -> bool {
 }
 
 /// Names the command in a dry run.
-pub fn advise(settings: &Settings) {
-    if is_registered(settings) {
-        notify(
+pub(super) fn advise(args: &Adoption<'_>) {
+    if is_registered(&args.settings) {
+        args.operator.notify(
             "Consul's DNS drops a member whose Patroni is stopped. To prevent that, pause the cluster and run \
              `primacy adopt --hold-dns` on every member before you stop Patroni.",
         );
     }
 }
 
-pub async fn hold(cluster: &Cluster) -> Result<(), Failure> {
-    let source = Source::read(cluster, &mut Report::default()).await?;
+pub async fn hold(args: &Adoption<'_>) -> Result<(), Failure> {
+    let source = Source::read(args, &mut Report::default()).await?;
     let (settings, me) = (&source.settings, &source.settings.name);
     if !is_registered(settings) {
-        return print(&format!("{me} does not have consul.register_service; nothing was changed"));
+        return args
+            .operator
+            .print(&format!("{me} does not have consul.register_service; nothing was changed"));
     }
     if !source.is_paused() {
         return Err(Failure::not_done(
             "the cluster is not paused, so the members' roles may change; pause it first",
         ));
     }
-    print(&if hold_consul_dns(settings).await.map_err(Failure::write_failed)? {
+    args.operator.print(&if hold_consul_dns(settings).await.map_err(Failure::write_failed)? {
         format!(
             "Consul's DNS lists {me} without a health check, until Patroni or the agent next starts on it"
         )

@@ -2,18 +2,14 @@
 
 use super::members;
 use super::report::Report;
-use super::source::Source;
-use crate::cli::adopt_args::AdoptArgs;
-use crate::cli::args::Cluster;
-use crate::cli::cluster::{settings, store_client};
-use crate::cli::failure::Failure;
-use crate::cli::former;
-use crate::cli::survey::print_contacts;
-use crate::cli::terminal::print;
+use super::source::{Adoption, Source};
 use crate::config::{STORE, Settings};
+use crate::control::access::store_client;
+use crate::control::failure::Failure;
 use crate::host::random;
 use crate::instance::adoption::{self, Candidate, step_deadline};
 use crate::instance::{archive, preflight, state_file};
+use crate::offline::former;
 use crate::store::adoption::{Registration, register};
 use anyhow::Context as _;
 use primacy_core::instance::PersistentState;
@@ -46,31 +42,37 @@ struct Plan {
     report: Report,
 }
 
-pub async fn run(cluster: &Cluster, args: &AdoptArgs) -> Result<(), Failure> {
-    let settings = settings(cluster)?;
+pub async fn run(args: &Adoption<'_>) -> Result<(), Failure> {
+    let settings = args.settings.clone();
     let me = &settings.name;
     preflight::check_data_version(&settings).await?;
-    let checked = plan(cluster, args, Checks::All).await?;
-    print_contacts(&settings, former::members(&settings, &checked.source.snapshot, &checked.source.keys))
+    let checked = plan(args, Checks::All).await?;
+    args.operator
+        .contact(&settings, former::members(&settings, &checked.source.snapshot, &checked.source.keys))
         .await;
     if args.dry_run {
-        super::dns::advise(&settings);
-        return checked.report.print(me);
+        super::dns::advise(args);
+        return checked.report.print(args.operator, me);
     }
     checked.report.require_clear()?;
     let _lock = adoption::lock(&settings)?;
-    checked.report.announce_changes();
-    prepare(&checked).await.context("could not take over PostgreSQL; it is safe to repeat the command")?;
+    checked.report.announce_changes(args.operator);
+    prepare(args, &checked)
+        .await
+        .context("could not take over PostgreSQL; it is safe to repeat the command")?;
     for _ in 0..ATTEMPTS {
         // The decision is made again, because the preparation has taken time.
-        let plan = plan(cluster, args, Checks::Cluster).await?;
+        let plan = plan(args, Checks::Cluster).await?;
         if let Some(blocker) = plan.report.blockers.iter().chain(&plan.report.steps).next() {
             return Err(Failure::not_done(format!(
                 "the cluster changed during the adoption, which must be repeated: {blocker}"
             )));
         }
         if write(&plan).await? {
-            return print(&match (plan.local.standby, adopt::cluster_exists(&plan.source.snapshot.view)) {
+            return args.operator.print(&match (
+                plan.local.standby,
+                adopt::cluster_exists(&plan.source.snapshot.view),
+            ) {
                 (true, false) => {
                     format!("prepared {me}; run the same command on the other standbys, then on the primary")
                 }
@@ -86,9 +88,9 @@ pub async fn run(cluster: &Cluster, args: &AdoptArgs) -> Result<(), Failure> {
     ))
 }
 
-async fn plan(cluster: &Cluster, args: &AdoptArgs, checks: Checks) -> Result<Plan, Failure> {
+async fn plan(args: &Adoption<'_>, checks: Checks) -> Result<Plan, Failure> {
     let mut report = Report::default();
-    let source = Source::read(cluster, &mut report).await?;
+    let source = Source::read(args, &mut report).await?;
     let local = Candidate::examine(&source.settings).await?;
     let Some(server) = local.server.clone() else {
         return Err(Failure::not_done(
@@ -110,7 +112,7 @@ async fn plan(cluster: &Cluster, args: &AdoptArgs, checks: Checks) -> Result<Pla
     }
     report.blockers.extend(local.postgres.takeover_obstacles(&server));
     if checks == Checks::All {
-        source.compare(&local, Some(&server), &mut report).await;
+        source.compare(args, &local, Some(&server), &mut report).await;
     }
     for (used, own) in local.postgres.external_files(&server) {
         let (used, own) = (used.display(), own.display());
@@ -164,10 +166,10 @@ fn kept_sync_standbys(settings: &Settings, server: &RunningServer) -> Option<pri
 }
 
 /// Reconfigures the server, and marks its data directory as Primacy's.
-async fn prepare(plan: &Plan) -> anyhow::Result<()> {
+async fn prepare(args: &Adoption<'_>, plan: &Plan) -> anyhow::Result<()> {
     let Plan { source, local, server, state, .. } = plan;
     local.begin()?;
-    super::access::save_replaced(&source.settings.postgres, &server.hba_file)?;
+    super::access::save_replaced(args.operator, &source.settings.postgres, &server.hba_file)?;
     let sync_standbys = kept_sync_standbys(&source.settings, server).unwrap_or_default();
     local.postgres.take_over(server, &sync_standbys, step_deadline()).await?;
     if !local.standby {

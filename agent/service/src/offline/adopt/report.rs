@@ -1,8 +1,7 @@
 //! The findings of an adoption's checks, and their output.
 
-use crate::cli::failure::Failure;
-use crate::cli::terminal::print;
-use crate::host::escape::printable_lines;
+use crate::control::failure::Failure;
+use crate::offline::Operator;
 use primacy_postgres::adoption::ParameterChange;
 use std::fmt::Display;
 
@@ -30,10 +29,10 @@ impl Report {
     }
 
     /// Ends a dry run. Steps that are still to be taken do not fail it.
-    pub fn print(&self, member: impl Display) -> Result<(), Failure> {
-        print(&format!("{}{}", self.obstacles(), self.changes()))?;
+    pub fn print(&self, operator: &dyn Operator, member: impl Display) -> Result<(), Failure> {
+        operator.print(&format!("{}{}", self.obstacles(), self.changes()))?;
         match self.blockers.len() {
-            0 => print(&format!("{member} has no blockers; nothing was changed")),
+            0 => operator.print(&format!("{member} has no blockers; nothing was changed")),
             count => Err(Failure::not_done(format!("{member} has {count} blocker(s); nothing was changed"))),
         }
     }
@@ -50,8 +49,8 @@ impl Report {
     }
 
     /// Tells the operator about the changes that the adoption is making.
-    pub fn announce_changes(&self) {
-        eprint!("{}", printable_lines(&self.changes()));
+    pub fn announce_changes(&self, operator: &dyn Operator) {
+        Some(self.changes()).filter(|it| !it.is_empty()).inspect(|it| operator.notify(it.trim_end()));
     }
 
     fn obstacles(&self) -> String {

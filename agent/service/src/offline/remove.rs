@@ -1,23 +1,29 @@
 //! `primacy remove`: deletes a stopped cluster's keys from the store.
 
-use super::args::RemoveArgs;
-use super::cluster::{read_cluster, settings, store_client};
-use super::failure::{Code, Failure};
 use super::former::{self, LastLeader};
-use super::survey::print_contacts;
-use super::terminal::{notify, print_line, prompt};
-use crate::config::{STORE, pause};
+use super::operator::Operator;
+use crate::config::{STORE, Settings, pause};
+use crate::control::access::{read_cluster, store_client};
+use crate::control::failure::{Code, Failure};
 use crate::peer::contact::Contacts;
 use crate::store::StoreClient;
 use crate::store::addresses::Addresses;
 use crate::store::restore_intent::{Intent, Removals};
 use crate::store::snapshot::Snapshot;
 
-pub async fn run(args: &RemoveArgs) -> Result<(), Failure> {
-    let settings = settings(&args.cluster)?;
-    let snapshot = read_cluster(&settings).await?;
-    let keys = former::read_keys(&settings, &snapshot).await?;
-    let mut members = former::members(&settings, &snapshot, &keys);
+/// An operator's request.
+pub struct Removal {
+    /// The cluster's name, which answers the question.
+    pub confirm: Option<String>,
+    pub for_restore: bool,
+    /// The members that are off for good.
+    pub exclude: Vec<String>,
+}
+
+pub async fn run(operator: &dyn Operator, settings: &Settings, args: &Removal) -> Result<(), Failure> {
+    let snapshot = read_cluster(settings).await?;
+    let keys = former::read_keys(settings, &snapshot).await?;
+    let mut members = former::members(settings, &snapshot, &keys);
     if members.is_empty() && args.exclude.is_empty() {
         return Err(Failure::not_done(format!(
             "{STORE} names no member of this cluster, so it cannot be verified that they are stopped. Stop them, and confirm \
@@ -27,14 +33,18 @@ pub async fn run(args: &RemoveArgs) -> Result<(), Failure> {
     let require_stopped = |contacts: Contacts| {
         contacts.require_stopped(&args.exclude).map_err(|why| Failure::not_done(why + "; nothing was done"))
     };
-    require_stopped(print_contacts(&settings, members.clone()).await)?;
+    require_stopped(operator.contact(settings, members.clone()).await)?;
     let (scope, prefix, last) = (&settings.scope, &settings.prefix, LastLeader::in_store(&snapshot, &keys));
     if let Some(last) = &last {
-        notify(&format!("The most recent data is on {}, whose WAL has reached {}.", last.holder(), last.end));
+        operator.notify(&format!(
+            "The most recent data is on {}, whose WAL has reached {}.",
+            last.holder(),
+            last.end
+        ));
     }
     if !args.for_restore && snapshot.view.reign.is_none() && Intent::find(&snapshot.contents.notes).is_some()
     {
-        notify(
+        operator.notify(
             "warning: this cancels a pending restore, and deletes the settings for archiving and synchronous replication that \
              were kept for it. To repeat the restore, pass --for-restore.",
         );
@@ -50,25 +60,27 @@ pub async fn run(args: &RemoveArgs) -> Result<(), Failure> {
              Data directories are kept"
         ),
     };
-    let answer =
-        args.confirm.clone().or_else(|| prompt(&format!("{warning}.\nType the cluster's name to confirm:")));
+    let answer = args
+        .confirm
+        .clone()
+        .or_else(|| operator.prompt(&format!("{warning}.\nType the cluster's name to confirm:")));
     if answer.as_ref() != Some(scope) {
         return Err(Failure::not_done(format!(
             "{warning}. Pass --confirm {scope} to proceed; nothing was done"
         )));
     }
     if args.confirm.is_some() {
-        notify(&format!("{warning}."));
+        operator.notify(&format!("{warning}."));
     } else {
         // The operator may have taken a long time to answer.
-        require_stopped(Contacts::ask(&settings, members.clone()).await)?;
+        require_stopped(Contacts::ask(settings, members.clone()).await)?;
     }
-    if let Some(Err(error)) = last.as_ref().map(|last| last.save(&settings)) {
-        notify(&format!(
+    if let Some(Err(error)) = last.as_ref().map(|last| last.save(settings)) {
+        operator.notify(&format!(
             "primacy: {error}; `primacy adopt` will not know which member has the most recent data"
         ));
     }
-    let client = store_client(&settings)?;
+    let client = store_client(settings)?;
     if !snapshot.delete_cluster(&client).await.map_err(Failure::write_failed)? {
         return Err(Failure::not_done(
             "a leader has written a heartbeat meanwhile; stop all agents; nothing was done",
@@ -77,12 +89,13 @@ pub async fn run(args: &RemoveArgs) -> Result<(), Failure> {
     // etcd rejects a transaction that deletes and writes the same key.
     if args.for_restore {
         members.retain(|name, _| !args.exclude.contains(name));
-        announce_restore(&client, &snapshot, &members, last).await?;
+        announce_restore(operator, &client, &snapshot, &members, last).await?;
     }
-    print_line(&format!("removed cluster {scope} from {STORE}"))
+    Ok(())
 }
 
 async fn announce_restore(
+    operator: &dyn Operator,
     client: &StoreClient,
     removed: &Snapshot,
     members: &Addresses,
@@ -101,7 +114,9 @@ async fn announce_restore(
         removals.record(timeline);
     }
     if let Some(choice) = removals.timeline_choice(&intent, Default::default()) {
-        notify(&format!("This cluster was restored before. To use a backup from before that, {choice}."));
+        operator.notify(&format!(
+            "This cluster was restored before. To use a backup from before that, {choice}."
+        ));
     }
     let dynamic = removed.contents.dynamic.clone().map(|stored| pause::without(stored.section));
     intent.announce_with(client, dynamic.as_ref(), members, &removals).await.map_err(|error| {

@@ -1,13 +1,9 @@
 //! `primacy adopt --revert`: hands a member back to Patroni, after a complete or an unfinished adoption.
 
 use super::report::Report;
-use super::source::Source;
-use crate::cli::adopt_args::AdoptArgs;
-use crate::cli::args::Cluster;
-use crate::cli::cluster::store_client;
-use crate::cli::failure::Failure;
-use crate::cli::survey::contact_members;
-use crate::cli::terminal::{notify, print};
+use super::source::{Adoption, Source};
+use crate::control::access::store_client;
+use crate::control::failure::Failure;
 use crate::instance::adoption::{self, Candidate, step_deadline};
 use crate::peer::contact::{Contact, Port};
 use crate::store::adoption::delete_records;
@@ -17,9 +13,9 @@ use primacy_core::policy::adopt;
 use primacy_guard::client::{Client, Location};
 use primacy_guard::server::Options;
 
-pub async fn run(cluster: &Cluster, args: &AdoptArgs) -> Result<(), Failure> {
+pub async fn run(args: &Adoption<'_>) -> Result<(), Failure> {
     let mut report = Report::default();
-    let source = Source::read(cluster, &mut report).await?;
+    let source = Source::read(args, &mut report).await?;
     let settings = &source.settings;
     let _lock = adoption::lock(settings)?;
     let local = Candidate::examine(settings).await?;
@@ -32,10 +28,10 @@ pub async fn run(cluster: &Cluster, args: &AdoptArgs) -> Result<(), Failure> {
             .push("this server belongs to another cluster; correct scope or postgresql.data_dir".to_owned());
     }
     if adopt::cluster_exists(&source.snapshot.view) {
-        check_agents_stopped(&source, &args.exclude, &mut report).await;
+        check_agents_stopped(&source, args, &mut report).await;
     }
     report.require_clear()?;
-    notify(&format!(
+    args.operator.notify(&format!(
         "This deletes the election records and loss reports below {}primacy/. No data directory loses a transaction.",
         settings.prefix
     ));
@@ -50,23 +46,25 @@ pub async fn run(cluster: &Cluster, args: &AdoptArgs) -> Result<(), Failure> {
     if let Some(name) = removed
         .context("could not remove the primary's service from Consul; it is safe to repeat the command")?
     {
-        notify(&format!(
+        args.operator.notify(&format!(
             "Removed the Consul service {name}, which Patroni would not update. Its clients must use the tag primary instead."
         ));
     }
     local.end()?;
-    print(&format!(
+    args.operator.print(&format!(
         "{} no longer belongs to Primacy; once all members are reverted, start Patroni and run `patronictl resume`",
         settings.name
     ))
 }
 
 /// PostgreSQL keeps running, so only the agents count.
-async fn check_agents_stopped(source: &Source, excluded: &[String], report: &mut Report) {
-    for Contact { name, agent, .. } in contact_members(&source.settings, &source.snapshot, None).await.0 {
+async fn check_agents_stopped(source: &Source, args: &Adoption<'_>, report: &mut Report) {
+    for Contact { name, agent, .. } in
+        args.operator.contact_all(&source.settings, &source.snapshot, None).await.0
+    {
         match agent {
             Port::Open => report.steps.push(format!("an agent or Patroni is running on {name}; stop it")),
-            Port::Unknown(_) if !excluded.contains(&name) => report.blockers.push(format!(
+            Port::Unknown(_) if !args.exclude.contains(&name) => report.blockers.push(format!(
                 "{name} is unreachable and may still run its agent; if that is off for good, pass --exclude {name}"
             )),
             Port::Unknown(_) | Port::Closed => {}

@@ -1,16 +1,14 @@
 //! `primacy rebuild-store`: recreates the cluster's records after the store was wiped or restored from a backup.
 
-use super::args::RebuildArgs;
-use super::cluster::{read_store, settings};
-use super::failure::Failure;
-use super::offline::write_records;
-use super::survey::print_contacts;
-use super::terminal::{confirm_loss, print};
+use super::operator::Operator;
 use crate::config::{STORE, Settings, StandbyCluster, refuse};
+use crate::control::access::read_store;
+use crate::control::failure::Failure;
 use crate::control::stopped_demotion::Request;
 use crate::host::random;
 use crate::instance::archive;
 use crate::instance::offline::{self, OfflineInstance};
+use crate::offline::operator::write_records;
 use crate::peer::contact::Contacts;
 use crate::store::addresses::{self, Addresses};
 use crate::store::dynamic_config::read_copy;
@@ -21,8 +19,12 @@ use primacy_core::store::{Record, View};
 use primacy_core::{Epoch, Nonce, Position, rebuild};
 use serde_json::Value;
 
-pub async fn run(args: &RebuildArgs) -> Result<(), Failure> {
-    let settings = settings(&args.cluster)?;
+pub async fn run(
+    operator: &dyn Operator,
+    settings: Settings,
+    hosts: &[String],
+    accept_loss: bool,
+) -> Result<(), Failure> {
     // The cluster may still be intact in the other store.
     refuse(settings.unsupported.iter().filter(|it| ["consul", "zookeeper"].contains(&it.key.as_str())))?;
     let instance = offline::inspect(settings.clone()).await?;
@@ -47,20 +49,22 @@ pub async fn run(args: &RebuildArgs) -> Result<(), Failure> {
             data.position
         )));
     }
-    let plan = Plan::new(&settings, &instance, &snapshot, &args.hosts).await?;
+    let plan = Plan::new(operator, &settings, &instance, &snapshot, hosts).await?;
     // The agent writes this file also if it has no other member.
-    if plan.others.is_empty() && args.hosts.is_empty() && !addresses::has_file(&settings) {
+    if plan.others.is_empty() && hosts.is_empty() && !addresses::has_file(&settings) {
         return Err(unknown_members());
     }
     let warning = format!(
         "{}. It has seen epoch {}, and the highest epoch in {STORE} is {stored}",
         plan.warning, saved.highest
     );
-    confirm_loss(args.accept_loss, &warning, "Rebuild the cluster's keys from this data directory?")?;
-    plan.check_again(&settings, args.accept_loss).await?;
+    operator.confirm_loss(accept_loss, &warning, "Rebuild the cluster's keys from this data directory?")?;
+    plan.check_again(&settings, accept_loss).await?;
     plan.prepare(&settings, &instance).await?;
     write_records(&settings, &snapshot, &plan.records).await?;
-    print(&format!("rebuilt the cluster's keys in {STORE}; start the agent of {me} first, then the others"))
+    operator.print(&format!(
+        "rebuilt the cluster's keys in {STORE}; start the agent of {me} first, then the others"
+    ))
 }
 
 /// The timeline number from which a rebuild skips ahead. A rebuild on another member skips equally far, so the archive may already
@@ -77,7 +81,7 @@ async fn highest_used(instance: &OfflineInstance, view: &View) -> Epoch {
 }
 
 /// A rebuild from the local data directory, for which no other member was found running.
-pub(super) struct Plan {
+pub struct Plan {
     pub records: Vec<Record>,
     /// The other members with a database.
     pub others: Addresses,
@@ -90,6 +94,7 @@ pub(super) struct Plan {
 impl Plan {
     /// Contacts the members that `snapshot` or this host knows, and those on `hosts`, and prints their answers.
     pub async fn new(
+        operator: &dyn Operator,
         settings: &Settings,
         instance: &OfflineInstance,
         snapshot: &Snapshot,
@@ -108,7 +113,7 @@ impl Plan {
         others.remove(me.as_str());
         let hosts = hosts.iter().filter(|host| **host != settings.postgres.connect.host);
         others.extend(hosts.map(|host| (host.clone(), Some(addresses::urls_at(settings, Some(host))))));
-        let contacts = print_contacts(settings, others.clone()).await;
+        let contacts = operator.contact(settings, others.clone()).await;
         require_none_running(&contacts)?;
         let unreached: Vec<_> =
             contacts.0.iter().filter(|it| !it.is_stopped()).map(|it| it.name.as_str()).collect();
@@ -191,7 +196,7 @@ fn require_none_running(contacts: &Contacts) -> Result<(), Failure> {
 }
 
 /// The refusal on a host that has no record of the other members.
-pub(super) fn unknown_members() -> Failure {
+pub fn unknown_members() -> Failure {
     Failure::not_done(
         "this host has no record of the cluster's members, so it cannot verify that they are stopped. Name all hosts \
          of the cluster, including this one, with --hosts; nothing was done",

@@ -2,21 +2,36 @@
 
 use super::access;
 use super::report::Report;
-use crate::cli::args::Cluster;
-use crate::cli::cluster::{read_store, settings, source};
-use crate::cli::failure::Failure;
-use crate::cli::former;
 use crate::config::{STORE, Section, Settings, pause};
-use crate::daemon::checks;
+use crate::control::access::read_store;
+use crate::control::failure::Failure;
 use crate::instance::adoption::{Candidate, step_deadline};
 use crate::instance::{preflight, try_parameters};
+use crate::offline::Operator;
+use crate::offline::former;
 use crate::store::adoption::FormerKeys;
 use crate::store::snapshot::Snapshot;
+use futures_util::future::LocalBoxFuture;
 use primacy_core::SystemId;
 use primacy_core::policy::adopt::{Refusal, cluster_exists};
 use primacy_postgres::adoption::RunningServer;
 use primacy_postgres::names::{IDENTITY, RECOVERED};
 use std::path::PathBuf;
+
+/// An operator's request.
+pub struct Adoption<'a> {
+    pub operator: &'a dyn Operator,
+    /// The member's configuration.
+    pub file: crate::config::Source,
+    /// Its settings without the dynamic configuration.
+    pub settings: Settings,
+    /// Adds what keeps an agent with these settings from starting, and the keys that it ignores.
+    pub check_host: for<'b> fn(&'b Settings, &'b mut Report) -> LocalBoxFuture<'b, ()>,
+    pub dry_run: bool,
+    pub accept_loss: bool,
+    /// The members that are off for good.
+    pub exclude: Vec<String>,
+}
 
 /// The cluster as the store shows it, and this member's settings in it.
 pub struct Source {
@@ -32,14 +47,14 @@ pub struct Source {
 
 impl Source {
     /// Reads the store. An invalid dynamic configuration is a blocker.
-    pub async fn read(cluster: &Cluster, report: &mut Report) -> Result<Source, Failure> {
-        let settings = settings(cluster)?;
+    pub async fn read(args: &Adoption<'_>, report: &mut Report) -> Result<Source, Failure> {
+        let settings = args.settings.clone();
         let snapshot = read_store(&settings).await?;
         let keys = former::read_keys(&settings, &snapshot).await?;
         let invalid =
             |error| format!("the key {}config is invalid ({error}); correct or remove it", settings.prefix);
         let dynamic = report.check(keys.dynamic().map_err(invalid)).flatten();
-        let combined = dynamic.as_ref().and_then(|section| report.check(source(cluster).read(Some(section))));
+        let combined = dynamic.as_ref().and_then(|section| report.check(args.file.read(Some(section))));
         Ok(Source { settings: combined.map_or(settings, |(settings, _)| settings), snapshot, keys, dynamic })
     }
 
@@ -57,6 +72,7 @@ impl Source {
     /// adoption will not restart it. Returns the `pg_hba.conf` that the instance has used.
     pub async fn compare(
         &self,
+        args: &Adoption<'_>,
         local: &Candidate,
         server: Option<&RunningServer>,
         report: &mut Report,
@@ -64,13 +80,8 @@ impl Source {
         let (settings, postgres) = (&self.settings, &local.postgres);
         report.check(preflight::check_keys(settings, false));
         report.check(try_parameters(settings).await);
-        // An agent that cannot start would leave the adopted cluster without a manager.
-        let findings = checks::findings(settings, true).await.into_iter();
-        report.blockers.extend(
-            findings.filter(|found| found.stops_agent || found.name == "pg_hba").map(|found| found.message),
-        );
-        report.ignored.clone_from(&settings.ignored);
-        report.ignored.extend(checks::ignored(settings).await.iter().map(ToString::to_string));
+        (args.check_host)(settings, report).await;
+
         let config_file =
             local.server.as_ref().map_or_else(|| former_config(settings), |it| it.config_file.clone());
         let former = postgres.former_parameters(&config_file);
