@@ -16,8 +16,8 @@ use crate::protocol::timer::Timer;
 use crate::protocol::view::View;
 use crate::protocol::visitor::StateVisitor;
 use crate::query::{
-    cut_off, early_failover, election, failsafe, lease, maintenance, operator, rejoin, rollback, routing,
-    status, successor,
+    cut_off, early_failover, election, failsafe, lease, maintenance, operator, procedure, rejoin, rollback,
+    routing, status, successor,
 };
 use crate::rules::address::Verdict;
 use crate::rules::offer::Offer;
@@ -224,6 +224,21 @@ impl Node {
     /// fencing is restored.
     pub fn is_paused(&self) -> bool {
         maintenance::is_paused(&self.state)
+    }
+
+    /// The last [`Message::Hold`].
+    pub fn is_held(&self) -> bool {
+        self.state.requests.is_held()
+    }
+
+    /// Whether the node is held, does not lead, and has seen the last lease and its own failsafe grants end by `now`.
+    pub fn has_stood_down(&self, now: Time) -> bool {
+        procedure::has_stood_down(&self.state, now)
+    }
+
+    /// Whether a [restore](crate::policy::restore) has replaced the local data, which is still in place.
+    pub fn is_replaced(&self) -> bool {
+        procedure::is_replaced(&self.state)
     }
 
     /// Whether the agent may exit and leave PostgreSQL running.

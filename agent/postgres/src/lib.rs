@@ -61,6 +61,7 @@ pub mod files {
 
 pub use compat::*;
 pub use config::sockets::runs_as;
+pub use datadir::accepted::AcceptedCopy;
 pub use datadir::backup::is_unidentified_backup;
 pub use datadir::inspect::{DataDirInfo, DataDirState, ForeignData};
 pub use datadir::loss::{Commit, Gap, Loss};

@@ -87,6 +87,12 @@ pub const SPOOL_DIVERGED: &str = "diverged";
 pub const ARCHIVING_SUFFIX: &str = ".archiving";
 /// The directory with the copies that `primacy restore` and `primacy backup verify` have made.
 pub const COPIES_SUFFIX: &str = ".copies";
+/// In the directory of a copy: the start of the names of the backup's configuration files.
+pub const ORIGINAL_PREFIX: &str = "original-";
+/// In the directory of a copy that is prepared to replace the cluster's data: its ID, and the places of its tablespaces.
+pub const ACCEPTED: &str = "accepted.json";
+/// A part of such a copy that is being moved into place. The ID follows.
+pub const ACCEPTED_SUFFIX: &str = ".accepted-";
 /// A staging directory for `initdb` or a clone. A number follows.
 pub const STAGING_SUFFIX: &str = ".new-";
 /// In a staging directory: marks it as the agent's, and lists the tablespace locations of the clone.

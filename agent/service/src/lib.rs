@@ -10,6 +10,7 @@
 //! | [`offline`] | adoption, removal and rebuild of a cluster whose agents are stopped |
 //! | [`setup`] | the files of a new member |
 //! | [`doctor`] | health checks of hosts, cluster and etcd |
+//! | [`procedure`] | rolling restarts and restores of the whole cluster |
 //! | [`backup`] | managed backups, and restores beside the cluster |
 //! | [`rotation`] | replacing the CA and the passwords |
 //! | [`pki`] | the cluster CA, certificate renewal and join tokens |
@@ -30,6 +31,7 @@ mod memory;
 pub mod offline;
 pub mod pgbouncer;
 pub mod pki;
+pub mod procedure;
 pub mod proxy;
 pub mod rotation;
 pub mod setup;

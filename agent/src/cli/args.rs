@@ -138,8 +138,11 @@ pub enum Command {
     Backup(super::backup_args::BackupCommand),
     /// Restore a copy of the database on this host, beside the running cluster
     ///
-    /// The copy is a separate server with a private socket. It changes nothing in the cluster or in the repository.
+    /// The copy is a separate server with a private socket. It changes nothing in the cluster or in the repository until
+    /// --accept makes it the data of the whole cluster.
     Restore(super::backup_args::RestoreArgs),
+    /// Show, follow or abort the rolling restart, rotation or restore that is in progress
+    Procedure(ProcedureArgs),
     /// Show and administer etcd
     #[command(subcommand)]
     Etcd(EtcdCommand),
@@ -643,4 +646,20 @@ pub struct RebuildArgs {
     /// Confirm that unreachable members are stopped, and that transactions this member lacks may be lost
     #[arg(long)]
     pub accept_loss: bool,
+}
+
+/// The arguments of `procedure`.
+#[derive(Debug, Args)]
+pub struct ProcedureArgs {
+    #[command(flatten)]
+    pub cluster: Cluster,
+    /// Print each step until it has ended, and exit with its result
+    #[arg(long, conflicts_with = "abort")]
+    pub follow: bool,
+    /// End it, unless it has passed its point of no return
+    #[arg(long)]
+    pub abort: bool,
+    /// Print its record as JSON
+    #[arg(long, conflicts_with_all = ["follow", "abort"])]
+    pub json: bool,
 }

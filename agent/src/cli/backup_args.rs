@@ -113,6 +113,18 @@ pub struct RestoreArgs {
     /// A time with its zone, such as '2026-12-24 02:59+01', an LSN, the name of a restore point, or latest
     #[arg(long, value_name = "TIME|LSN|NAME", group = "action")]
     pub to: Option<Target>,
+    /// Make this copy on this host the data of the whole cluster, which discards all later commits
+    #[arg(long, value_name = "COPY", group = "action", conflicts_with = "repository_access")]
+    pub accept: Option<String>,
+    /// Do not ask before discarding those commits
+    #[arg(long, requires = "accept", conflicts_with_all = ["to", "discard"])]
+    pub accept_loss: bool,
+    /// Confirm that this member is off, if that cannot be verified
+    #[arg(long, value_name = "NAME", requires = "accept", conflicts_with_all = ["to", "discard"])]
+    pub exclude: Vec<String>,
+    /// Proceed although a member may lack the space for the restored data beside its old data
+    #[arg(long, requires = "accept", conflicts_with_all = ["to", "discard"])]
+    pub no_space_check: bool,
     /// Stop and delete these copies on this host
     #[arg(long, value_name = "COPY", num_args = 1.., group = "action")]
     pub discard: Vec<String>,

@@ -74,7 +74,8 @@ async fn render(args: &ListArgs, order: Order) -> Result<String, Failure> {
                 }
                 false => String::new(),
             };
-            let split = split_footer(&settings, Some(&snapshot));
+            let split =
+                split_footer(&settings, Some(&snapshot)) + &super::procedure::footer(&snapshot.contents);
             table(&settings.scope, &rows, order) + &source + &split + &problems(&rows) + &paused + &scheduled
         }
         Output::Json => Value::Array(rows).to_string(),

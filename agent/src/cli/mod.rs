@@ -25,6 +25,7 @@ mod list;
 mod offline;
 mod pause;
 mod playground;
+mod procedure;
 mod provision;
 mod proxy;
 mod query;
@@ -99,6 +100,7 @@ pub async fn run(command: Command) -> Code {
         Command::Reinit(args) => reinit::run(&args).await,
         Command::Backup(command) => backup::run(&command).await,
         Command::Restore(args) => backup::restore::run(&args).await,
+        Command::Procedure(args) => procedure::run(&args).await,
         Command::Etcd(command) => etcd::run(&command).await,
         Command::RebuildStore(args) => offline::rebuild(&args).await,
         Command::Forget(args) => forget::run(&args).await,

@@ -2,15 +2,16 @@
 
 use super::args::{RestartArgs, Role};
 use super::cluster::{members, read_cluster, settings_and_names, source, store_client};
-use super::failure::{Code, Failure};
+use super::failure::Failure;
 use super::switchover::report;
 use super::terminal::{confirm, notify, print_line};
 use crate::config::{Endpoint, Rest, Settings};
 use crate::control::restart::parse_version;
-use crate::control::rolling::{Rollout, Selection, Stopped, lowered_limits};
 use crate::http::{self, Answer, Outcome};
+use crate::procedure::rolling::{self, lowered_limits};
 use crate::status::MemberStatus;
 use crate::store::directory::{Contents, Member};
+use primacy_core::policy::procedure::Restart;
 use serde_json::{Value, json};
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -58,18 +59,21 @@ async fn roll(args: &RestartArgs, contents: &Contents, names: Vec<String>) -> Re
         "rolling restart complete; running and replicating: {}",
         Vec::from_iter(contents.members.keys().cloned()).join(", ")
     );
-    let (names, older_than) = (Some(names.into_iter().collect()), args.pg_version.clone());
-    let (store, selection) =
-        (store_client(&settings)?, Selection { names, pending: args.pending, older_than });
-    let mut rollout = Rollout::new(&store, &settings, selection, Duration::from_secs(args.timeout.into()));
+    let mut goal = Restart::default();
+    (goal.timeout, goal.selection.pending) = (args.timeout, args.pending);
+    (goal.selection.names, goal.selection.older_than) =
+        (Some(names.into_iter().collect()), args.pg_version.clone());
     // A failure to print must not interrupt the restart.
-    match rollout.run(|step| drop(print_line(step))).await {
-        Ok(0) => print_line("no member needs a restart"),
-        Ok(_) => print_line(&done),
-        Err(Stopped { reason, outcome_unknown }) => Err(Failure(
-            if outcome_unknown { Code::Unknown } else { Code::NotDone },
-            format!("{reason}. The rolling restart has stopped; run it again to continue"),
-        )),
+    let ended =
+        rolling::run(&store_client(&settings)?, &settings, contents, goal, |step| drop(print_line(step)))
+            .await;
+    match ended.result {
+        Ok(()) if ended.goal.attempts.is_empty() => print_line("no member needs a restart"),
+        Ok(()) => print_line(&done),
+        Err(failure) if ended.goal.first_seen.is_empty() => Err(failure),
+        Err(Failure(code, reason)) => {
+            Err(Failure(code, format!("{reason}. The rolling restart has stopped; run it again to continue")))
+        }
     }
 }
 

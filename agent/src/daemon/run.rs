@@ -11,7 +11,7 @@ use crate::config::live::LiveSettings;
 use crate::config::{Section, Settings, Source, StoreKind};
 use crate::control::restart::RestartScheduler;
 use crate::control::switchover::SwitchoverScheduler;
-use crate::control::{Handles, pause, rolling, stopped_demotion};
+use crate::control::{Handles, pause, stopped_demotion};
 use crate::host::clock::{BootClock, now};
 use crate::host::tasks::{self, spawn_permanent};
 use crate::host::{machine, priority, random, systemd};
@@ -19,6 +19,7 @@ use crate::instance::{InstanceManager, adoption, preflight, previous_cluster};
 use crate::patroni;
 use crate::peer::client::{Credentials, PeerClient};
 use crate::pki;
+use crate::procedure::{self, rolling};
 use crate::rotation::Rotator;
 use crate::status::StatusHandle;
 use crate::store::directory::Directory;
@@ -232,9 +233,10 @@ fn spawn_schedulers(agent: &Handles, run_dir: &Path, dynamic: Option<&Section>) 
     stopped_demotion::start(agent, run_dir, dynamic)
 }
 
-/// Starts the tasks that run scheduled restarts, renew the certificates, warm the cache and take backups.
+/// Starts the tasks that run scheduled restarts and procedures, renew the certificates, warm the cache and take backups.
 fn spawn_upkeep(agent: &Handles, instance: &InstanceManager, restarts: RestartScheduler, backups: Backups) {
     spawn_permanent(restarts.run());
+    spawn_permanent(procedure::run(agent.clone(), instance.postgres()));
     spawn_permanent(backups.run(instance.postgres()));
     let Handles { settings: live, status, directory, .. } = agent.clone();
     spawn_permanent(pki::keep_renewed(live.clone(), Some(instance.postgres())));

@@ -5,7 +5,8 @@ use crate::protocol::effect::Effect;
 use crate::protocol::instance::PersistentState;
 use crate::protocol::operation::{Op, Operation};
 use crate::protocol::quorum::SyncStandbys;
-use crate::query::{health, lease, maintenance, rejoin, replication};
+use crate::query::{health, lease, maintenance, procedure, rejoin, replication};
+use crate::rules::restore::RESTORED;
 use crate::rules::{lineage, rebuild};
 use crate::state::State;
 use crate::types::{DataDirId, Epoch, Span, Time};
@@ -94,6 +95,9 @@ fn state_to_persist(state: &mut State, op: &Op) -> PersistentState {
                 highest,
                 ..PersistentState::default()
             };
+        }
+        Op::Clone(from) if from.as_str() == RESTORED => {
+            return procedure::restored_state(state).unwrap_or_default();
         }
         Op::Clone(_) => return replacement_state(state, false),
         Op::Rewind(_) => return replacement_state(state, true),

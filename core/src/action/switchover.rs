@@ -6,7 +6,7 @@ use crate::protocol::event::Event;
 use crate::protocol::notice::Notice;
 use crate::protocol::operation::Op;
 use crate::protocol::records::{Record, Refusal, Switchover};
-use crate::query::{heartbeat, maintenance, replication, switchover};
+use crate::query::{heartbeat, maintenance, procedure, replication, switchover};
 use crate::state::State;
 use crate::state::role::DemotionReason;
 use crate::types::{Name, Span, Time};
@@ -107,7 +107,7 @@ pub(crate) fn on_checkpoint(state: &mut State, out: &mut Output) {
     let target = state.role.switching_to().cloned();
     state.role.set_switching_to(None);
     restart::on_checkpoint(state, out);
-    let exiting = state.requests.is_exiting();
+    let exiting = procedure::must_step_down(state);
     // After a crash the target may lack WAL, and without the store it could not be elected.
     if !state.local.is_writable() || (!exiting && !replication::may_hand_over(state)) {
         return;

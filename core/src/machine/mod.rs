@@ -47,6 +47,7 @@ pub(crate) fn step(state: &mut State, now: Time, message: Message) -> Vec<Action
         Message::Address(address, standbys) => state.host.observe_address(now, address, standbys),
         Message::Reverted(data_dir) => state.rollback.set_reverted(Some(data_dir)),
         Message::StorageFails(fails) => state.host.set_storage_fails(fails),
+        Message::Hold(held) => state.requests.set_held(held),
         Message::Found(finding) => state.host.note_finding(finding),
         Message::Release(release) => state.cut_off.set_release(Some(release)),
         Message::RunningMembers(names) => state.requests.set_running_members(names),

@@ -9,6 +9,7 @@ pub mod document;
 pub mod etcd;
 pub mod former_primary;
 pub mod pooler;
+pub mod procedure;
 pub mod quarantine;
 pub mod reclone_space;
 pub mod rename;
@@ -20,5 +21,6 @@ pub mod supervision;
 pub mod topology;
 
 pub use crate::rules::{
-    address, copied, crash, disk_space, lineage, quorum, rebuild, rejoin, retry, signals, standby_cluster,
+    address, copied, crash, disk_space, lineage, quorum, rebuild, rejoin, restore, retry, signals,
+    standby_cluster,
 };

@@ -54,6 +54,9 @@ pub enum Message {
     Release(Release),
     /// Something that the caller has found out on its own.
     Found(Finding),
+    /// Whether a [procedure](crate::policy::procedure) needs the cluster without a primary. A leader then shuts down and releases its
+    /// lease, no member is elected or gives a failsafe grant, and a stopped server stays down. Fencing stays in effect.
+    Hold(bool),
 }
 
 impl From<Input> for Message {

@@ -9,6 +9,9 @@ use core::fmt;
 /// The name under which the leader of a standby cluster follows and clones its upstream. No member can have it.
 pub const REMOTE: &str = "@remote";
 
+/// The source in the [`Op::Clone`] that installs the copy of a [restore](crate::policy::restore). No member can have this name.
+pub const RESTORED: &str = "@restore";
+
 /// The kind of an [`Operation`].
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(rename_all = "snake_case"))]
@@ -176,6 +179,7 @@ impl fmt::Display for Op {
             Op::Look => f.write_str("probe PostgreSQL"),
             Op::Initdb => f.write_str("initialize the data directory"),
             Op::Clone(from) if from.as_str().is_empty() => f.write_str("create a replica without a leader"),
+            Op::Clone(from) if from.as_str() == RESTORED => f.write_str("install the restored copy"),
             Op::Clone(from) => write!(f, "clone the data directory from {from}"),
             Op::Rewind(from) => write!(f, "rewind the data directory to {from}"),
             Op::SetAside => f.write_str("quarantine the data directory"),

@@ -1,6 +1,6 @@
 //! Whether and from when this member may be elected. The rules are tabulated in [`crate::election`].
 
-use super::{early_failover, lease, maintenance, operator, ranking, rollback, standby_cluster};
+use super::{early_failover, lease, maintenance, operator, procedure, ranking, rollback, standby_cluster};
 use crate::protocol::event::Eligibility;
 use crate::protocol::instance::{Data, Instance};
 use crate::protocol::records::{LeaseRecord, Released};
@@ -18,6 +18,9 @@ pub(crate) fn eligibility(state: &State) -> Option<(Eligibility, Time)> {
         return None;
     }
     if standby_cluster::awaits_confirmation(state) {
+        return None;
+    }
+    if procedure::is_held(state) || procedure::is_replaced(state) {
         return None;
     }
     // The backoff delays neither a manual failover nor a WAL seal that other candidates may need.

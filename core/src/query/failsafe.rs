@@ -7,7 +7,7 @@
 //!
 //! Grants are not persisted. A restarted agent behaves as if it had just given one.
 
-use super::{lease, replication};
+use super::{lease, procedure, replication};
 use crate::protocol::operation::Op;
 use crate::protocol::quorum::Quorum;
 use crate::state::State;
@@ -108,6 +108,9 @@ pub(crate) fn may_grant(state: &State, epoch: Epoch, nonce: Nonce, ttl: Span) ->
     let longest = record.map_or(Span::ZERO, |record| record.ttl).max(state.config().ttl);
     let competes = state.role.is_candidate() || state.role.is_claiming() || state.lease.is_held();
     let newest = epoch >= state.local.highest_epoch();
+    if procedure::is_held(state) {
+        return false;
+    }
     known && ttl <= longest && newest && !competes && !may_have_sealed(state, epoch)
 }
 

@@ -12,6 +12,7 @@ pub(crate) mod heartbeat;
 pub(crate) mod lease;
 pub(crate) mod maintenance;
 pub(crate) mod operator;
+pub(crate) mod procedure;
 pub(crate) mod ranking;
 pub(crate) mod rejoin;
 pub(crate) mod replication;

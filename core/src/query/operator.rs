@@ -1,6 +1,6 @@
 //! Conditions that need an operator, and the validity of a manual failover.
 
-use super::lease;
+use super::{lease, procedure};
 use crate::protocol::event::NeedsOperator;
 use crate::protocol::instance::Instance;
 use crate::protocol::obstacle::Obstacle;
@@ -25,6 +25,7 @@ pub(crate) fn failover_obstacle(state: &State) -> Option<Obstacle> {
     }
     match state.instance() {
         _ if state.config().priority == 0 => Some(Obstacle::Excluded),
+        _ if procedure::is_replaced(state) => Some(Obstacle::NoData),
         Instance::Absent | Instance::Incomplete | Instance::Foreign(_) => Some(Obstacle::NoData),
         Instance::Unknown | Instance::Stopped { .. } | Instance::Primary { .. } => Some(Obstacle::NotRunning),
         Instance::Standby { ready: false, .. } => Some(Obstacle::Inconsistent),

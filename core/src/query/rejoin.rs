@@ -1,6 +1,6 @@
 //! Decides whether a standby can follow the leader as it is, or needs a rewind or a re-clone.
 
-use super::{lease, rollback, standby_cluster, startup};
+use super::{lease, procedure, rollback, standby_cluster, startup};
 use crate::protocol::instance::{Data, Instance};
 use crate::protocol::operation::Operation;
 use crate::protocol::status::KeptWal;
@@ -55,6 +55,8 @@ pub(crate) fn kept_wal(state: &State, now: Time) -> Option<KeptWal> {
         rollback::is_store_restored(state).then(|| KeptWal { from: divergence(state), end: data.position })
     };
     let wal = match state.instance() {
+        // The operator has accepted that loss.
+        _ if procedure::is_replaced(state) => return None,
         Instance::Stopped { data, .. } if needs_repair(state, now, data) => {
             rebuild::left_out(state.store.view(), state.local.persistent(), data)
                 .or_else(|| demoted(data))
@@ -93,7 +95,15 @@ pub(crate) fn divergence(state: &State) -> Option<Position> {
     point.filter(|point| *point < data.position && !state.store.is_standby_cluster())
 }
 
+/// Whether data that a restore has replaced may be quarantined now. Except on the source, it stays in place until it can be cloned.
+pub(crate) fn is_replacement_due(state: &State, now: Time) -> bool {
+    procedure::is_replaced(state) && (procedure::is_source(state) || live_upstream(state, now).is_some())
+}
+
 pub(crate) fn may_quarantine(state: &State, operation: &Operation, now: Time) -> bool {
+    if procedure::is_replaced(state) {
+        return is_replacement_due(state, now);
+    }
     let Some(data) = state.local.data() else { return true };
     let still_needed = is_reclone_due(state, now) || needs_repair(state, now, data);
     startup::lost_bootstrap(state) || (still_needed && divergence(state) == operation.left)

@@ -1,6 +1,6 @@
 //! Computes a member's [`Status`].
 
-use super::{early_failover, failsafe, lease, maintenance, operator, rejoin};
+use super::{early_failover, failsafe, lease, maintenance, operator, procedure, rejoin};
 use crate::protocol::instance::Instance;
 use crate::protocol::records::{LeaseRecord, QuorumRecord};
 use crate::protocol::status::{Blocked, MemberRole, PostgresState, ServiceRole, Status};
@@ -112,6 +112,11 @@ fn postgres_state(instance: &Instance) -> PostgresState {
 fn blocked(state: &State, now: Time) -> Option<Blocked> {
     let record = state.store.lease_record()?;
     match state.instance() {
+        Instance::Absent | Instance::Standby { .. }
+            if procedure::is_held(state) || procedure::is_source(state) || procedure::is_replaced(state) =>
+        {
+            None
+        }
         Instance::Primary { followers, acks, .. }
             if followers.keys().filter(|name| acks.members.contains(*name)).count() < acks.needed =>
         {

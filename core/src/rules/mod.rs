@@ -11,6 +11,7 @@ pub mod quorum;
 pub mod rebuild;
 pub mod rejoin;
 pub mod reservation;
+pub mod restore;
 pub mod retry;
 pub mod signals;
 pub mod standby_cluster;

@@ -17,6 +17,9 @@ pub(crate) struct OperatorRequests {
     /// The members that were running when the agent was told to shut down.
     #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "Vec::is_empty"))]
     running_members: Vec<Name>,
+    /// See [`Message::Hold`](crate::Message::Hold).
+    #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "core::ops::Not::not"))]
+    held: bool,
 }
 
 /// A switchover or manual failover that awaits its reply.
@@ -88,6 +91,14 @@ impl OperatorRequests {
 
     pub fn is_exiting(&self) -> bool {
         self.exiting
+    }
+
+    pub fn is_held(&self) -> bool {
+        self.held
+    }
+
+    pub fn set_held(&mut self, held: bool) {
+        self.held = held;
     }
 
     pub fn is_running(&self, member: &Name) -> bool {

@@ -7,7 +7,7 @@ use crate::protocol::event::Event;
 use crate::protocol::instance::Instance;
 use crate::protocol::operation::Op;
 use crate::protocol::timer::{Timer, Timers};
-use crate::query::{self, health, heartbeat, maintenance, replication, standby_cluster};
+use crate::query::{self, health, heartbeat, maintenance, procedure, replication, standby_cluster};
 use crate::state::State;
 use crate::state::requests::RestartStep;
 use crate::state::role::{CRASH_WINDOW, DemotionReason, LeaseKind, Role};
@@ -134,7 +134,7 @@ fn serve(state: &mut State, out: &mut Output) {
         query::switchover::request(state).filter(|_| !exiting || replication::may_hand_over(state))
     {
         switchover::advance(state, out, &request);
-    } else if exiting {
+    } else if exiting || procedure::is_held(state) && !state.requests.is_restart_committed() {
         switchover::checkpoint_before_stop(state, out);
     } else if state.requests.is_restarting() {
         stop_for_restart(state, out);

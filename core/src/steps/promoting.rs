@@ -5,7 +5,7 @@ use crate::action::{demote, fencing, operation};
 use crate::protocol::event::Event;
 use crate::protocol::instance::Instance;
 use crate::protocol::operation::Op;
-use crate::query::{health, heartbeat, replication, startup};
+use crate::query::{health, heartbeat, procedure, replication, startup};
 use crate::state::State;
 use crate::state::role::{DemotionReason, PrimaryState, Role};
 use crate::types::{Epoch, Position};
@@ -22,7 +22,7 @@ pub(super) fn step(state: &mut State, out: &mut Output) -> Option<Role> {
         Some(switch_point) if !manual => return await_activation(state, out, epoch, switch_point),
         // In maintenance mode the operator starts and stops the server.
         None if state.lease.is_unfenced() => return Some(Role::Primary(PrimaryState::default())),
-        None if state.requests.is_exiting() => {
+        None if procedure::must_step_down(state) => {
             abort_for_exit(state, out);
             return None;
         }
@@ -65,7 +65,7 @@ fn await_activation(
         state.election.note_promotion_succeeded();
         return Some(Role::Primary(PrimaryState::default()));
     }
-    if state.requests.is_exiting() && replication::due_quorum_record(state, epoch, out.now).is_none() {
+    if procedure::must_step_down(state) && replication::due_quorum_record(state, epoch, out.now).is_none() {
         // Activation is waiting for standbys, which may never connect.
         abort_for_exit(state, out);
     } else if replication::is_synchronous(state) {

@@ -9,7 +9,7 @@ use crate::protocol::operation::Op;
 use crate::protocol::records::{Key, Record, WalSeal};
 use crate::protocol::timer::{Timer, Timers};
 use crate::protocol::transaction::Request;
-use crate::query::{election, lease, maintenance, rejoin, rollback, standby_cluster, startup};
+use crate::query::{election, lease, maintenance, procedure, rejoin, rollback, standby_cluster, startup};
 use crate::rules::adopt::derived_lineage;
 use crate::rules::standby_cluster::REMOTE;
 use crate::state::State;
@@ -29,6 +29,9 @@ pub(super) fn step(state: &mut State, out: &mut Output) -> Option<Role> {
     }
     match state.instance().clone() {
         Instance::Unknown => operation::start(state, out, Op::Look),
+        Instance::Standby { .. } | Instance::Stopped { .. } if procedure::is_replaced(state) => {
+            replaced(state, out)
+        }
         Instance::Standby { ready: true, .. }
             if standby_cluster::may_create(state) && state.config().priority > 0 =>
         {
@@ -64,6 +67,18 @@ pub(super) fn step(state: &mut State, out: &mut Output) -> Option<Role> {
     None
 }
 
+/// Stops and quarantines data that a restore has replaced. It is never rewound, because the operator may still need its commits.
+fn replaced(state: &mut State, out: &mut Output) {
+    if maintenance::is_passive(state) {
+        return;
+    }
+    if state.instance().is_running() {
+        operation::preempt(state, out, Op::Stop);
+    } else if rejoin::is_replacement_due(state, out.now) {
+        operation::start(state, out, Op::SetAside);
+    }
+}
+
 /// Kills a server that is writable without a lease, because it was promoted manually or outlived its epoch.
 fn kill_writable(state: &mut State, out: &mut Output, data: &Data) {
     if state.operations.is_idle() {
@@ -89,6 +104,9 @@ fn stopped(state: &mut State, out: &mut Output, data: &Data) {
         return;
     }
     if state.store.is_stale() && data.position.epoch > state.store.epoch() {
+        return;
+    }
+    if procedure::is_held(state) {
         return;
     }
     if action::copied::assign_id(state, out) || rejoin::kept_wal(state, out.now).is_some() {

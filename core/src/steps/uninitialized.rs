@@ -7,7 +7,8 @@ use crate::protocol::instance::Instance;
 use crate::protocol::operation::Op;
 use crate::protocol::records::{Initialize, Key, Record};
 use crate::protocol::timer::{Timer, Timers};
-use crate::query::{maintenance, rejoin, standby_cluster, startup};
+use crate::query::{maintenance, procedure, rejoin, standby_cluster, startup};
+use crate::rules::restore::{self, RESTORED};
 use crate::rules::standby_cluster::REMOTE;
 use crate::state::State;
 use crate::state::role::Role;
@@ -52,6 +53,10 @@ fn obtain_data(state: &mut State, out: &mut Output) -> Option<Role> {
     }
     if let Some(upstream) = rejoin::upstream(state) {
         operation::start(state, out, Op::Clone(upstream));
+    } else if restore::awaited_source(state.store.view()).is_some() {
+        if procedure::is_source(state) {
+            operation::start(state, out, Op::Clone(RESTORED.into()));
+        }
     } else if standby_cluster::is_sole_member(state) {
         operation::start(state, out, Op::Clone(REMOTE.into()));
     } else if may_restore_without_leader(state) {

@@ -9,6 +9,14 @@ pub const HAS_MORE_WAL: &str = "this member has WAL that";
 
 /// Describes a wait that may never end without an operator, if there is one. `prefix` is the cluster's key prefix in etcd.
 pub fn wait_reason(node: &Node, now: Time, prefix: &str) -> Option<String> {
+    if let Some(source) = primacy_core::policy::restore::awaited_source(node.view())
+        .filter(|it| node.is_replaced() && **it != node.config().me)
+    {
+        return Some(format!(
+            "a restore has replaced this member's data; waiting for {source}, which has the restored copy. If {source} is lost, \
+             restore and accept a copy on another member"
+        ));
+    }
     Some(match node.status(now).blocked? {
         Blocked::SyncStandbysMissing { required, streaming } => format!(
             "{} are blocked by synchronous_mode_strict: {streaming} of {required} required synchronous standbys are \

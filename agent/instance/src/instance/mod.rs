@@ -25,7 +25,7 @@ mod adapter;
 pub mod adoption;
 pub mod archive;
 mod context;
-mod convert;
+pub mod convert;
 pub mod credential_files;
 mod datadir;
 mod fencing;

@@ -51,9 +51,8 @@ impl Postgres {
         self.setup().install_data_dir(&new, identity)
     }
 
-    /// Creates a staging directory and returns the path in it at which to build the data directory. Staging
-    /// directories of interrupted operations are removed first.
-    pub(crate) async fn create_staging_dir(&self, deadline: Instant) -> Result<PathBuf, Error> {
+    /// Checks that the data directory is vacant, and frees the other places that a new one needs.
+    pub(crate) async fn make_room(&self, deadline: Instant) -> Result<(), Error> {
         let dir = &self.setup().data_dir;
         finish_move(dir)?;
         if !is_vacant(dir)? {
@@ -64,11 +63,19 @@ impl Postgres {
         }
         return_host_files(dir)?;
         layout::prepare(dir)?;
-        let (parent, prefix) = sibling_name(dir, STAGING_SUFFIX)?;
+        let (parent, _) = sibling_name(dir, STAGING_SUFFIX)?;
         fs::create_dir_all(&parent).map_err(Error::io(format!("create {}", parent.display())))?;
         self.setup().quarantined().finish_moves()?;
         self.setup().quarantined().vacate_wal_dir().await?;
-        self.remove_unfinished(deadline).await?;
+        self.remove_unfinished(deadline).await
+    }
+
+    /// Creates a staging directory and returns the path in it at which to build the data directory. Staging
+    /// directories of interrupted operations are removed first.
+    pub(crate) async fn create_staging_dir(&self, deadline: Instant) -> Result<PathBuf, Error> {
+        self.make_room(deadline).await?;
+        let dir = &self.setup().data_dir;
+        let (parent, prefix) = sibling_name(dir, STAGING_SUFFIX)?;
         for number in std::process::id().. {
             let directory = parent.join(format!("{prefix}{number}"));
             match DirBuilder::new().mode(0o700).create(&directory) {

@@ -1,5 +1,6 @@
 //! Reads, creates, quarantines and deletes data directories. Nothing here needs a running server.
 
+pub(crate) mod accepted;
 pub(crate) mod backup;
 pub(crate) mod commit_times;
 pub(crate) mod control;

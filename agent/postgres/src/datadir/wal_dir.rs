@@ -21,7 +21,7 @@ impl Settings {
     /// The WAL directory for a new data directory, unless it gets an ordinary `pg_wal`. In order of preference, that is a
     /// mount point at `pg_wal`, the one named in `own`, that of the replaced data directory, or the one named in `other`
     /// (the other program's options) if it is usable on this host.
-    fn choose_wal_dir(&self, own: &[String], other: &[String]) -> Result<Option<PathBuf>, Error> {
+    pub(super) fn choose_wal_dir(&self, own: &[String], other: &[String]) -> Result<Option<PathBuf>, Error> {
         if is_mount_point(&self.wal_dir()) {
             return Ok(Some(self.wal_dir()));
         }
@@ -129,7 +129,12 @@ pub(crate) fn move_contents(from: &Path, to: &Path, cancelled: &impl Fn() -> boo
             fs::remove_dir(&from).map_err(failed())?;
             continue;
         }
-        if fs::rename(&from, &to).is_err() {
+        if from.is_symlink() && fs::rename(&from, &to).is_err() {
+            files::remove(&to)?;
+            fs::read_link(&from)
+                .and_then(|target| std::os::unix::fs::symlink(target, &to))
+                .map_err(failed())?;
+        } else if from.symlink_metadata().is_ok() && fs::rename(&from, &to).is_err() {
             fs::copy(&from, &to).and_then(|_| File::open(&to)?.sync_all()).map_err(failed())?;
         }
         files::sync_parent(&to)?;

@@ -18,6 +18,7 @@ use std::time::{Duration, Instant};
 pub const PORT: u16 = 5432;
 
 const CONFIGURATION: [&str; 2] = ["postgresql.conf", "postgresql.auto.conf"];
+const ACCESS: [&str; 2] = ["pg_hba.conf", "pg_ident.conf"];
 const DESCRIPTION: &str = "copy.json";
 /// The longest directory that leaves room for the name of the socket.
 const SOCKET_DIR_MAX: usize = 92;
@@ -25,9 +26,11 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 const MB: u64 = 1 << 20;
 
 /// The parameters that keep a copy from acting on anything else. Without hot standby, it is `ready` only after its promotion.
+/// It keeps the WAL of its own timeline, which is archived if the copy is accepted.
 const ISOLATION: &str = "\
 listen_addresses = ''
 archive_mode = off
+wal_keep_size = 1GB
 hot_standby = off
 autovacuum = off
 max_worker_processes = 0
@@ -65,6 +68,25 @@ pub struct Description {
     pub target: String,
     /// The directory of its socket.
     pub socket: PathBuf,
+    /// Set once a copy that is kept has reached its target.
+    pub origin: Option<Origin>,
+}
+
+/// Where a copy leaves the history of its cluster.
+#[derive(Clone, Debug, Default, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Origin {
+    /// The system identifier.
+    pub system: u64,
+    /// The timeline that the copy has begun.
+    pub timeline: u32,
+    /// The switch point of that timeline.
+    pub fork: primacy_core::Position,
+    /// The time of its last commit, if that was after the start of the backup.
+    pub last_commit: Option<String>,
+    /// For the OID of each tablespace, the directory that the cluster has for it in its location.
+    pub tablespaces: BTreeMap<String, PathBuf>,
 }
 
 /// A copy that is being prepared. Dropping it discards it.
@@ -109,6 +131,10 @@ pub fn list(settings: &Settings) -> std::io::Result<Vec<Description>> {
 /// # Errors
 /// If there is no such copy, or it cannot be stopped or deleted.
 pub fn discard(settings: &Settings, name: &str) -> anyhow::Result<()> {
+    remove(&entry(settings, name)?)
+}
+
+fn entry(settings: &Settings, name: &str) -> anyhow::Result<PathBuf> {
     let names: Vec<_> = list(settings)?.into_iter().map(|copy| copy.name).collect();
     let others = if names.is_empty() { "none".to_owned() } else { names.join(", ") };
     ensure!(
@@ -116,7 +142,7 @@ pub fn discard(settings: &Settings, name: &str) -> anyhow::Result<()> {
         "{} has no finished copy named {name:?}; it has {others}",
         settings.name
     );
-    remove(&parent(settings).join(name))
+    Ok(parent(settings).join(name))
 }
 
 fn remove(entry: &Path) -> anyhow::Result<()> {
@@ -144,19 +170,21 @@ fn pid_file_line(data: &Path, index: usize) -> Option<String> {
     Some(fs::read_to_string(data.join("postmaster.pid")).ok()?.lines().nth(index)?.trim().to_owned())
 }
 
+/// The postmaster that runs on `data`.
+fn postmaster(data: &Path) -> Option<Pid> {
+    let pid = Pid::from_raw(pid_file_line(data, 0)?.parse().ok().filter(|pid| *pid > 1)?)?;
+    is_in(pid, data).then_some(pid)
+}
+
+/// The process ID may have been reused.
+fn is_in(pid: Pid, data: &Path) -> bool {
+    fs::read_link(format!("/proc/{}/cwd", pid.as_raw_pid())).is_ok_and(|cwd| cwd == data)
+}
+
 fn stop(data: &Path) -> anyhow::Result<()> {
-    let Some(pid) =
-        pid_file_line(data, 0).and_then(|pid| Pid::from_raw(pid.parse().ok().filter(|pid| *pid > 1)?))
-    else {
-        return Ok(());
-    };
-    // The process ID may have been reused.
-    let is_running = || fs::read_link(format!("/proc/{}/cwd", pid.as_raw_pid())).is_ok_and(|cwd| cwd == data);
-    let began = Instant::now();
-    if is_running() {
-        rustix::process::kill_process(pid, Signal::QUIT)?;
-    }
-    while is_running() {
+    let (Some(pid), began) = (postmaster(data), Instant::now()) else { return Ok(()) };
+    rustix::process::kill_process(pid, Signal::QUIT)?;
+    while is_in(pid, data) {
         ensure!(began.elapsed() < STOP_TIMEOUT, "the server in {} does not stop", data.display());
         std::thread::sleep(Duration::from_millis(20));
     }
@@ -224,7 +252,7 @@ impl Copy {
                 create(&Path::new("/tmp").join(format!("primacy-copy-{}", crate::host::secret::generate()?)))?
             }
         };
-        let description = Description { name, created: now.as_second(), target, socket };
+        let description = Description { name, created: now.as_second(), target, socket, origin: None };
         files::replace(
             &dir.join(DESCRIPTION),
             &String::from_utf8(format::encode(&description)?)?,
@@ -236,10 +264,30 @@ impl Copy {
         Ok(Copy { description, entry, dir, lock: Some(lock) })
     }
 
+    /// A finished copy. Dropping it leaves it in place.
+    pub(super) fn open(settings: &Settings, name: &str) -> anyhow::Result<Copy> {
+        let entry = entry(settings, name)?;
+        let dir = entry.canonicalize().with_context(|| format!("could not open copy {name}"))?;
+        Ok(Copy { description: describe(&entry), entry, dir, lock: None })
+    }
+
     /// Leaves the copy and its server in place.
-    pub(super) fn keep(mut self) -> Description {
+    pub(super) fn keep(mut self, origin: Origin) -> anyhow::Result<Description> {
+        self.description.origin = Some(origin);
+        let json = String::from_utf8(format::encode(&self.description)?)?;
+        files::replace(&self.dir.join(DESCRIPTION), &json, files::PRIVATE)?;
         self.lock = None;
-        self.description.clone()
+        Ok(self.description.clone())
+    }
+
+    /// Ends the sessions, and waits for a clean shutdown.
+    pub(super) async fn shut_down(&self) -> anyhow::Result<()> {
+        let Some(pid) = postmaster(&self.data()) else { return Ok(()) };
+        rustix::process::kill_process(pid, Signal::INT)?;
+        while is_in(pid, &self.data()) {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+        Ok(())
     }
 
     pub(super) fn data(&self) -> PathBuf {
@@ -293,8 +341,11 @@ impl Copy {
                 inherited.insert(name, value);
             }
         }
-        for name in CONFIGURATION {
-            files::if_exists(fs::rename(data.join(name), self.dir.join(format!("original-{name}"))))?;
+        for name in CONFIGURATION.iter().chain(&ACCESS) {
+            files::if_exists(fs::rename(
+                data.join(name),
+                self.dir.join(format!("{}{name}", names::ORIGINAL_PREFIX)),
+            ))?;
         }
         inherited.retain(|name, _| INHERITED.contains(&name.as_str()) || name.contains('.'));
         let socket = self.description.socket.to_string_lossy().into_owned();
@@ -353,9 +404,10 @@ impl Copy {
         Ok(server)
     }
 
-    /// Whether the server has ended its recovery.
-    pub(super) fn is_ready(&self) -> bool {
-        pid_file_line(&self.data(), 7).as_deref() == Some("ready")
+    /// Whether the server with this process ID has ended its recovery.
+    pub(super) fn is_ready_as(&self, pid: Option<u32>) -> bool {
+        pid_file_line(&self.data(), 0) == pid.map(|pid| pid.to_string())
+            && pid_file_line(&self.data(), 7).as_deref() == Some("ready")
     }
 }
 

@@ -7,14 +7,17 @@
 //! |---|---|
 //! | [`setup`], [`member`], [`protocol`] | both ends of `POST /backup` |
 //! | `worker` | the agent's thread, which runs the jobs that `schedule` finds due |
-//! | [`restore`], [`copy`], `restore_points` | a temporary server at a recovery target |
+//! | [`accept`] | the checks and preparations before a copy replaces the cluster's data |
+//! | [`restore`], [`copy`], `origin`, `restore_points` | a temporary server at a recovery target |
 //! | [`plan`], [`target`] | the choice of a backup and a timeline |
 //! | [`catalog`] | the contents of the repository |
 //! | [`pgbackrest`], [`secrets`], `process` | pgBackRest's configuration, processes and errors |
 
+pub mod accept;
 pub mod catalog;
 pub mod copy;
 pub mod member;
+mod origin;
 pub mod pgbackrest;
 pub mod plan;
 mod process;

@@ -1,14 +1,14 @@
 //! Restores a copy beside the running cluster, for `primacy restore` and for verifications.
 
-use super::catalog::Stanza;
-use super::copy::{self, Copy, Description, NotPossibleHere, Space};
+use super::catalog::{Archive, Stanza};
+use super::copy::{self, Copy, Description, NotPossibleHere, Origin, Space};
 use super::pgbackrest::PgBackRest;
 use super::plan::{Lineage, Plan};
 use super::protocol::{Mark, Request};
 use super::restore_points::Search;
 use super::secrets::Secrets;
 use super::target::{Target, time_text};
-use super::{Progress, process};
+use super::{Progress, origin, process};
 use crate::config::Settings;
 use crate::config::backup::{Backup, strict_restore_command};
 use crate::store::directory::Contents;
@@ -39,6 +39,8 @@ pub struct Site<'a> {
     pub place: Option<PathBuf>,
     /// The timeline to follow, instead of the cluster's.
     pub timeline: Option<u32>,
+    /// The highest timeline number that the store shows.
+    pub used: u32,
 }
 
 /// A copy that has reached its target.
@@ -49,6 +51,16 @@ pub struct Restored {
     pub timeline: u32,
     /// The time of its last commit, if that was after the start of the backup.
     pub last_commit: Option<String>,
+}
+
+/// A copy whose server has been promoted.
+struct Recovered {
+    plan: Plan,
+    server: tokio::process::Child,
+    /// The system identifier.
+    system: u64,
+    /// The timeline that it has begun.
+    timeline: u32,
 }
 
 impl<'a> Site<'a> {
@@ -63,7 +75,17 @@ impl<'a> Site<'a> {
         progress: Progress<'a>,
     ) -> anyhow::Result<Site<'a>> {
         let (tool, bin_dir) = (PgBackRest::of_member(settings, backup), crate::instance::bin_dir(settings)?);
-        Ok(Site { settings, tool, scratch: None, bin_dir, contents, progress, place: None, timeline: None })
+        Ok(Site {
+            settings,
+            tool,
+            scratch: None,
+            bin_dir,
+            contents,
+            progress,
+            place: None,
+            timeline: None,
+            used: 0,
+        })
     }
 
     /// Reads another repository or stanza than the cluster's. Of the secrets, those that are not `given` are the saved ones for it, or
@@ -111,10 +133,12 @@ impl<'a> Site<'a> {
             );
         }
         let copy = Copy::create(self.settings, self.place.as_deref(), target.to_string())?;
-        let (plan, _) = self.recover(&copy, target, mark).await?;
+        let Recovered { plan, system, timeline, .. } = self.recover(&copy, target, mark).await?;
         let last_commit = after(&log_tail(&copy.log_path()), "last completed transaction was at log time ")
             .map(str::to_owned);
-        Ok(Restored { copy: copy.keep(), backup: plan.backup.label, timeline: plan.timeline, last_commit })
+        let origin = origin::describe(&self.tool, &copy, &plan, system, timeline).await?;
+        let copy = copy.keep(Origin { last_commit: last_commit.clone(), ..origin })?;
+        Ok(Restored { copy, backup: plan.backup.label, timeline: plan.timeline, last_commit })
     }
 
     /// Restores the newest backup up to a new restore point, checks the result, and discards it. Returns a summary.
@@ -130,7 +154,8 @@ impl<'a> Site<'a> {
         let not_possible = |error| NotPossibleHere(format!("{error:#}"));
         let copy = Copy::create(self.settings, self.place.as_deref(), String::new()).map_err(not_possible)?;
         let mark = self.mark().await.map_err(not_possible)?;
-        let (plan, mut server) = self.recover(&copy, &Target::Lsn(mark.point.lsn), Some(mark)).await?;
+        let Recovered { plan, mut server, .. } =
+            self.recover(&copy, &Target::Lsn(mark.point.lsn), Some(mark)).await?;
         (self.progress)("checking tables and indexes with pg_amcheck");
         let mut check = self.client("pg_amcheck", &copy);
         check.args(["--all", "--install-missing"]);
@@ -202,8 +227,13 @@ impl<'a> Site<'a> {
         }
     }
 
-    async fn plan(&self, copy: &Copy, target: &Target, mark: Option<Mark>) -> anyhow::Result<Plan> {
-        let stanza = self.stanza(mark).await?;
+    async fn plan(
+        &self,
+        copy: &Copy,
+        (stanza, archive): (&Stanza, &Archive),
+        target: &Target,
+        mark: Option<Mark>,
+    ) -> anyhow::Result<Plan> {
         let installed =
             Version::of_binaries(&self.bin_dir, Instant::now() + ARCHIVE_PATIENCE).await?.to_string();
         ensure!(
@@ -211,10 +241,9 @@ impl<'a> Site<'a> {
             "the backups are of PostgreSQL {}, but this member has {installed}",
             stanza.version
         );
-        let archive = self.tool.archive(&stanza).await?;
         let lineage = match self.timeline {
-            Some(timeline) => Lineage::of(&archive, &stanza.backups, timeline),
-            None => Lineage::choose(&archive, &stanza.backups, mark.map(|mark| mark.point.timeline), target),
+            Some(timeline) => Lineage::of(archive, &stanza.backups, timeline),
+            None => Lineage::choose(archive, &stanza.backups, mark.map(|mark| mark.point.timeline), target),
         };
         let Target::Name(name) = target else { return lineage.plan(target) };
         let (waldump, data_dir) =
@@ -224,13 +253,11 @@ impl<'a> Site<'a> {
     }
 
     /// Fills `copy`, and returns when its server has been promoted at the target.
-    async fn recover(
-        &self,
-        copy: &Copy,
-        target: &Target,
-        mark: Option<Mark>,
-    ) -> anyhow::Result<(Plan, tokio::process::Child)> {
-        let plan = self.plan(copy, target, mark).await?;
+    async fn recover(&self, copy: &Copy, target: &Target, mark: Option<Mark>) -> anyhow::Result<Recovered> {
+        let stanza = self.stanza(mark).await?;
+        let archive = self.tool.archive(&stanza).await?;
+        let plan = self.plan(copy, (&stanza, &archive), target, mark).await?;
+        let used = archive.histories.keys().copied().fold(self.used, u32::max);
         let is_leader = self.contents.leader_name() == Some(self.settings.name.as_str());
         let space = copy.space(self.settings, is_leader, plan.backup.bytes)?;
         space.check(plan.backup.bytes)?;
@@ -250,21 +277,20 @@ impl<'a> Site<'a> {
             let copying = format!("restoring backup {} ({})", plan.backup.label, Bytes(plan.backup.bytes));
             self.tool.transfer(restore, &copying, self.progress).await?;
             let mut recovery = plan.parameters.clone();
-            recovery.insert(
-                "restore_command",
-                strict_restore_command(&self.tool.config, &self.tool.backup.stanza, &copy.data()),
-            );
+            let command = strict_restore_command(&self.tool.config, &self.tool.backup.stanza, &copy.data());
+            let (timeline, command) = origin::skip_timelines(copy, &plan, used, &command)?;
+            recovery.insert("restore_command", command);
             copy.configure(self.settings, &recovery)?;
-            self.replay(copy, target, &plan).await
+            anyhow::Ok((self.replay(copy, target, &plan).await?, timeline))
         };
-        let server = tokio::select! {
+        let (server, timeline) = tokio::select! {
             server = work => server?,
             error = exhaustion(&space) => return Err(error),
         };
         if let Err(error) = self.roll_back_prepared(copy).await {
             (self.progress)(&format!("warning: prepared transactions may hold locks in the copy: {error:#}"));
         }
-        Ok((plan, server))
+        Ok(Recovered { plan, server, system: stanza.system, timeline })
     }
 
     /// A client program for the server of `copy`, on which the user's settings for roles and databases have no effect.
@@ -301,7 +327,7 @@ impl<'a> Site<'a> {
         plan: &Plan,
     ) -> anyhow::Result<tokio::process::Child> {
         let mut server = copy.start(&programs::path(&self.bin_dir, "postgres"))?;
-        while !copy.is_ready() {
+        while !copy.is_ready_as(server.id()) {
             let has_exited = server.try_wait()?.is_some();
             let log = log_tail(&copy.log_path());
             if has_exited {

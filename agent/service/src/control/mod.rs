@@ -7,7 +7,6 @@ pub mod pause;
 mod pooled_clients;
 pub mod preconditions;
 pub mod restart;
-pub mod rolling;
 mod schedule;
 pub mod slot_restart;
 pub mod stopped_demotion;

@@ -1,5 +1,6 @@
 //! `primacy backup` and `primacy restore`.
 
+mod accept;
 mod progress;
 pub mod restore;
 mod setup;

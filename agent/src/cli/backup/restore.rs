@@ -16,6 +16,7 @@ use crate::host::service_user::become_owner_of;
 use crate::store::directory::Contents;
 use crate::store::dynamic_config::read_copy;
 use crate::store::jobs::Queue;
+use crate::store::snapshot::Snapshot;
 use anyhow::{Context as _, anyhow};
 use serde_json::json;
 use std::path::Path;
@@ -28,6 +29,8 @@ struct Local {
     document: serde_json::Value,
     /// Empty if the store is unreachable.
     contents: Contents,
+    /// The highest timeline number that the store shows.
+    used: u32,
     /// The agent's user, if the command was started by root.
     user: Option<String>,
 }
@@ -41,12 +44,18 @@ impl Local {
                 "a copy needs PostgreSQL's programs; run this command on a database member",
             ));
         }
-        let contents = read_store(&file).await.map(|snapshot| snapshot.contents).unwrap_or_default();
+        let Snapshot { contents, view, .. } = read_store(&file).await.unwrap_or_default();
         let user = become_owner_of(&file.postgres.data_dir)?;
         let dynamic =
             contents.section().cloned().or_else(|| read_copy(&file.prefix, &file.postgres.run_dir()));
         let (settings, document) = source.read(dynamic.as_ref()).map_err(Failure::not_done)?;
-        Ok(Local { settings, document, contents, user })
+        Ok(Local {
+            settings,
+            document,
+            contents,
+            used: primacy_core::policy::restore::highest_used(&view).0,
+            user,
+        })
     }
 
     fn backup(&self) -> Result<Backup, Failure> {
@@ -72,8 +81,17 @@ async fn unless_interrupted<T>(work: impl Future<Output = T>) -> Result<T, Failu
 pub async fn run(args: &RestoreArgs) -> Result<(), Failure> {
     let Some(target) = &args.to else {
         let settings = settings(&super::cluster(&args.config))?;
+        if let Some(name) = &args.accept {
+            return super::accept::run(&settings, args, name).await;
+        }
+        let (has_copies, snapshot) =
+            (super::accept::has_prepared(&settings, &args.discard), read_store(&settings));
+        let snapshot = if has_copies { Some(snapshot.await?) } else { None };
         become_owner_of(&settings.postgres.data_dir)?;
         return args.discard.iter().try_for_each(|name| {
+            snapshot
+                .iter()
+                .try_for_each(|snapshot| super::accept::require_unused(&settings, snapshot, name))?;
             copy::discard(&settings, name)?;
             print_line(&format!("discarded copy {name}"))
         });
@@ -86,7 +104,7 @@ pub async fn run(args: &RestoreArgs) -> Result<(), Failure> {
         let current = &local.settings.dynamic["primacy"]["backup"];
         site.read_from(super::changed(current, given, &local.settings.scope)?.1, secrets, &local.document)?;
     }
-    (site.place, site.timeline) = (args.dir.clone(), args.timeline);
+    (site.place, site.timeline, site.used) = (args.dir.clone(), args.timeline, local.used);
     let restored = unless_interrupted(site.restore(target)).await??;
     print(&match args.output {
         Format::Pretty => instructions(&local, &super::cluster(&args.config), &restored),
@@ -131,6 +149,7 @@ fn instructions(local: &Local, cluster: &Cluster, restored: &Restored) -> String
          Dump a table, and load it into the running cluster:\n\n  \
          {as_user}{pg_dump} {to_copy} -t TABLE > table.sql\n  \
          {sudo}primacy query{config} -d DATABASE -f table.sql -- --single-transaction -v ON_ERROR_STOP=1\n\n\
+         Make it the data of the whole cluster, which discards all later commits:\n\n  {sudo}primacy restore{config} --accept {name}\n\n\
          Discard it:\n\n  {sudo}primacy restore{config} --discard {name}",
         name = copy.name,
         target = copy.target,

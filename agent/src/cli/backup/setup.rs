@@ -4,18 +4,18 @@ use super::{await_backup, request, section};
 use crate::backup::setup::prepare;
 use crate::cli::backup_args::SetupArgs;
 use crate::cli::cluster::{read_cluster, settings, source, store_client};
-use crate::cli::failure::{Code, Failure};
+use crate::cli::failure::Failure;
 use crate::cli::provision::quoted;
 use crate::cli::terminal::{confirm, notify, print};
 use crate::config::backup::Backup;
 use crate::config::{Section, Settings};
-use crate::control::rolling::{Rollout, Selection};
+use crate::procedure::rolling;
 use crate::store::StoreClient;
+use primacy_core::policy::procedure::Restart;
 use serde_json::{Value, json};
-use std::time::Duration;
 
-/// The time limit for each restart.
-const RESTART_TIMEOUT: Duration = Duration::from_secs(300);
+/// The time limit for each restart, in seconds.
+const RESTART_TIMEOUT: u32 = 300;
 
 pub(super) async fn run(args: &SetupArgs) -> Result<(), Failure> {
     let (settings, secrets) = (settings(&super::cluster(&args.config))?, args.access.secrets()?);
@@ -57,19 +57,14 @@ pub(super) async fn run(args: &SetupArgs) -> Result<(), Failure> {
 
 /// Restarts the members on which `archive_mode` is not in effect yet.
 async fn restart(args: &SetupArgs, settings: &Settings, store: &StoreClient) -> Result<(), Failure> {
-    let stored = read_cluster(settings)
-        .await?
-        .contents
-        .dynamic
-        .ok_or(crate::store::dynamic_config::ChangeError::Missing)?;
+    let contents = read_cluster(settings).await?.contents;
+    let stored = contents.dynamic.as_ref().ok_or(crate::store::dynamic_config::ChangeError::Missing)?;
     let (settings, _) =
         source(&super::cluster(&args.config)).read(Some(&stored.section)).map_err(Failure::not_done)?;
-    let selection = Selection { pending: true, ..Selection::default() };
-    let result =
-        Rollout::new(store, &settings, selection, RESTART_TIMEOUT).only_for("archive_mode").run(notify).await;
-    result.map(drop).map_err(|stopped| {
-        Failure(if stopped.outcome_unknown { Code::Unknown } else { Code::NotDone }, stopped.reason)
-    })
+    let mut goal = Restart::default();
+    (goal.timeout, goal.selection.pending, goal.selection.parameter) =
+        (RESTART_TIMEOUT, true, Some("archive_mode".to_owned()));
+    rolling::run(store, &settings, &contents, goal, notify).await.result
 }
 
 /// The schedule, and what the recovery from a loss of all hosts needs.

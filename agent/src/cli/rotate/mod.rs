@@ -2,19 +2,22 @@
 
 mod hosts;
 
-use super::args::{Credential, RotateArgs};
-use super::cluster::{settings, source};
+use super::args::{Cluster, Credential, RotateArgs};
+use super::cluster::{settings, source, store_client};
 use super::connecting::Routes;
-use super::failure::Failure;
+use super::failure::{Code, Failure};
 use super::terminal::{confirm, confirmed, notify, print_line};
 use crate::config::{Passwords, Settings};
 use crate::pki::CA_CERTIFICATE;
+use crate::procedure::command::begin;
 use crate::rotation::plan::{self, Progress, Stage};
 use crate::rotation::protocol::Step;
 use crate::rotation::state::{NewAuthority, Secrets, State, new_passwords};
+use crate::store::procedure::update;
 use futures_util::future::join_all;
 use hosts::Survey;
 use jiff::Timestamp;
+use primacy_core::policy::procedure::{self, Goal, Procedure};
 use primacy_tls::ServerVerification;
 use std::path::Path;
 
@@ -41,10 +44,11 @@ pub async fn run(args: &RotateArgs) -> Result<(), Failure> {
         None => rotation.begin(&survey)?,
     };
     rotation.confirm(&survey, &secrets)?;
-    let names = survey.names();
+    let (names, claim) = (survey.names(), claim(&settings).await?);
     rotation.complete(survey, id, &secrets).await.map_err(|Failure(code, why)| {
         Failure(code, format!("{why}\nThe rotation is unfinished, and old credentials may still be valid. Repeat the command to continue it"))
     })?;
+    release(&args.cluster, claim).await;
     if args.credential != Credential::Passwords {
         let path = pki.dir.join(CA_CERTIFICATE);
         print_line(&format!(
@@ -64,6 +68,31 @@ pub async fn run(args: &RotateArgs) -> Result<(), Failure> {
             "{name} received the new credentials before it was excluded or removed; to lock it out, run `primacy rotate all` once more"
         ))),
         None => Ok(()),
+    }
+}
+
+/// Excludes other procedures until [`release`]. Without the store none can advance, and a rotation may be what restores access to it.
+async fn claim(settings: &Settings) -> Result<Option<Procedure>, Failure> {
+    let begun =
+        async { begin(&store_client(settings)?, &Goal::Rotation, |other| *other == Goal::Rotation).await };
+    match begun.await {
+        Err(Failure(Code::Unreachable, _)) => Ok(None),
+        begun => begun.map(Some),
+    }
+}
+
+async fn release(cluster: &Cluster, claim: Option<Procedure>) {
+    let Some(claim) = claim else { return };
+    // The store has new credentials.
+    primacy_tls::reload_all();
+    let released = async {
+        let store = store_client(&settings(cluster)?)?;
+        update(&store, &claim, |it| it.enter(procedure::Stage::Complete)).await.map_err(Failure::write_failed)
+    };
+    if let Err(Failure(_, why)) = released.await {
+        notify(&format!(
+            "warning: could not record the end of the rotation ({why}); run `primacy procedure --abort`"
+        ));
     }
 }
 

@@ -26,6 +26,12 @@ use tokio::sync::{Notify, watch};
 /// The flag in the key of a member that has a database and needs an operator.
 pub(crate) const WAITS_WITH_DATA_FIELD: &str = "waits_with_data";
 
+/// The flag in the key of a member whose agent takes part in procedures.
+pub(crate) const PROCEDURES_FIELD: &str = "procedures";
+
+/// The key of the procedure below `primacy/`.
+pub(super) const PROCEDURE_NOTE: &str = "procedure";
+
 /// How long a command that has changed the primary waits for it to enable archiving.
 pub const ARCHIVER_TIMEOUT: Duration = Duration::from_secs(8);
 
@@ -39,6 +45,8 @@ pub struct Directory {
     pub member_changed: Arc<Notify>,
     /// Notified when the scheduled switchover has changed.
     pub switchover_changed: Arc<Notify>,
+    /// Notified when the procedure has changed.
+    pub procedure_changed: Arc<Notify>,
     /// On the leader, the slots for Patroni's `status` key. They are not read from the store.
     pub slots: watch::Sender<SlotStatus>,
 }
@@ -172,6 +180,9 @@ impl Directory {
         }
         if before.members != after.members {
             self.member_changed.notify_one();
+        }
+        if before.notes.get(PROCEDURE_NOTE) != after.notes.get(PROCEDURE_NOTE) {
+            self.procedure_changed.notify_one();
         }
         if before.switchover != after.switchover {
             self.switchover_changed.notify_one();

@@ -72,7 +72,7 @@ impl Paths {
                 "beat" => Some(Key::Beat),
                 "rule" => Some(Key::Rule),
                 "switchover" => Some(Key::Switchover),
-                "tokens" => return Meaning::Note(relative.to_owned()),
+                "procedure" | "tokens" => return Meaning::Note(relative.to_owned()),
                 _ => None,
             },
             Some(("epochs", epoch)) => epoch.parse().ok().map(|epoch| Key::Epoch(Epoch(epoch))),

@@ -9,6 +9,7 @@ use crate::instance::convert::{failure, state_failure};
 use crate::instance::datadir::{state_file, volume};
 use crate::instance::preflight;
 use primacy_core::instance::{Failure, Operation};
+use primacy_core::policy::restore::awaited_source;
 use primacy_postgres::names::{POST_BOOTSTRAP_PENDING, POST_BOOTSTRAP_RUNNING, RESTORED};
 use primacy_postgres::{Instant, files};
 use std::collections::BTreeSet;
@@ -72,13 +73,13 @@ async fn wait_for_other_data(ctx: &Context) -> Failure {
 }
 
 /// In a cluster that a bootstrap method has restored, clears the record of the logical slots, so that they are created again.
-/// If the cluster replaces one that was removed for the restore, they are recorded as lost, because its consumers reconnect.
+/// If the restore replaces the data of an existing cluster, they are recorded as lost, because its consumers reconnect.
 pub async fn forget_logical_slots(ctx: &Context, by: Instant) -> Result<(), Failure> {
     let marker = ctx.data_dir.join(RESTORED);
     if !marker.exists() {
         return Ok(());
     }
-    if restore::removed_cluster(ctx).elected.is_some() {
+    if restore::removed_cluster(ctx).elected.is_some() || awaited_source(&ctx.status.view()).is_some() {
         let configured = ctx.settings().slots.logical.keys().cloned().collect();
         ctx.postgres.record_logical_slots(&configured, by).await.map_err(failure)?;
         return fs::remove_file(&marker).map_err(state_failure);

@@ -7,7 +7,7 @@ use super::rewind::{self, Rewinder};
 use super::script::Failures;
 use super::set_aside::{set_aside, set_aside_leftovers};
 use super::stop_lease::StopLease;
-use super::{bootstrap, hooks, standby_cluster};
+use super::{bootstrap, hooks, restore, standby_cluster};
 use crate::host::clock::{instant, now, sleep};
 use crate::instance::archive::Archiver;
 use crate::instance::context::Context;
@@ -21,6 +21,7 @@ use crate::instance::timing::RETRY_INTERVAL;
 use primacy_core::instance::{Failure, Instance, Op, Operation, PersistentState};
 use primacy_core::policy::copied;
 use primacy_core::policy::disk_space::Level;
+use primacy_core::policy::restore::RESTORED;
 use primacy_core::policy::standby_cluster::REMOTE;
 use primacy_core::rebuild::LastSeen;
 use primacy_core::{DataDirId, Node, Span};
@@ -184,6 +185,7 @@ impl Executor {
             Op::Clone(source) if source.as_str() == REMOTE => {
                 standby_cluster::clone(ctx, &self.replicas, operation).await
             }
+            Op::Clone(source) if source.as_str() == RESTORED => restore::install(ctx, operation).await,
             Op::Clone(leader) => self.replicas.clone_member(leader, operation).await,
             Op::Rewind(source) if source.as_str() == REMOTE => {
                 standby_cluster::rewind(ctx, operation, &self.monitor.last()).await
@@ -223,6 +225,9 @@ impl Executor {
                 postgres.promote(operation.epoch.0, by).await.map_err(failure)?;
                 self.follower.clear_source();
                 self.slots.after_promotion(&self.monitor.last()).await;
+                if let Err(error) = bootstrap::forget_logical_slots(ctx, postgres.brief_deadline(by)).await {
+                    tracing::error!(%error, "could not record that the restore has lost the logical slots; resynchronize their consumers");
+                }
                 self.primary.initialize(operation).await
             }
             Op::Settle => self.primary.finish_promotion(&self.monitor.last(), by).await,

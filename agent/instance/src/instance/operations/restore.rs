@@ -1,4 +1,4 @@
-//! Restores the first data directory of a cluster with `bootstrap.method`.
+//! Restores the first data directory of a cluster with `bootstrap.method`, or installs the copy that replaces its data.
 
 use super::report::OperationReporter;
 use super::script::{self, Failures, MethodError};
@@ -8,10 +8,12 @@ use crate::host::random;
 use crate::instance::archive;
 use crate::instance::context::Context;
 use crate::instance::convert;
+use crate::instance::datadir::{state_file, volume};
 use crate::instance::fencing::environment;
 use crate::instance::other_site::later_timeline;
 use crate::store::restore_intent::{Intent, Removals};
 use primacy_core::instance::{Data, Failure, Operation};
+use primacy_core::policy::restore::RESTORED;
 use primacy_core::{Epoch, Role, Span};
 use primacy_postgres::{DataDirState, Error, Instant, format};
 use std::collections::BTreeMap;
@@ -30,6 +32,20 @@ const SKIPPED: u32 = 32;
 
 /// The most WAL that a clean shutdown leaves unarchived: a page header and the checkpoint.
 const SHUTDOWN_BYTES: u64 = 200;
+
+/// Installs the copy to which `primacy restore --accept` has switched.
+pub async fn install(ctx: &Context, operation: &Operation) -> Result<(), Failure> {
+    volume::check_mounted(ctx)?;
+    state_file::end_rewind(&ctx.data_dir).map_err(convert::state_failure)?;
+    let view = ctx.status.view();
+    let mark = view.pledges.get(&RESTORED.into()).filter(|mark| mark.copy == operation.saved.copy);
+    let end = convert::wal_position(mark.ok_or(Failure::TooLate)?.position);
+    let identity = state_file::identity(&operation.saved).map_err(convert::state_failure)?;
+    ctx.postgres
+        .install_copy(operation.saved.copy.0, end, &identity, instant(operation.until))
+        .await
+        .map_err(convert::failure)
+}
 
 /// Fails if the cluster is to be restored from a backup.
 pub fn check_not_restoring(ctx: &Context) -> Result<(), Failure> {

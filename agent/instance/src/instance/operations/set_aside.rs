@@ -6,10 +6,10 @@ use crate::instance::context::Context;
 use crate::instance::convert::{data, failure, state_failure};
 use crate::instance::datadir::{losses, space, state_file};
 use crate::instance::replication::history_check::parting_point;
-use primacy_core::Position;
 use primacy_core::instance::{Failure, Instance, Operation};
 use primacy_core::policy::reclone_space::Consent;
 use primacy_core::policy::standby_cluster::divergence;
+use primacy_core::{Node, Position};
 use primacy_postgres::QuarantineInfo;
 
 const EMPTIED: &str = "these files were left when the data directory was deleted";
@@ -75,6 +75,9 @@ pub async fn set_aside(ctx: &Context, operation: &Operation, instance: &Instance
         && !state_file::rewind_marker(&ctx.data_dir).exists();
     let reason = match (instance, diverged_at) {
         _ if was_emptied => EMPTIED.to_owned(),
+        _ if ctx.with_node(Node::is_replaced) == Some(true) => {
+            "`primacy restore --accept` has replaced it".to_owned()
+        }
         _ if abandoned_rewind => "recovery for an abandoned rewind wrote local WAL".to_owned(),
         (Instance::Incomplete, _) => "incomplete: a clone, a restore or a rewind was interrupted".to_owned(),
         (_, Some(position)) => format!("it diverged from the leader's history at {position}"),

@@ -1,6 +1,6 @@
 //! One look at the cluster: its records in etcd, and the status document of each member.
 
-use crate::config::{Endpoint, Rest};
+use crate::config::Rest;
 use crate::http;
 use crate::status::MemberStatus;
 use crate::store::StoreClient;
@@ -49,10 +49,6 @@ impl Observation {
             .iter()
             .find(|(_, status)| is_outdated(status.as_ref(), revision))
             .map(|(name, _)| name.as_str())
-    }
-
-    pub fn endpoint(&self, name: &str) -> Option<Endpoint> {
-        self.snapshot.contents.members.get(name)?.api_endpoint()
     }
 
     /// A member's status document.

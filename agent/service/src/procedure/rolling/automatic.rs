@@ -1,51 +1,58 @@
 //! With `primacy.automatic_restart`, the leader's agent runs a rolling restart when a parameter needs one.
 
-use super::rollout::{Attempts, Rollout};
-use super::selection::Selection;
+use super::command;
 use crate::control::Handles;
+use crate::control::failure::Failure;
 use crate::host::clock::now;
 use crate::host::clock::tick;
+use crate::store::procedure;
+use primacy_core::policy::procedure::Restart;
 use serde_json::{Value, json};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
-/// The time limit for each restart, and for each wait for a member.
-const STEP_TIMEOUT: Duration = Duration::from_secs(300);
+/// The time limit for each restart, and for each wait for a member, in seconds.
+const STEP_TIMEOUT: u32 = 300;
 /// The pause after a rolling restart has stopped, unless the pending parameters change meanwhile.
 const RETRY_DELAY: Duration = Duration::from_secs(60);
 
 /// Starts rolling restarts until the agent exits.
 pub async fn run(agent: Handles) {
-    let (mut attempts, mut last_failure) = (Attempts::new(), String::new());
+    let (mut attempts, mut last_failure) = (BTreeMap::new(), String::new());
     let mut retry = (BTreeMap::new(), Instant::now());
     loop {
         tick(POLL_INTERVAL).await;
         let pending = pending_parameters(&agent);
         // A member keeps its entry until it runs without pending parameters, so that it is not restarted in a loop.
-        attempts.retain(|name, _| pending.contains_key(name) || !is_running(&agent, name));
+        attempts.retain(|name: &String, _| pending.contains_key(name) || !is_running(&agent, name));
         if pending.is_empty() || !is_in_charge(&agent) || (pending == retry.0 && Instant::now() < retry.1) {
             continue;
         }
-        let (settings, selection) =
-            (agent.settings.get(), Selection { pending: true, ..Selection::default() });
-        let mut rollout = Rollout::new(&agent.client, &settings, selection, STEP_TIMEOUT);
-        (rollout.automatic, rollout.attempts) = (true, attempts);
+        let (settings, contents, mut goal) =
+            (agent.settings.get(), agent.directory.get(), Restart::default());
+        if procedure::find(&contents).is_some_and(|procedure| !procedure.has_ended()) {
+            continue;
+        }
+        (goal.is_automatic, goal.timeout, goal.selection.pending) = (true, STEP_TIMEOUT, true);
+        goal.attempts.clone_from(&attempts);
         let result = tokio::select! {
-            result = rollout.run(|step| report(&agent, step)) => result,
-            () = switched_off(&agent) => Ok(0),
+            ended = command::run(&agent.client, &settings, &contents, goal, |step| report(&agent, step)) => {
+                attempts = ended.goal.attempts;
+                ended.result
+            }
+            () = switched_off(&agent) => Ok(()),
         };
-        attempts = rollout.attempts;
         match result {
-            Ok(_) => last_failure.clear(),
-            Err(stopped) => {
+            Ok(()) => last_failure.clear(),
+            Err(Failure(_, reason)) => {
                 retry = (pending_parameters(&agent), Instant::now() + RETRY_DELAY);
-                if stopped.reason != last_failure {
-                    let message = format!("automatic restart stopped: {}", stopped.reason);
+                if reason != last_failure {
+                    let message = format!("automatic restart stopped: {reason}");
                     tracing::warn!("{message}");
                     agent.status.events.emit("automatic_restart", &message, &json!({"stopped": true}));
-                    last_failure = stopped.reason;
+                    last_failure = reason;
                 }
             }
         }

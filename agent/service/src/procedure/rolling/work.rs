@@ -1,0 +1,98 @@
+//! A member's work in the stages of a rolling restart.
+
+use super::chooser::{Chooser, POLL_INTERVAL};
+use crate::control::switchover::{self, Requested};
+use crate::control::{Handles, restart};
+use crate::http::{Answer, Outcome};
+use crate::status::restart::RestartConditions;
+use crate::store::procedure::update;
+use primacy_core::Name;
+use primacy_core::policy::procedure::{Goal, Procedure, Restart, Stage};
+use std::time::Duration;
+use tokio::time::{Instant, sleep, timeout};
+
+/// Stores what the leader learns, and finally the next stage. `began` is when it first saw the procedure.
+pub async fn choose(agent: &Handles, procedure: &Procedure, goal: &Restart, began: Instant) {
+    let (mut chooser, mut stage) = (Chooser::new(goal.clone(), began, procedure.step == 0), None);
+    let mut stored = goal.clone();
+    loop {
+        let settings = agent.settings.get();
+        if goal.is_automatic && !settings.automatic_restart {
+            stage = Some(Stage::Complete);
+        } else if stage.is_none() {
+            stage = chooser.poll(&agent.client, &settings).await;
+        }
+        let change = |procedure: &mut Procedure| {
+            procedure.goal = Goal::Restart(chooser.goal.clone());
+            chooser.log.iter().for_each(|line| procedure.note(line));
+            stage.clone().into_iter().for_each(|stage| procedure.enter(stage));
+        };
+        if stage.is_some() || !chooser.log.is_empty() || chooser.goal != stored {
+            match update(&agent.client, procedure, change).await {
+                Ok(true) if stage.is_none() => (stored, chooser.log) = (chooser.goal.clone(), Vec::new()),
+                Ok(_) => return,
+                Err(error) => {
+                    tracing::debug!(%error, "could not store the step of the rolling restart; retrying")
+                }
+            }
+        }
+        sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// The conditions with which a member checks again that it needs its restart.
+pub(super) fn conditions(goal: &Restart, is_leader: bool) -> RestartConditions {
+    RestartConditions {
+        role: Some(if is_leader { "primary" } else { "replica" }.to_owned()),
+        postgres_version: goal.selection.older_than.clone(),
+        restart_pending: goal.selection.pending,
+    }
+}
+
+/// Restarts PostgreSQL, unless it has restarted since `started`.
+pub async fn restart(
+    agent: &Handles,
+    goal: &Restart,
+    started: Option<&String>,
+    is_leader: bool,
+) -> Result<(), Answer> {
+    let snapshot = loop {
+        // An agent that has just started knows neither its server nor its pending parameters.
+        match agent.status.overview() {
+            it if it.details.postmaster_start_time.is_some() && it.pending_restart().is_some() => break it,
+            _ => sleep(POLL_INTERVAL).await,
+        }
+    };
+    if snapshot.details.postmaster_start_time.as_ref().map(|it| &it.text) != started {
+        return Ok(());
+    }
+    if let Some(condition) = restart::unmet_condition(&conditions(goal, is_leader), &snapshot) {
+        return Err(Answer::unavailable(Outcome::Skipped, format!("not restarted, because {condition}")));
+    }
+    let late = || {
+        Answer::unavailable(
+            Outcome::Unknown,
+            format!("the restart has not finished after {} s", goal.timeout),
+        )
+    };
+    let restarted = timeout(Duration::from_secs(goal.timeout.into()), restart::execute(&agent.status)).await;
+    restarted.map_err(|_| late())?.map(drop)
+}
+
+/// Switches over to `candidate`, unless another member leads already.
+pub async fn switch_over(agent: &Handles, candidate: &Name) -> Result<(), Answer> {
+    let Handles { settings, status, directory, .. } = agent;
+    let (settings, candidate) = (settings.get(), Some(candidate.as_str()));
+    let me = Some(settings.name.as_str());
+    if switchover::current_leader(status, directory).as_deref() != me {
+        return Ok(());
+    }
+    let answer =
+        switchover::execute(&settings, status, directory, me, candidate, Requested::Switchover).await;
+    if answer.outcome == Outcome::Done { Ok(()) } else { Err(answer) }
+}
+
+/// Whether a request with this outcome may be repeated, because it had no effect.
+pub fn had_no_effect(outcome: Outcome) -> bool {
+    matches!(outcome, Outcome::Refused | Outcome::Skipped | Outcome::Busy)
+}

@@ -1,0 +1,37 @@
+//! `primacy procedure`.
+
+use super::args::ProcedureArgs;
+use super::cluster::{read_cluster, settings, store_client};
+use super::failure::Failure;
+use super::terminal::{print, print_line};
+use crate::procedure::command::{abort, describe, follow, result, title};
+use crate::store::directory::Contents;
+use crate::store::procedure::find;
+
+pub async fn run(args: &ProcedureArgs) -> Result<(), Failure> {
+    let settings = settings(&args.cluster)?;
+    let stored = find(&read_cluster(&settings).await?.contents);
+    if args.abort {
+        let aborted = abort(&store_client(&settings)?).await?;
+        return print_line(&format!("aborted the {}", title(&aborted.goal)));
+    }
+    if args.json {
+        return print(&format!("{:#}", serde_json::json!(stored)));
+    }
+    let Some(mut stored) = stored else { return print_line("this cluster has had no procedure") };
+    if args.follow {
+        stored = follow(&store_client(&settings)?, &stored, |line| drop(print_line(line))).await?;
+        result(&stored.stage)?;
+    } else {
+        stored.log.iter().try_for_each(|line| print_line(line))?;
+    }
+    print_line(&format!("{}: {}", title(&stored.goal), describe(&stored.stage)))
+}
+
+/// The line of `primacy list` about a procedure in progress.
+pub(super) fn footer(contents: &Contents) -> String {
+    let stored = find(contents).filter(|it| !it.has_ended());
+    stored
+        .map(|it| format!("\n The {} is in progress: {}", title(&it.goal), describe(&it.stage)))
+        .unwrap_or_default()
+}

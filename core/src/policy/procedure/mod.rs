@@ -1,0 +1,61 @@
+//! Operations on the whole cluster that take several steps: a rolling restart, a rotation and a restore.
+//!
+//! A cluster has one [`Procedure`] record. A command writes its goal, and every agent then calls [`next`] until it has ended. No agent
+//! coordinates the others: the record says whose work is due, and any member can store the next stage. A member that has not reported
+//! is unknown, not finished.
+
+mod record;
+mod restore;
+mod step;
+
+pub use record::{Goal, Procedure, Report, Restart, Restore, Selection, Stage};
+pub use restore::{check_copy, switch};
+pub use step::{Facts, Step};
+
+use crate::state::role::Role;
+use crate::types::Span;
+use alloc::format;
+use alloc::string::String;
+use step::work_of;
+
+/// By how much a member's report may come later than the timeout for its work.
+const REPORT_MARGIN: Span = Span::secs(25);
+
+/// The next step of the member with these `facts`.
+pub fn next(procedure: &Procedure, facts: &Facts<'_>) -> Step {
+    let failure = procedure.reports.iter().find_map(|(name, report)| match report {
+        Report::Failed { reason, is_uncertain } => {
+            Some(Stage::Aborted { reason: format!("{name}: {reason}"), is_uncertain: *is_uncertain })
+        }
+        _ => None,
+    });
+    match (&procedure.goal, failure.filter(|_| procedure.may_abort())) {
+        (_, Some(aborted)) => Step::Enter(aborted),
+        (Goal::Restart(restart), None) => next_of_restart(procedure, restart, facts),
+        (Goal::Restore(restore), None) => restore::next(procedure, restore, facts),
+        (Goal::Rotation | Goal::Unknown, None) => Step::Wait,
+    }
+}
+
+fn next_of_restart(procedure: &Procedure, restart: &Restart, facts: &Facts<'_>) -> Step {
+    let is_overdue = facts.age > Span::secs(restart.timeout.into()) + REPORT_MARGIN;
+    let overdue = |what: String, is_uncertain| {
+        let reason = format!("{what} after {} s; check `primacy list`", restart.timeout);
+        Step::Enter(Stage::Aborted { reason, is_uncertain })
+    };
+    match &procedure.stage {
+        Stage::Choose if restart.is_automatic && facts.node.is_paused() => Step::Enter(Stage::Complete),
+        Stage::Choose if matches!(facts.node.role(), Role::Primary(_)) => Step::Work,
+        Stage::Choose if is_overdue => overdue("the cluster has no primary".into(), false),
+        Stage::Restart { member, .. } | Stage::Switchover { leader: member, .. } => {
+            if procedure.reports.contains_key(member) || !facts.running.contains(member) {
+                Step::Enter(Stage::Choose)
+            } else if is_overdue {
+                overdue(format!("{member} has not finished"), true)
+            } else {
+                work_of(member, facts)
+            }
+        }
+        _ => Step::Wait,
+    }
+}

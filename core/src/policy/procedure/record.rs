@@ -1,0 +1,231 @@
+//! The record of a procedure, and its changes.
+
+use crate::types::{Name, Position, Revision};
+use alloc::boxed::Box;
+use alloc::collections::{BTreeMap, BTreeSet};
+use alloc::string::String;
+use alloc::vec::Vec;
+
+/// The most lines in [`Procedure::log`].
+const LOG_MAX: usize = 200;
+
+/// The cluster's present or last procedure. Every change is a compare-and-swap.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+#[non_exhaustive]
+pub struct Procedure {
+    /// Counts the procedures of the cluster.
+    pub id: u64,
+    /// What the operator has asked for.
+    pub goal: Goal,
+    /// The stage, which is stored before its work begins.
+    pub stage: Stage,
+    /// Counts the stages. A report counts only for the stage in which its work began.
+    pub step: u32,
+    /// The members' results in this stage.
+    pub reports: BTreeMap<Name, Report>,
+    /// The steps so far, for the operator.
+    pub log: Vec<String>,
+    /// The procedure before this one, for a command that has not seen its end yet.
+    pub previous: Option<Box<Procedure>>,
+}
+
+/// The purpose of a procedure.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[cfg_attr(
+    feature = "serde",
+    derive(serde::Serialize, serde::Deserialize),
+    serde(tag = "kind", rename_all = "snake_case")
+)]
+#[non_exhaustive]
+pub enum Goal {
+    /// Restart the members one at a time.
+    Restart(Restart),
+    /// Replace keys or passwords. Only the command has the new secrets, so it does the work, and the record only excludes others.
+    Rotation,
+    /// Make a restored copy the cluster's data.
+    Restore(Restore),
+    /// A goal of a later release.
+    #[cfg_attr(feature = "serde", serde(other))]
+    Unknown,
+}
+
+/// A rolling restart.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(default))]
+#[non_exhaustive]
+pub struct Restart {
+    /// The members to restart.
+    pub selection: Selection,
+    /// The time limit for each restart and for each wait, in seconds.
+    pub timeout: u32,
+    /// No operator has asked for it. It ends in maintenance mode, and gives way to other procedures.
+    pub is_automatic: bool,
+    /// Each member's postmaster start time when it was first seen. A member that disappears later counts as down.
+    pub first_seen: BTreeMap<String, Option<String>>,
+    /// For each member, the reasons for which it was last restarted. Having the same reasons again ends the procedure.
+    pub attempts: BTreeMap<String, String>,
+    /// A switchover has been requested, or would lose data.
+    pub keeps_primary: bool,
+}
+
+/// The conditions for a member's restart. Without any, each member is restarted once.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(default))]
+#[non_exhaustive]
+pub struct Selection {
+    /// Only these members; all if `None`.
+    pub names: Option<BTreeSet<String>>,
+    /// Only members with a parameter that needs a restart.
+    pub pending: bool,
+    /// Only members on which this parameter needs one.
+    pub parameter: Option<String>,
+    /// Only members that run a version older than this.
+    pub older_than: Option<String>,
+}
+
+/// A restore of the whole cluster.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+#[non_exhaustive]
+pub struct Restore {
+    /// The member that has the copy, and leads afterwards.
+    pub source: Name,
+    /// The name of the copy on that member.
+    pub copy: String,
+    /// The space that a clone of it needs; 0 if that is not to be checked.
+    pub bytes: u64,
+    /// The members of which the operator has confirmed that they are off.
+    pub excluded: BTreeSet<Name>,
+}
+
+impl Restore {
+    /// A restore without a check of the space, and without excluded members.
+    pub fn new(source: Name, copy: String) -> Restore {
+        Restore { source, copy, bytes: 0, excluded: BTreeSet::new() }
+    }
+}
+
+/// A stage. Its work can be repeated.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[cfg_attr(
+    feature = "serde",
+    derive(serde::Serialize, serde::Deserialize),
+    serde(tag = "name", rename_all = "snake_case")
+)]
+#[non_exhaustive]
+#[allow(missing_docs, reason = "each variant describes its fields")]
+pub enum Stage {
+    /// The leader waits until [`rolling_restart::next`](crate::policy::rolling_restart::next) permits a step.
+    Choose,
+    /// The `member` restarts its server, if that is still the one that was `started` at this time, and `is_leader` still holds.
+    Restart { member: Name, started: Option<String>, is_leader: bool },
+    /// The `leader` switches over to the `candidate`, if it still leads.
+    Switchover { leader: Name, candidate: Name },
+    /// The command rotates the credentials.
+    Rotate,
+    /// Each member checks that it can take part in the restore.
+    Check,
+    /// The source shuts the copy down. The cluster still serves.
+    Prepare,
+    /// All members are [held](crate::Message::Hold). The stage ends with the switch, which is the point of no return.
+    Stop,
+    /// The `member` with the most WAL archives what remains of it, up to its `end`.
+    Archive { member: Name, end: Position },
+    /// The source becomes the primary, and requests a backup.
+    Start,
+    /// The goal has been reached.
+    Complete,
+    /// The procedure has ended for this `reason`. Its last step may still take effect if that `is_uncertain`.
+    Aborted { reason: String, is_uncertain: bool },
+    /// A stage of a later release.
+    #[cfg_attr(feature = "serde", serde(other))]
+    Unknown,
+}
+
+/// The result of a member's work in a stage.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[cfg_attr(
+    feature = "serde",
+    derive(serde::Serialize, serde::Deserialize),
+    serde(tag = "result", rename_all = "snake_case")
+)]
+#[non_exhaustive]
+#[allow(missing_docs, reason = "each variant describes its fields")]
+pub enum Report {
+    /// It has succeeded.
+    Done,
+    /// It has failed for this `reason`, or its outcome `is_uncertain`.
+    Failed { reason: String, is_uncertain: bool },
+    /// The member has seen the end of the lease that was last written at the revision `lease`. Its WAL has this `end`.
+    StoodDown { lease: Revision, end: Option<Position> },
+}
+
+impl Stage {
+    /// The end of a procedure of which nothing is in progress.
+    pub fn aborted(reason: impl Into<String>) -> Stage {
+        Stage::Aborted { reason: reason.into(), is_uncertain: false }
+    }
+}
+
+impl Procedure {
+    /// The procedure that follows `last`; `None` while that one excludes it.
+    pub fn begin(last: Option<&Procedure>, goal: Goal) -> Option<Procedure> {
+        let mut previous = last.map(|last| Procedure { previous: None, ..last.clone() });
+        if let Some(previous) = previous.as_mut().filter(|previous| !previous.has_ended()) {
+            if !previous.gives_way_to(&goal) {
+                return None;
+            }
+            let is_uncertain = !previous.may_abort();
+            previous
+                .enter(Stage::Aborted { reason: "another procedure has replaced it".into(), is_uncertain });
+        }
+        let stage = match goal {
+            Goal::Restart(_) => Stage::Choose,
+            Goal::Rotation => Stage::Rotate,
+            Goal::Restore(_) => Stage::Check,
+            Goal::Unknown => Stage::Unknown,
+        };
+        let (id, previous) = (last.map_or(1, |last| last.id + 1), previous.map(Box::new));
+        Some(Procedure { id, goal, stage, step: 0, reports: BTreeMap::new(), log: Vec::new(), previous })
+    }
+
+    /// A restore whose source is lost after the switch can be ended only by another one.
+    fn gives_way_to(&self, goal: &Goal) -> bool {
+        match (&self.goal, &self.stage, goal) {
+            (Goal::Restart(_), _, Goal::Restart(new)) if new.is_automatic => false,
+            (Goal::Restart(restart), Stage::Choose, _) => restart.is_automatic,
+            (Goal::Restore(_), Stage::Start, Goal::Restore(_)) => true,
+            _ => false,
+        }
+    }
+
+    /// Whether it is complete or aborted.
+    pub fn has_ended(&self) -> bool {
+        matches!(self.stage, Stage::Complete | Stage::Aborted { .. })
+    }
+
+    /// Whether it is in progress, and has not passed its point of no return.
+    pub fn may_abort(&self) -> bool {
+        let is_irreversible = matches!(self.stage, Stage::Archive { .. } | Stage::Start | Stage::Unknown);
+        !self.has_ended() && !is_irreversible && self.goal != Goal::Unknown
+    }
+
+    /// The value for [`Message::Hold`](crate::Message::Hold).
+    pub fn holds(&self) -> bool {
+        self.stage == Stage::Stop
+    }
+
+    /// Begins the next stage.
+    pub fn enter(&mut self, stage: Stage) {
+        (self.stage, self.step) = (stage, self.step + 1);
+        self.reports.clear();
+    }
+
+    /// Adds a line to the log, unless it is the last one already.
+    pub fn note(&mut self, line: &str) {
+        if self.log.len() < LOG_MAX && self.log.last().is_none_or(|last| last != line) {
+            self.log.push(line.into());
+        }
+    }
+}

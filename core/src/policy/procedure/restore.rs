@@ -1,0 +1,143 @@
+//! The stages of a restore. Before the switch, any failure aborts it, and the old data serves again. Afterwards each node follows
+//! [the records](crate::policy::restore) that the switch has written, with or without this procedure.
+
+use super::record::{Procedure, Report, Restore, Stage};
+use super::step::{Facts, Step, work_of};
+use crate::node::Node;
+use crate::protocol::instance::Data;
+use crate::protocol::records::{Key, Record};
+use crate::protocol::transaction::Txn;
+use crate::protocol::view::View;
+use crate::rules::{restore, standby_cluster};
+use crate::types::{DataDirId, Name, Revision, Span};
+use alloc::format;
+use alloc::string::String;
+
+/// How long a running member may take to check itself, or to report a hold that the switch does not depend on.
+const ANSWER_TIMEOUT: Span = Span::secs(60);
+
+/// How long the primary may take to shut down, and a member to archive its last WAL.
+const STAGE_TIMEOUT: Span = Span::secs(600);
+
+pub(super) fn next(procedure: &Procedure, goal: &Restore, facts: &Facts<'_>) -> Step {
+    let (source, has_reported) = (&goal.source, |name: &Name| procedure.reports.contains_key(name));
+    let abort = |reason: String| Step::Enter(Stage::aborted(reason));
+    match &procedure.stage {
+        _ if procedure.may_abort() && !facts.running.contains(source) => {
+            abort(format!("the agent of {source}, which has the copy, is not running"))
+        }
+        _ if procedure.may_abort() && facts.node.is_paused() => {
+            abort("the cluster is in maintenance mode; run `primacy resume` first".into())
+        }
+        Stage::Check => match facts.running.iter().find(|name| !has_reported(name)) {
+            None => Step::Enter(Stage::Prepare),
+            Some(name) if facts.age > ANSWER_TIMEOUT => {
+                abort(format!("{name} has not reported; check its log, or stop its agent"))
+            }
+            Some(_) if has_reported(facts.me()) => Step::Wait,
+            Some(_) => Step::Work,
+        },
+        Stage::Prepare if has_reported(source) => Step::Enter(Stage::Stop),
+        Stage::Stop => stop(procedure, goal, facts),
+        Stage::Archive { member, .. }
+            if has_reported(member) || !facts.running.contains(member) || facts.age > STAGE_TIMEOUT =>
+        {
+            Step::Enter(Stage::Start)
+        }
+        Stage::Start if !procedure.reports.is_empty() => Step::Enter(Stage::Complete),
+        // A member that has not seen the switch yet does not lead, because the switch follows the end of every lease.
+        Stage::Start if facts.node.is_primary(facts.now) => Step::Work,
+        Stage::Prepare => work_of(source, facts),
+        Stage::Archive { member, .. } => work_of(member, facts),
+        _ => Step::Wait,
+    }
+}
+
+/// The revision of the last write that has begun, renewed or released the lease.
+fn lease_revision(view: &View) -> Revision {
+    view.revision(&Key::Reign).max(view.revision(&Key::Beat))
+}
+
+fn stop(procedure: &Procedure, goal: &Restore, facts: &Facts<'_>) -> Step {
+    let (node, lease) = (facts.node, lease_revision(facts.node.view()));
+    let has_stood_down = |name: &Name| matches!(procedure.reports.get(name), Some(Report::StoodDown { lease: seen, .. }) if *seen >= lease);
+    if facts.age > STAGE_TIMEOUT {
+        return Step::Enter(Stage::aborted("the primary has not stopped; check `primacy list`"));
+    }
+    if !node.has_stood_down(facts.now) {
+        return Step::Wait;
+    }
+    if !has_stood_down(facts.me()) {
+        return Step::Report(Report::StoodDown {
+            lease,
+            end: node.instance().data().map(|data| data.position),
+        });
+    }
+    if *facts.me() != goal.source || !(facts.running.iter().all(has_stood_down) || facts.age > ANSWER_TIMEOUT)
+    {
+        return Step::Wait;
+    }
+    match possible_writer(node.view(), |name| has_stood_down(name) || goal.excluded.contains(name)) {
+        None => Step::Switch,
+        // Its agent is about to renew the lease, or to lose its registration.
+        Some(leader) if facts.running.contains(leader) => Step::Wait,
+        Some(leader) => Step::Enter(Stage::aborted(format!(
+            "{leader} may still accept writes in failsafe mode. Start more members, or confirm with --exclude {leader} that it is off"
+        ))),
+    }
+}
+
+/// The holder of an expired lease, if the members that have not `stood_down` could still keep it in failsafe mode.
+fn possible_writer(view: &View, stood_down: impl Fn(&Name) -> bool) -> Option<&Name> {
+    let lease = view.reign.as_ref().filter(|lease| lease.released.is_none() && !stood_down(&lease.holder))?;
+    let quorum = &view.rule.as_ref().filter(|record| record.epoch == lease.epoch)?.quorum;
+    let needed = quorum.members.len() + 1 - quorum.seals_needed();
+    (quorum.members.keys().filter(|name| !stood_down(name)).count() >= needed).then_some(&lease.holder)
+}
+
+/// Checks that `copy` can become the data of the cluster that `view` describes.
+///
+/// # Errors
+/// The reason and the remedy.
+pub fn check_copy(view: &View, copy: &Data) -> Result<(), String> {
+    let used = restore::highest_used(view);
+    if standby_cluster::is_standby_cluster(view) {
+        Err("a standby cluster has the data of its upstream; restore that, or run `primacy promote-cluster` first".into())
+    } else if view.rule.is_none() || view.initialize.as_ref().and_then(|it| it.system) != Some(copy.system) {
+        Err("the copy is not of this cluster's database system; create a new cluster with `primacy init --from-backup`".into())
+    } else if copy.position.epoch <= used {
+        Err(format!(
+            "the copy is on timeline {}, but the cluster has reached {used} since it was made; restore another copy",
+            copy.position.epoch
+        ))
+    } else {
+        Ok(())
+    }
+}
+
+/// The switch to `copy`, which gets the ID `data_dir`. The transaction and the changed `procedure` must be one write.
+///
+/// # Errors
+/// As [`check_copy`]. The procedure is unchanged then.
+pub fn switch(
+    procedure: &mut Procedure,
+    source: &Node,
+    copy: &Data,
+    data_dir: DataDirId,
+) -> Result<Txn, String> {
+    let (view, config) = (source.view(), source.config());
+    check_copy(view, copy)?;
+    let put = restore::records(view, &config.me, copy, data_dir, config.ttl);
+    let compare = put.iter().map(Record::key).map(|key| (key.clone(), view.revision(&key))).collect();
+    let ends = procedure.reports.iter().filter_map(|(name, report)| match report {
+        Report::StoodDown { end, .. } => Some(((*end)?, name.clone())),
+        _ => None,
+    });
+    // The WAL of an older timeline may have been abandoned by a failover, and that of an unknown one comes from a manual promotion.
+    let is_elected = |timeline| {
+        view.epochs.contains_key(&timeline) && view.rule.as_ref().is_some_and(|it| it.epoch <= timeline)
+    };
+    let newest = ends.filter(|(end, _)| is_elected(end.epoch)).max();
+    procedure.enter(newest.map_or(Stage::Start, |(end, member)| Stage::Archive { member, end }));
+    Ok(Txn { compare, put })
+}

@@ -1,0 +1,90 @@
+//! Replaces the data of a whole cluster by a restored copy.
+//!
+//! One transaction writes a released lease, a quorum record that lets only the copy lead next, and a mark with the copy's timeline.
+//! That timeline is above all earlier ones, so each member can tell at any later time whether its data directory was replaced.
+
+use super::{adopt, rebuild, reservation, standby_cluster};
+use crate::protocol::instance::{Data, PersistentState};
+use crate::protocol::quorum::Quorum;
+use crate::protocol::records::{
+    EpochRecord, Heartbeat, LeaseRecord, QuorumRecord, Record, Released, WalSeal,
+};
+use crate::protocol::view::View;
+use crate::types::{DataDirId, Epoch, Incarnation, MachineId, Name, Nonce, Span};
+use alloc::vec::Vec;
+
+pub use crate::protocol::operation::RESTORED;
+
+/// The mark of the last restore, unless the cluster has got another history since. It has the form of a withdrawn WAL seal of the
+/// member [`RESTORED`], which agents of every version can read and no election counts.
+pub(crate) fn mark(view: &View) -> Option<&WalSeal> {
+    let mark = view.pledges.values().find(|seal| seal.member.as_str() == RESTORED)?;
+    let is_outdated = rebuild::last_epoch(view) > mark.epoch
+        || standby_cluster::is_standby_cluster(view)
+        || standby_cluster::is_promoted_since(view, mark.epoch);
+    (!is_outdated).then_some(mark)
+}
+
+/// The member that has the copy, until a leader has been activated on it.
+pub fn awaited_source(view: &View) -> Option<&Name> {
+    let mark = mark(view)?;
+    view.rule.as_ref().filter(|record| record.epoch == mark.epoch).map(|record| &record.leader)
+}
+
+/// Whether a restore has replaced the data directory with this state.
+pub fn has_replaced(view: &View, saved: &PersistentState) -> bool {
+    mark(view).zip(saved.lineage.last()).is_some_and(|(mark, (newest, _))| *newest < mark.epoch)
+}
+
+/// The highest timeline number that the cluster has used or reserved. A copy must be on a higher one.
+pub fn highest_used(view: &View) -> Epoch {
+    view.highest_epoch().max(reservation::reserved(view))
+}
+
+/// The records that make `copy` the cluster's data, on the member `source` and with the ID `data_dir`.
+pub(crate) fn records(
+    view: &View,
+    source: &Name,
+    copy: &Data,
+    data_dir: DataDirId,
+    ttl: Span,
+) -> Vec<Record> {
+    let (position, epoch, mut nonce) = (copy.position, copy.position.epoch, Nonce(0));
+    let mut records = Vec::new();
+    for (timeline, derived) in adopt::derived_lineage(copy) {
+        let fork = copy.forks.get(&timeline).copied();
+        nonce = derived;
+        if view.epochs.get(&timeline).is_none_or(|known| known.fork != fork) {
+            records.push(Record::Epoch(EpochRecord {
+                epoch: timeline,
+                holder: "".into(),
+                nonce,
+                fork,
+                checkpointed: true,
+            }));
+        }
+    }
+    let (boot, machine, suspect_after) = (Incarnation(0), MachineId(0), Span::ZERO);
+    let released = Some(Released { end: Some(position.lsn), to: None });
+    records.extend([
+        Record::Reign(LeaseRecord {
+            epoch,
+            holder: source.clone(),
+            boot,
+            machine,
+            nonce,
+            ttl,
+            suspect_after,
+            released,
+        }),
+        Record::Beat(Heartbeat { epoch, end: position.lsn, mark: nonce }),
+        Record::Rule(QuorumRecord {
+            epoch,
+            leader: source.clone(),
+            leader_copy: data_dir,
+            quorum: Quorum::default(),
+        }),
+        Record::Pledge(WalSeal { member: RESTORED.into(), epoch, held: false, position, copy: data_dir }),
+    ]);
+    records
+}
