@@ -5,8 +5,9 @@ mod fixture;
 mod mistakes;
 mod recovery;
 mod speed;
+mod whole_cluster;
 
-use crate::cases::harness::{Case, Cluster};
+use crate::cases::harness::{Case, Cluster, Store};
 use anyhow::Result;
 
 pub const CASES: &[Case] = &[
@@ -25,6 +26,16 @@ pub const CASES: &[Case] = &[
     Case::full("backup-full-repository", |cluster| run(cluster, mistakes::full_repository)),
     Case::full("backup-s3-outage", |cluster| run(cluster, mistakes::s3_outage)),
     Case::full("backup-speed", |cluster| run(cluster, speed::compare)),
+    Case::quick("restore-cluster", |cluster| run(cluster, whole_cluster::once)),
+    Case::full("restore-cluster-consul", |cluster| run(cluster, whole_cluster::once)).on(Store::Consul),
+    Case::full("restore-cluster-zookeeper", |cluster| run(cluster, whole_cluster::once)).on(Store::ZooKeeper),
+    Case::full("restore-cluster-twice", |cluster| run(cluster, whole_cluster::twice)),
+    Case::full("restore-cluster-tablespace", |cluster| run(cluster, whole_cluster::tablespace)),
+    Case::full("restore-cluster-no-primary", |cluster| run(cluster, whole_cluster::without_primary)),
+    Case::full("restore-cluster-mistakes", |cluster| run(cluster, whole_cluster::mistakes)),
+    Case::full("restore-cluster-kill-source", |cluster| run(cluster, |it| whole_cluster::killed(it, 0))),
+    Case::full("restore-cluster-kill-primary", |cluster| run(cluster, |it| whole_cluster::killed(it, 1))),
+    Case::full("restore-cluster-kill-standby", |cluster| run(cluster, |it| whole_cluster::killed(it, 2))),
 ];
 
 fn run(cluster: &Cluster, case: fn(&Cluster) -> Result<()>) -> Result<()> {
