@@ -33,6 +33,7 @@ mod operations;
 mod peer_requests;
 mod postgres_restart;
 mod priority;
+mod procedure;
 mod promotion;
 mod rebuild;
 mod reconfiguration;

@@ -59,6 +59,11 @@ impl Monitor {
         self.execution.take_if(|_| world.pending_writes().any(|(_, txn)| txn.put.iter().any(expires)));
     }
 
+    /// A restore replaces the history, which the model has no step for. The checks resume with its first primary.
+    pub(crate) fn suspend(&mut self) {
+        self.execution = None;
+    }
+
     /// An operator has replaced a data directory, possibly by one with the same ID.
     pub(crate) fn replace_directory(&mut self, host: HostId) {
         if let Some(execution) = &mut self.execution {

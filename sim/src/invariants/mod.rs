@@ -43,6 +43,7 @@
 //! | I51 | `run` | A reverted data directory neither leads nor is electable, and rewritten WAL never passes for the original. |
 //! | I52 | `run` | A primary that alone is cut off from the store, or whose storage fails, hands over without loss. |
 //! | I53 | `run` | Routine operation needs no exemption and no consent, and loses no commit in a synchronous mode. |
+//! | I54 | `run` | A procedure ends complete or aborted, and replaced data is quarantined and never serves again. |
 
 pub(crate) mod adjusted_lease;
 pub(crate) mod crash_failover;

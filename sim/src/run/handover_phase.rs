@@ -1,4 +1,4 @@
-//! The last phase of a run, in which the primary is cut off from the store or its storage fails.
+//! The phase of a run in which the primary is cut off from the store or its storage fails.
 //!
 //! I52: if the fault lasts and affects only the primary, another member takes over with all commits. Otherwise the primary stays.
 

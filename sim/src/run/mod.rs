@@ -19,6 +19,8 @@ mod lost_address;
 mod merged_updates;
 mod outcome;
 mod phases;
+mod procedure;
+mod procedure_phase;
 mod reconfigure;
 mod restore_fault;
 mod restores;

@@ -186,6 +186,11 @@ impl Run {
             },
             Phase::Handover => match self.advance_handover() {
                 Some(length_us) => self.enter(Phase::Handover, length_us),
+                None if self.plan_procedure() => self.enter(Phase::Procedure, SETTLE_US),
+                None => self.phase = Phase::Over,
+            },
+            Phase::Procedure => match self.advance_procedure() {
+                Some(length_us) => self.enter(Phase::Procedure, length_us),
                 None => self.phase = Phase::Over,
             },
             Phase::Over => {}
@@ -203,7 +208,7 @@ impl Run {
     }
 
     /// Repairs all faults, except on the host `down`.
-    fn repair(&mut self, down: Option<HostId>) {
+    pub(super) fn repair(&mut self, down: Option<HostId>) {
         // Finish the configuration changes only on the first call. A run with a succession phase calls this
         // function twice.
         if let Some(changes) = self.reconfiguration.as_mut().filter(|_| !self.schedule.calm) {

@@ -4,6 +4,7 @@ use super::bias::Bias;
 use super::inquiries::Inquiries;
 use super::losses::{Commit, LostWrites, Reverted};
 use super::outcome::{Counts, Outcome};
+use super::procedure::Simulated;
 use super::restores::Restores;
 use super::setup::setup;
 use super::transitions::TransitionCounts;
@@ -42,6 +43,8 @@ pub struct Run {
     pub(super) inquiries: Option<Inquiries>,
     /// The backups; `None` in a run that restores none.
     pub(super) restores: Option<Restores>,
+    /// `None` outside the procedure phase.
+    pub(super) procedure: Option<Simulated>,
     /// `None` in a run whose watches report each update.
     pub(super) watch_lag: Option<WatchLag>,
     /// The commits that the last rebuild of the store has left out, while their hosts have them.
@@ -115,6 +118,8 @@ pub(super) enum Phase {
     Rollback,
     /// The leader is cut off from the store, or its storage fails.
     Handover,
+    /// A restore of the cluster or a rolling restart is interrupted.
+    Procedure,
     /// The run has ended.
     Over,
 }
@@ -140,6 +145,7 @@ impl Run {
             configs: Vec::new(),
             reconfiguration: None,
             inquiries: None,
+            procedure: None,
             restores: Restores::new(seed, plan),
             watch_lag: WatchLag::new(seed),
             left_out: Vec::new(),

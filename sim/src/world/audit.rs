@@ -67,10 +67,11 @@ impl World {
         self.audit_divergence(host, operation);
     }
 
-    /// Whether an intact data directory on another host has this timeline up to `end`.
+    /// Whether an intact data directory on another host, or an accepted copy, has this timeline up to `end`.
     fn is_elsewhere(&self, host: HostId, epoch: Epoch, by: HostId, end: Lsn) -> bool {
         let others = (0..).zip(&self.hosts).filter(|(other, _)| *other != host);
         others.flat_map(|(_, it)| &it.postgres.data).any(|data| !data.torn && data.holds(epoch, by, end))
+            || self.waiting_copy().is_some_and(|(_, copy)| copy.holds(epoch, by, end))
     }
 
     /// While an assumption is broken, there may be no single elected history. The only copy of an acknowledged commit is still
@@ -120,7 +121,7 @@ impl World {
             .iter()
             .all(|machine| machine.postgres.data.as_ref().is_none_or(|source| source.kept_from <= data.end));
         let machine = &self.hosts[usize::from(host)];
-        let wanted = machine.given_up == Some(machine.saved.copy);
+        let wanted = machine.given_up == Some(machine.saved.copy) || self.is_replaced(data);
         // A clone of the other site cannot know whether the first leader began with another clone of it.
         let unknown = self.setup.remote_site().is_some() && machine.saved.lineage.is_empty();
         if data.end > Lsn(0) && !wanted && !unknown && follows && data.timelines.iter().all(elected) {
@@ -174,7 +175,14 @@ impl World {
         let since = self.record.beaten.max(machine.postgres.hangs_since).max(machine.heard_of_lease);
         // A standby leader clones the other site, also in failsafe mode.
         let leads = machine.node().is_some_and(|node| node.is_standby_leader(self.local(host)));
-        if intact && !unused && !leads && !self.setup.instant && self.now > since + ttl * 6 / 5 + NOTICE_US {
+        let has_copy = self.waiting_copy().is_some_and(|(source, _)| source == host);
+        if intact
+            && !unused
+            && !leads
+            && !has_copy
+            && !self.setup.instant
+            && self.now > since + ttl * 6 / 5 + NOTICE_US
+        {
             self.record.wrong = Some((host, DataViolation::Abandoned));
         }
     }

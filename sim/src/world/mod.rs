@@ -35,6 +35,7 @@ mod postgres_faults;
 mod rebuild;
 mod remote_site;
 mod replication;
+mod restored_copy;
 mod settle;
 mod sql;
 mod state;

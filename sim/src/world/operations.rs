@@ -8,6 +8,7 @@ use super::state::World;
 use primacy_core::instance::{
     self, Failure, Foreign, Instance, Observation, Op, Operation, OperationResult, PersistentState,
 };
+use primacy_core::policy::restore::RESTORED;
 use primacy_core::{Epoch, Input, Lsn, OpId, Position};
 use std::collections::BTreeMap;
 
@@ -103,6 +104,7 @@ impl World {
         match &operation.op {
             Op::Look => Ok(()),
             Op::Initdb => self.initdb(host, operation),
+            Op::Clone(from) if from.as_str() == RESTORED => self.install_copy(host, operation),
             Op::Clone(from) => {
                 let from = self.setup.host(from).ok_or(Failure::TimedOut)?;
                 self.clone_data(host, from, operation)

@@ -6,6 +6,7 @@ mod files;
 mod hosts;
 mod mistakes;
 mod release;
+mod restore;
 mod workload;
 
 use anyhow::{Result, ensure};
@@ -23,7 +24,7 @@ use crate::tally::Tally;
 type Check = (&'static str, fn(&Release) -> Result<String>);
 
 /// The checks in their order. They end at the first failure, because each needs a healthy cluster.
-const CHECKS: [Check; 19] = [
+const CHECKS: [Check; 20] = [
     ("commands", faults::commands),
     ("isolation", |release| faults::isolation(release).map(|report| report.to_string())),
     ("comparison", comparison::run),
@@ -42,6 +43,7 @@ const CHECKS: [Check; 19] = [
     ("reinstallation", faults::reinstallation),
     ("api-outage", faults::api_outage),
     ("after-api-outage", |release| faults::faults_after_api_outage(release).map(|report| report.to_string())),
+    ("restore", restore::run),
     ("deleted-store", mistakes::deleted_store),
 ];
 
@@ -126,7 +128,10 @@ fn up(hosts: &Hosts, options: &Options) -> Result<()> {
         hosts.create()?;
     }
     let agent = std::path::absolute(&options.agent)?;
-    hosts.load_postgres_image("primacy:1", &[format!("{}=/usr/bin/primacy", agent.display())])
+    hosts.load_postgres_image(
+        "primacy:1",
+        &[format!("{}=/usr/bin/primacy", agent.display()), "/usr/bin/pgbackrest".to_owned()],
+    )
 }
 
 fn check(hosts: &Hosts, arguments: &Arguments, lab: &str) -> bool {

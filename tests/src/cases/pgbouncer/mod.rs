@@ -12,6 +12,7 @@ use crate::network::CLIENT;
 
 pub const CASES: &[Case] = &[
     Case::full("pgbouncer-switchovers", planned::twenty_switchovers),
+    Case::quick("pgbouncer-rolling-restart", planned::rolling_restart),
     Case::full("pgbouncer-planned", planned::every_kind),
     Case::full("pgbouncer-haproxy", planned::behind_haproxy),
     Case::full("pgbouncer-proxy", planned::behind_the_proxy),

@@ -66,6 +66,26 @@ pub fn twenty_switchovers(cluster: &Cluster) -> Result<()> {
     finish(&primary, loads)
 }
 
+/// A rolling restart whose command is killed. The agents finish it, and no transaction fails.
+pub fn rolling_restart(cluster: &Cluster) -> Result<()> {
+    let pooler = Pooler::start(&cluster.client(), CLIENT, "")?;
+    cluster.configure(section(&[&pooler]));
+    cluster.configure(json!({ "primacy": { "pgbouncer": long_timeouts() } }));
+    let [first, second] = cluster.start()?;
+    create_tables(&first)?;
+    pooler.wait_serves(first.host)?;
+    let mut loads = [pooler.pgbench("-c 2 -R 50")?];
+    keep_committing(cluster, &mut loads)?;
+    let command =
+        first.spawn(&[&first.program(), "restart", "--rolling", "--force", "-c", &first.config_file()])?;
+    wait_until("the standby restarts", TIMEOUT, || Ok(command.text().contains("restarting the standby")))?;
+    drop(command);
+    let steps = second.cli(&["procedure", "--follow"])?.checked()?;
+    ensure!(steps.contains("switching over from h1 to h2") && steps.ends_with("complete"), "{steps}");
+    assert_eq!(keep_committing(cluster, &mut loads)?, second);
+    finish(&second, loads)
+}
+
 /// Every other way to stop a primary on purpose, over TLS.
 pub fn every_kind(cluster: &Cluster) -> Result<()> {
     let client = cluster.client();

@@ -7,7 +7,7 @@ use super::deployment::{self, Deployment, refused};
 use super::ledger::{self, Rows};
 use crate::cases::harness::{Cluster, Node, Signal, TIMEOUT, Target, wait_until};
 
-/// Step 4 of "Point-in-time recovery".
+/// Step 4 of "Recovery with your own tool".
 pub(super) const MOVE_AWAY: &str = r#"DATA_DIR=$HOME/data
 old=old-$(date +%Y%m%d-%H%M%S)
 for dir in "$DATA_DIR" "$DATA_DIR.run" "$DATA_DIR.unarchived" "$DATA_DIR.archiving"; do
@@ -34,7 +34,7 @@ pub(super) fn prepare_recovery(site: &Deployment, primary: &Node) -> Result<Rows
     Ok(later)
 }
 
-/// "Point-in-time recovery", with a wrong target, repeated steps, and hosts started in the wrong order.
+/// "Recovery with your own tool", with a wrong target, repeated steps, and hosts started in the wrong order.
 pub fn point_in_time(cluster: &Cluster) -> Result<()> {
     let (site, [a, b, c]) = Deployment::start(cluster)?;
     let later = prepare_recovery(&site, &a)?;
@@ -79,7 +79,7 @@ pub fn point_in_time(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-/// "Point-in-time recovery" whose first target was too early.
+/// "Recovery with your own tool" whose first target was too early.
 pub fn second_attempt(cluster: &Cluster) -> Result<()> {
     let (site, [a]) = Deployment::start(cluster)?;
     prepare_recovery(&site, &a)?;
@@ -119,7 +119,7 @@ pub fn unarchived_commits(cluster: &Cluster) -> Result<()> {
     site.check(&[&a, &b, &c], &unarchived)
 }
 
-/// "Point-in-time recovery" without `primacy remove`, and then with a host that has kept its directories.
+/// "Recovery with your own tool" without `primacy remove`, and then with a host that has kept its directories.
 pub fn point_in_time_skipped(cluster: &Cluster) -> Result<()> {
     let (site, [a, b, c]) = Deployment::start(cluster)?;
     let later = prepare_recovery(&site, &a)?;
@@ -209,7 +209,7 @@ pub fn drill(cluster: &Cluster) -> Result<()> {
     site.check(&[&a, &b], &Rows::new())
 }
 
-/// "Point-in-time recovery" to the end of the WAL, while the newest timeline in the archive is that of a drill.
+/// "Recovery with your own tool" to the end of the WAL, while the newest timeline in the archive is that of a drill.
 pub fn recovery_after_drill(cluster: &Cluster) -> Result<()> {
     let (site, [a]) = Deployment::start(cluster)?;
     site.archive.flush(&a, TIMEOUT)?;

@@ -105,7 +105,7 @@ pub fn twice(cluster: &Cluster) -> Result<()> {
     println!("  a second recovery, to a moment on the abandoned timeline {timeline}");
     recover(c, &[&late, "--timeline", &timeline])?;
     check(cluster, &ledger, &nodes, &second)?;
-    cluster.wait_electable(&[a, b])?;
+    [a, b].iter().try_for_each(|node| node.wait_ok("/quorum"))?;
     let expected = ledger::rows(c)?;
     ensure!(expected.is_disjoint(&last), "rows after the target have returned");
     c.crash()?;
@@ -133,7 +133,7 @@ pub fn tablespace(cluster: &Cluster) -> Result<()> {
     Repository::directory(cluster)?.set_up(&a, &[])?.checked()?;
     let scratch = a.sh("realpath scratch")?;
     fixture::as_root(&a, &format!("mount -t tmpfs -o mode=1777 tmpfs '{scratch}'"))?;
-    for options in [&[][..], &["--dir", &format!("{scratch}/copy")]] {
+    for options in [&[][..], &["--dir", &scratch]] {
         let (expected, time) = moment(&ledger, &a)?;
         ledger.write(&a)?;
         recover(&a, &[&[time.as_str()], options].concat())?;
@@ -177,7 +177,7 @@ pub fn killed(cluster: &Cluster, victim: usize) -> Result<()> {
     for line in STAGES {
         let primary = cluster.wait_healthy()?;
         let standbys: Vec<_> = nodes.iter().filter(|node| **node != primary).collect();
-        cluster.wait_electable(&standbys)?;
+        standbys.iter().try_for_each(|node| node.wait_ok("/quorum"))?;
         let (source, victim) = (standbys[0], [standbys[0], &primary, standbys[1]][victim]);
         let (restored, time) = moment(&ledger, &primary)?;
         let (old, _) = moment(&ledger, &primary)?;
@@ -214,11 +214,6 @@ pub fn mistakes(cluster: &Cluster) -> Result<()> {
     refused(accept(b, &name)?, "h1: too little space")?;
     b.sh(&format!("rm {sparse}"))?;
 
-    let key = "/service/main/members/old";
-    deployment::etcdctl(a, &["put", key, r#"{"state":"running","role":"replica"}"#])?.checked()?;
-    refused(accept(b, &name)?, "the agent of old is of an earlier release")?;
-    deployment::etcdctl(a, &["del", key])?.checked()?;
-
     let standby = nodes.iter().find(|node| **node != primary).context("no standby")?;
     standby.freeze()?;
     wait_until("the standby is unhealthy", TIMEOUT, || Ok(!standby.is_ok("/replica")))?;
@@ -229,6 +224,12 @@ pub fn mistakes(cluster: &Cluster) -> Result<()> {
     b.cli(&["procedure", "--abort"])?.checked()?;
     refused(restart.wait(TIMEOUT)?, "an operator has aborted it")?;
     standby.thaw();
+
+    let key = "/service/main/members/old";
+    deployment::etcdctl(a, &["put", key, r#"{"state":"running","role":"replica"}"#])?.checked()?;
+    refused(accept(b, &name)?, "the agent of old is of an earlier release")?;
+    deployment::etcdctl(a, &["del", key])?.checked()?;
+
     ensure!(primary.processes()?.postmaster == postmaster, "a refusal has stopped the primary");
 
     println!("  an abort while the primary is stopped");

@@ -1,0 +1,133 @@
+//! The state of the procedure phase: the record in the store, and each agent's loop around [`next`].
+
+use crate::plan::FaultKind;
+use crate::rng::Rng;
+use crate::world::World;
+use crate::world::event::{HostId, Site};
+use crate::world::postgres::Data;
+use primacy_core::policy::procedure::{Facts, Goal, Procedure, Report, Stage, Step, next, switch};
+use primacy_core::store::Txn;
+use primacy_core::{DataDirId, Incarnation, Name, Time, instance};
+use std::collections::BTreeSet;
+
+/// A procedure in a run.
+#[derive(Clone)]
+pub(super) struct Simulated {
+    pub rng: Rng,
+    /// The record in the store; `None` until the cluster is healthy again.
+    pub stored: Option<Procedure>,
+    /// The copy of a restore.
+    pub copy: Option<Data>,
+    pub has_switched: bool,
+    pub runners: Vec<Runner>,
+    /// The faults to come, each with the number of the step in which it begins. `None` is an operator's abort.
+    pub faults: Vec<(u32, Option<FaultKind>)>,
+    /// The true time by which the present wait must end, in microseconds.
+    pub deadline: u64,
+}
+
+/// One agent's part.
+#[derive(Clone, Default)]
+pub(super) struct Runner {
+    boot: Incarnation,
+    /// The record and the registered members, as the watch has last delivered them.
+    seen: Option<(Procedure, BTreeSet<Name>)>,
+    /// When it first saw that stage.
+    since: Time,
+    /// The true time at which the agent has last renewed its registration.
+    pub registered: u64,
+    /// The true time at which the work in progress ends at the earliest.
+    work: Option<u64>,
+    /// A write on its way to the store, with the step that it compares. It outlives the agent.
+    pub write: Option<(u32, Write)>,
+}
+
+#[derive(Clone)]
+pub(super) enum Write {
+    Report(Report),
+    Enter(Stage),
+    Switch(Box<Procedure>, Txn),
+}
+
+/// Whether the agent of `host` runs, and can use the store.
+fn is_online(world: &World, host: HostId) -> bool {
+    let (here, store) = (Site::Host(host), Site::Store);
+    world.hosts[usize::from(host)].listens()
+        && world.store.up
+        && world.passes(here, store)
+        && world.passes(store, here)
+}
+
+impl Simulated {
+    /// Delivers the stored record to the agent of `host`, after a random delay. Returns whether the agent must be held.
+    pub fn watch(&mut self, world: &World, host: HostId) -> bool {
+        let (machine, at) = (&world.hosts[usize::from(host)], usize::from(host));
+        if self.runners[at].boot != machine.boot {
+            let Runner { registered, write, .. } = std::mem::take(&mut self.runners[at]);
+            self.runners[at] = Runner { boot: machine.boot, registered, write, ..Runner::default() };
+        }
+        if is_online(world, host) {
+            self.runners[at].registered = world.now;
+        }
+        if let Some(stored) =
+            self.stored.as_ref().filter(|_| is_online(world, host) && self.rng.permille(700))
+        {
+            let members = self.runners.iter().zip(&world.setup.configs);
+            let running = members.filter(|(it, config)| world.now < it.registered + config.ttl.0);
+            let (running, runner) = (running.map(|(_, it)| it.me.clone()).collect(), &mut self.runners[at]);
+            if runner.seen.as_ref().is_none_or(|(seen, _)| seen.step != stored.step) {
+                (runner.since, runner.work) = (world.local(host), None);
+            }
+            runner.seen = Some((stored.clone(), running));
+        }
+        self.runners[at].seen.as_ref().is_some_and(|(seen, _)| seen.holds())
+    }
+
+    /// Takes the agent's next decision. Returns whether it begins to restart its server.
+    pub fn decide(&mut self, world: &World, host: HostId) -> bool {
+        let (runner, rng) = (&mut self.runners[usize::from(host)], &mut self.rng);
+        let (Some(node), Some((seen, running)), None) =
+            (world.hosts[usize::from(host)].running(), &runner.seen, &runner.write)
+        else {
+            return false;
+        };
+        let step = next(seen, &Facts::new(node, world.local(host), running, runner.since));
+        let write = match (step, runner.work.take()) {
+            (Step::Work, None) => {
+                runner.work = Some(world.now + rng.between(0, 1_000_000));
+                return matches!(seen.stage, Stage::Restart { .. });
+            }
+            (Step::Work, Some(end)) if world.now < end || node.is_restarting() => {
+                runner.work = Some(end);
+                return false;
+            }
+            // Each member is restarted once, in the order of the hosts.
+            (Step::Work, _) if matches!(seen.goal, Goal::Restart(_)) && seen.stage == Stage::Choose => {
+                let member = world.setup.configs.get(seen.step as usize / 2).map(|it| it.me.clone());
+                Write::Enter(member.map_or(Stage::Complete, |member| Stage::Restart {
+                    member,
+                    started: None,
+                    is_leader: false,
+                }))
+            }
+            (Step::Work, _) if rng.permille(20) => {
+                Write::Report(Report::Failed { reason: "a simulated error".into(), is_uncertain: false })
+            }
+            (Step::Work, _) => Write::Report(Report::Done),
+            (Step::Report(report), _) => Write::Report(report),
+            (Step::Enter(stage), _) => Write::Enter(stage),
+            (Step::Switch, _) => {
+                let (copy, mut after) = (self.copy.as_ref().expect("a restore has a copy"), seen.clone());
+                let found =
+                    instance::Data { system: copy.system, position: copy.position(), forks: copy.forks() };
+                match switch(&mut after, node, &found, DataDirId(u64::MAX)) {
+                    Ok(txn) => Write::Switch(Box::new(after), txn),
+                    Err(reason) => Write::Enter(Stage::aborted(reason)),
+                }
+            }
+            _ => return false,
+        };
+        runner.write = Some((seen.step, write)).filter(|_| is_online(world, host));
+        false
+    }
+}
