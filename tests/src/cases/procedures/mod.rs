@@ -102,7 +102,8 @@ pub const CASES: &[Case] = &[
     Case::full("procedure-remove-member", hosts::remove),
     // security.md
     Case::full("rotate-ca", rotation::authority),
-    Case::quick("rotate-passwords", rotation::passwords),
+    Case::quick("rotate-all", rotation::everything),
+    Case::full("rotate-passwords", rotation::passwords),
     Case::full("rotate-host-down", rotation::without_a_host),
     Case::full("rotate-growing", rotation::while_growing),
     Case::full("security-revocation", access::revocation),

@@ -59,6 +59,17 @@ pub fn authority(cluster: &Cluster) -> Result<()> {
     switch_over(&ledger, &a, &b)
 }
 
+/// The CA and the passwords in one command, which is a procedure.
+pub fn everything(cluster: &Cluster) -> Result<()> {
+    let (ledger, [a, b]) = start(cluster, false)?;
+    [&a, &b].into_iter().try_for_each(back_up)?;
+    b.cli(&["rotate", "all", "--force", "--clients-ready"])?.checked()?;
+    ensure!(accepted_passwords(&b, &a)? == 0 && !old_key_has_access(&b, &a)?, "an old credential is valid");
+    let last = a.cli(&["procedure"])?.checked()?;
+    ensure!(last == "rotation of credentials: complete", "{last}");
+    switch_over(&ledger, &a, &b)
+}
+
 /// The third host joins between two rotations, so its file has other passwords than those of the first two.
 pub fn passwords(cluster: &Cluster) -> Result<()> {
     let (ledger, [a, b]) = start(cluster, false)?;
