@@ -30,7 +30,7 @@ fn mount_repository(release: &Release) -> Result<()> {
 
 pub(super) fn run(release: &Release) -> Result<String> {
     mount_repository(release)?;
-    release.exec("shop-0", "primacy backup setup --force --repository /backups/shop")?;
+    release.exec("shop-0", "primacy backup setup --force --repository /backups")?;
     release.wait_healthy(3)?;
     let primary = release.primary()?;
     let source = release.labelled("replica")?.pop().context("no standby")?;

@@ -219,17 +219,7 @@ impl Executor {
                 standby_cluster::close_sources(ctx, &self.follower, &self.archiver, &self.monitor.last(), by)
                     .await
             }
-            Op::Promote => {
-                hooks::pre_promote(ctx, &self.guard, operation).await?;
-                self.slots.before_promotion().await;
-                postgres.promote(operation.epoch.0, by).await.map_err(failure)?;
-                self.follower.clear_source();
-                self.slots.after_promotion(&self.monitor.last()).await;
-                if let Err(error) = bootstrap::forget_logical_slots(ctx, postgres.brief_deadline(by)).await {
-                    tracing::error!(%error, "could not record that the restore has lost the logical slots; resynchronize their consumers");
-                }
-                self.primary.initialize(operation).await
-            }
+            Op::Promote => self.promote(operation).await,
             Op::Settle => self.primary.finish_promotion(&self.monitor.last(), by).await,
             Op::Require(standbys) => {
                 let members = standbys.members.iter().map(ToString::to_string).collect();
@@ -254,6 +244,19 @@ impl Executor {
                 Ok(())
             }
         }
+    }
+
+    async fn promote(&self, operation: &Operation) -> Result<(), Failure> {
+        let (ctx, postgres, by) = (&self.ctx, &self.ctx.postgres, instant(operation.until));
+        hooks::pre_promote(ctx, &self.guard, operation).await?;
+        self.slots.before_promotion().await;
+        postgres.promote(operation.epoch.0, by).await.map_err(failure)?;
+        self.follower.clear_source();
+        self.slots.after_promotion(&self.monitor.last()).await;
+        if let Err(error) = bootstrap::forget_logical_slots(ctx, postgres.brief_deadline(by)).await {
+            tracing::error!(%error, "could not record that the restore has lost the logical slots; resynchronize their consumers");
+        }
+        self.primary.initialize(operation).await
     }
 
     /// Writes a checkpoint and drains PgBouncer. After a long drain the checkpoint is repeated, so that the shutdown stays short.
