@@ -162,3 +162,6 @@ pub const RESTORED_WAL: &str = "restored.wal";
 
 /// The physical replication slot that retains unarchived WAL on every member.
 pub const ARCHIVE_SLOT: &str = "primacy_wal_archive";
+
+/// In the history file of an accepted copy, precedes the time of its installation in seconds since 1970.
+pub const ACCEPTED_AT: &str = ", accepted at ";

@@ -7,6 +7,7 @@ use super::{Notes, StatusHandle};
 use crate::host::clock::calendar_now;
 use primacy_core::event::Eligibility;
 use primacy_core::instance::Instance;
+use primacy_core::policy::restore::awaited_source;
 use primacy_core::{DataDirId, Epoch, Event, Node, Notice, rebuild};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -98,11 +99,14 @@ impl Seen {
         let stays_standby = |node: &Node| {
             node.options().standby_cluster && !matches!(node.instance(), Instance::Primary { .. })
         };
-        let is_rebuilt = |node: &Node| {
+        let is_recovered = |node: &Node| {
             node.view().epoch() > Epoch(0) && node.view().epoch() == rebuild::last_epoch(node.view())
+                || awaited_source(node.view()).is_some()
         };
         Election {
-            cause: Some(if node.is_some_and(is_rebuilt) { "recovery" } else { describe(grounds) }.to_owned()),
+            cause: Some(
+                if node.is_some_and(is_recovered) { "recovery" } else { describe(grounds) }.to_owned(),
+            ),
             leader: node.map(|node| node.config().me.to_string()),
             at: None,
             grounds: Some(grounds),

@@ -10,7 +10,8 @@ use crate::format;
 use crate::handle::Postgres;
 use crate::lsn::Position;
 use crate::names::{
-    ACCEPTED, ACCEPTED_SUFFIX, COPIES_SUFFIX, IDENTITY, ORIGINAL_PREFIX, RESTORED, STANDBY_SIGNAL,
+    ACCEPTED, ACCEPTED_AT, ACCEPTED_SUFFIX, COPIES_SUFFIX, IDENTITY, ORIGINAL_PREFIX, RESTORED,
+    STANDBY_SIGNAL,
 };
 use crate::settings::Setup;
 use crate::util::dirs::{CancelOnDrop, create_directory, entry_names, rename_durably};
@@ -22,6 +23,7 @@ use std::fs::{self, Permissions};
 use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
+use std::time::UNIX_EPOCH;
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
@@ -131,6 +133,7 @@ impl Setup {
             relink(&new, &link, location)?;
         }
         self.move_wal(&new, cancelled)?;
+        record_time(&new.join(format!("pg_wal/{:08X}.history", end.timeline)))?;
         mark_ready(&new.join("pg_wal"), end)?;
         for name in CONFIGURATION {
             match files::read_bytes(&copy.join(format!("{ORIGINAL_PREFIX}{name}")))? {
@@ -174,6 +177,18 @@ fn relocate(from: &Path, to: &Path, cancelled: &impl Fn() -> bool) -> Result<(),
     move_contents(from, to, cancelled)?;
     fs::remove_dir(from).map_err(Error::io(format!("remove {}", from.display())))?;
     files::sync_parent(from)
+}
+
+/// Adds the time to the reason in a history file. The old primary has stopped and the new one has not begun, so a restore to an
+/// earlier time belongs on the abandoned timeline.
+fn record_time(history: &Path) -> Result<(), Error> {
+    let text = files::read(history)?.unwrap_or_default();
+    let (lines, end) = text.split_at(text.trim_end().len());
+    if lines.lines().last().is_none_or(|line| line.contains(ACCEPTED_AT)) {
+        return Ok(());
+    }
+    let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs() + 1;
+    files::replace(history, format!("{lines}{ACCEPTED_AT}{now}{end}").as_bytes())
 }
 
 /// Queues the history file and the complete segments of the copy's own timeline for the archive. The promotion handles the last one.

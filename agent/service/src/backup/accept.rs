@@ -97,7 +97,10 @@ impl Accepted {
     pub(crate) async fn prepare(&self, member: &Postgres) -> anyhow::Result<()> {
         // The server may have crashed with its host, or be shutting down for an earlier attempt.
         self.copy.shut_down().await?;
-        let mut server = self.copy.start(&programs::path(&member.current_settings().bin_dir, "postgres"))?;
+        // The control file records these limits, and the member would start with them if they exceeded its own.
+        let limits = ["--max_connections=10", "--max_locks_per_transaction=10"];
+        let mut server =
+            self.copy.start(&programs::path(&member.current_settings().bin_dir, "postgres"), &limits)?;
         while !self.copy.is_ready_as(server.id()) {
             ensure!(
                 server.try_wait()?.is_none(),

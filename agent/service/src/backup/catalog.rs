@@ -5,6 +5,7 @@ use crate::config::Section;
 use anyhow::{Context as _, bail};
 use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
+use primacy_postgres::names::ACCEPTED_AT;
 use primacy_postgres::{Position, parse_lsn, segment_name, segment_start_lsn};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -76,6 +77,7 @@ pub struct Archive {
 /// A timeline history file.
 #[derive(Clone, Debug, Default)]
 pub(super) struct History {
+    /// When it was archived. For an accepted copy, when that became the data directory.
     pub archived: i64,
     /// Where each ancestor ends, oldest first.
     pub forks: Vec<Position>,
@@ -151,8 +153,10 @@ impl History {
                 fields.next().and_then(|it| it.parse().ok()).zip(fields.next().and_then(parse_lsn))
             {
                 history.forks.push(Position { timeline, lsn });
-                history.is_recovery =
-                    fields.next().is_some_and(|reason| reason != "no recovery target specified");
+                let reason = fields.next();
+                history.is_recovery = reason.is_some_and(|reason| reason != "no recovery target specified");
+                let accepted = reason.and_then(|reason| reason.rsplit_once(ACCEPTED_AT)?.1.parse().ok());
+                history.archived = accepted.unwrap_or(archived);
             }
         }
         history

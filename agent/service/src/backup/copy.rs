@@ -276,6 +276,10 @@ impl Copy {
         self.description.origin = Some(origin);
         let json = String::from_utf8(format::encode(&self.description)?)?;
         files::replace(&self.dir.join(DESCRIPTION), &json, files::PRIVATE)?;
+        // During the recovery, this would have kept all restored WAL.
+        let path = self.data().join("postgresql.conf");
+        fs::write(&path, files::read(&path)? + "wal_keep_size = 1TB\n")?;
+        postmaster(&self.data()).map(|pid| rustix::process::kill_process(pid, Signal::HUP)).transpose()?;
         self.lock = None;
         Ok(self.description.clone())
     }
@@ -389,12 +393,13 @@ impl Copy {
     }
 
     /// Starts the server. That of a verification ends with the calling thread.
-    pub(super) fn start(&self, postgres: &Path) -> anyhow::Result<tokio::process::Child> {
+    pub(super) fn start(&self, postgres: &Path, options: &[&str]) -> anyhow::Result<tokio::process::Child> {
         let (log, farewell) =
             (File::create(self.log_path())?, self.description.target.is_empty().then_some(Signal::QUIT));
         let server = process::command(postgres, farewell)
             .arg("-D")
             .arg(self.data())
+            .args(options)
             .stdout(log.try_clone()?)
             .stderr(log)
             .spawn();

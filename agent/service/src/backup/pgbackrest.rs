@@ -101,7 +101,10 @@ impl PgBackRest {
     pub(super) fn explain(&self, text: &str) -> anyhow::Error {
         let repository = &self.backup.repository;
         let error = text.split_once("ERROR: ").map_or(text, |(_, error)| error);
-        let first: String = error.lines().next().unwrap_or_default().chars().take(300).collect();
+        // The cause of a failed `archive-push` is on its second line.
+        let lines =
+            error.lines().take(1 + usize::from(error.contains("encountered error(s):"))).map(str::trim);
+        let first: String = lines.collect::<Vec<_>>().join(" ").chars().take(300).collect();
         let has = |words: &[&str]| words.iter().any(|word| error.contains(word));
         if has(&["FormatError", "CryptoError"]) && has(&["unable to load info file"]) {
             return match self.backup.is_encrypted() {

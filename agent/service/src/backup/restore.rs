@@ -287,8 +287,10 @@ impl<'a> Site<'a> {
             server = work => server?,
             error = exhaustion(&space) => return Err(error),
         };
-        if let Err(error) = self.roll_back_prepared(copy).await {
-            (self.progress)(&format!("warning: prepared transactions may hold locks in the copy: {error:#}"));
+        if let Err(error) = self.settle(copy).await {
+            (self.progress)(&format!(
+                "warning: the copy may have prepared transactions and enabled subscriptions: {error:#}"
+            ));
         }
         Ok(Recovered { plan, server, system: stanza.system, timeline })
     }
@@ -302,17 +304,21 @@ impl<'a> Site<'a> {
         command
     }
 
-    /// Transactions that were prepared at the target had not committed, and would keep their locks for ever.
-    async fn roll_back_prepared(&self, copy: &Copy) -> anyhow::Result<()> {
+    /// Rolls back the prepared transactions, whose locks would block a dump. Disables the subscriptions: in an accepted copy, they would
+    /// continue at their publishers' present position, and skip the changes in between.
+    async fn settle(&self, copy: &Copy) -> anyhow::Result<()> {
         let run = async |database: &str, statement: &str| {
             let (mut psql, mut output) = (self.client("psql", copy), String::new());
             psql.env("PGDATABASE", database).args(["-XAtqc", statement]);
             process::run(&mut psql, |line| output += line).await?.map(|()| output).map_err(anyhow::Error::msg)
         };
-        let list = "SELECT coalesce(json_agg(ARRAY[database::text, format('ROLLBACK PREPARED %L', gid)]), '[]') FROM pg_prepared_xacts";
-        let prepared: Vec<[String; 2]> =
+        let list = "SELECT coalesce(json_agg(work), '[]') FROM (\
+                    SELECT ARRAY[database::text, format('ROLLBACK PREPARED %L', gid)] FROM pg_prepared_xacts UNION ALL \
+                    SELECT ARRAY[datname::text, format('ALTER SUBSCRIPTION %I DISABLE', subname)] \
+                    FROM pg_subscription JOIN pg_database d ON d.oid = subdbid WHERE subenabled) AS _ (work)";
+        let work: Vec<[String; 2]> =
             serde_json::from_str(&run(&self.settings.postgres.database, list).await?)?;
-        for [database, statement] in prepared {
+        for [database, statement] in work {
             (self.progress)(&format!("running {statement} in the copy"));
             run(&database, &statement).await?;
         }
@@ -326,7 +332,7 @@ impl<'a> Site<'a> {
         target: &Target,
         plan: &Plan,
     ) -> anyhow::Result<tokio::process::Child> {
-        let mut server = copy.start(&programs::path(&self.bin_dir, "postgres"))?;
+        let mut server = copy.start(&programs::path(&self.bin_dir, "postgres"), &[])?;
         while !copy.is_ready_as(server.id()) {
             let has_exited = server.try_wait()?.is_some();
             let log = log_tail(&copy.log_path());

@@ -3,19 +3,22 @@
 use crate::backup::accept::{Accepted, archive_remaining_wal, check_space};
 use crate::backup::protocol::{Mark, Request};
 use crate::backup::{copy, request};
+use crate::config::Settings;
 use crate::control::Handles;
 use crate::host::tasks::blocking;
 use crate::store::jobs::Queue;
 use crate::store::{StoreError, procedure as stored};
 use anyhow::{Context as _, anyhow, ensure};
-use primacy_core::Node;
 use primacy_core::policy::procedure::{self, Goal, Procedure, Restore, Stage};
+use primacy_core::{Node, Position};
 use primacy_postgres::Postgres;
 use std::time::Duration;
-use tokio::time::{sleep, timeout};
+use tokio::time::{Instant, sleep, timeout};
 
 /// How long a primary that does not answer delays the restore.
 const MARK_TIMEOUT: Duration = Duration::from_secs(5);
+
+const ARCHIVE_PATIENCE: Duration = Duration::from_secs(30);
 
 pub(super) async fn work(
     agent: &Handles,
@@ -45,7 +48,7 @@ pub(super) async fn work(
             mark(agent).await;
             Ok(())
         }
-        Stage::Archive { end, .. } => archive_remaining_wal(&settings, postgres, *end).await.with_context(|| {
+        Stage::Archive { end, .. } => archive(&settings, postgres, *end).await.with_context(|| {
             format!("the last WAL before the restore is not archived, and remains only in the quarantined directory of {}", settings.name)
         }),
         Stage::Start => {
@@ -59,6 +62,17 @@ pub(super) async fn work(
             Ok(())
         }
         _ => Ok(()),
+    }
+}
+
+/// Archives the remaining WAL. A failure is retried for a limited time, because it delays the first backup.
+async fn archive(settings: &Settings, postgres: &Postgres, end: Position) -> anyhow::Result<()> {
+    let began = Instant::now();
+    loop {
+        match archive_remaining_wal(settings, postgres, end).await {
+            Err(_) if began.elapsed() < ARCHIVE_PATIENCE => sleep(Duration::from_secs(2)).await,
+            result => return result,
+        }
     }
 }
 

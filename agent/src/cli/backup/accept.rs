@@ -113,7 +113,15 @@ fn warning(settings: &Settings, snapshot: &Snapshot, copy: &Accepted) -> String 
     if !down.is_empty() {
         text += &format!(".\nThese members are down, and are cloned when they return: {}", down.join(", "));
     }
-    text + ".\nThe old data directories are quarantined, and their WAL is archived"
+    text += ".\nAny subscriptions stay disabled, and must be resynchronized. The old data directories are quarantined";
+    let failure = snapshot
+        .contents
+        .members
+        .iter()
+        .find_map(|(name, key)| Some((name, key.more.get("archive")?["error"].as_str()?)));
+    text + &failure.map_or(", and their WAL is archived".to_owned(), |(name, error)| {
+format!(".\nArchiving fails on {name}: {error}.\nUnless you repair that first, no later restore can get the unarchived commits back")
+})
 }
 
 /// Prints what the source and the standbys wait for once the cluster has switched, since only the operator may be able to end that.

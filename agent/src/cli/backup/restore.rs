@@ -84,9 +84,11 @@ pub async fn run(args: &RestoreArgs) -> Result<(), Failure> {
         if let Some(name) = &args.accept {
             return super::accept::run(&settings, args, name).await;
         }
-        let (has_copies, snapshot) =
-            (super::accept::has_prepared(&settings, &args.discard), read_store(&settings));
-        let snapshot = if has_copies { Some(snapshot.await?) } else { None };
+        let snapshot = match read_store(&settings).await {
+            // The cluster may have switched to a prepared copy.
+            Err(error) if super::accept::has_prepared(&settings, &args.discard) => return Err(error),
+            snapshot => snapshot.ok(),
+        };
         become_owner_of(&settings.postgres.data_dir)?;
         return args.discard.iter().try_for_each(|name| {
             snapshot

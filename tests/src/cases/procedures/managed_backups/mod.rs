@@ -30,6 +30,7 @@ pub const CASES: &[Case] = &[
     Case::full("restore-cluster-consul", |cluster| run(cluster, whole_cluster::once)).on(Store::Consul),
     Case::full("restore-cluster-zookeeper", |cluster| run(cluster, whole_cluster::once)).on(Store::ZooKeeper),
     Case::full("restore-cluster-twice", |cluster| run(cluster, whole_cluster::twice)),
+    Case::full("restore-cluster-aftermath", |cluster| run(cluster, whole_cluster::aftermath)),
     Case::full("restore-cluster-tablespace", |cluster| run(cluster, whole_cluster::tablespace)),
     Case::full("restore-cluster-no-primary", |cluster| run(cluster, whole_cluster::without_primary)),
     Case::full("restore-cluster-mistakes", |cluster| run(cluster, whole_cluster::mistakes)),

@@ -124,6 +124,45 @@ pub fn once(cluster: &Cluster) -> Result<()> {
     check(cluster, &ledger, &nodes, &expected).map(drop)
 }
 
+/// What a copy leaves behind: its subscription, its limits, more WAL than a checkpoint keeps, and the records of the switch.
+pub fn aftermath(cluster: &Cluster) -> Result<()> {
+    cluster.mode("quorum");
+    cluster.parameters(json!({"max_connections": 50}));
+    let (ledger, nodes) = start_configured::<2>(cluster)?;
+    let [a, b] = &nodes;
+    a.sql(
+        "CREATE SUBSCRIPTION feed CONNECTION 'host=127.0.0.1 port=1' PUBLICATION feed WITH (connect = false)",
+    )?;
+    a.sql("ALTER SUBSCRIPTION feed ENABLE")?;
+    let (_, time) = moment(&ledger, a)?;
+    ledger.write(a)?;
+    let copy = Copy::restore(b, &[&time])?;
+    copy.sql("DO $$ BEGIN FOR i IN 1..70 LOOP PERFORM pg_logical_emit_message(false, 'a', 'b'), pg_switch_wal(); END LOOP; END $$")?;
+    ["CHECKPOINT", "CHECKPOINT"].iter().try_for_each(|statement| copy.sql(statement).map(drop))?;
+    let accept = spawn_accept(b, copy.fields["copy"].as_str().context("no name")?)?;
+    b.wait_ok("/primary")?;
+    let soon = now(b)?;
+    accept.wait(4 * TIMEOUT)?.checked()?;
+    let expected = ledger::rows(b)?;
+    let (history, mut problems) = (b.cli(&["history"])?.checked()?, Vec::new());
+    let mut require = |holds: bool, problem: &'static str| problems.extend((!holds).then_some(problem));
+    require(b.sql("SELECT subenabled FROM pg_subscription")? == "f", "the subscription is enabled");
+    require(b.sql("SHOW max_connections")? == "50", "the primary has the copy's max_connections");
+    require(history.contains("recovery") && !history.contains("never acknowledged"), "the history is wrong");
+    let archived = wait_until("the copy's WAL is archived", TIMEOUT, || {
+        Ok(fixture::list(b)?["backups"].as_array().is_some_and(|it| it.len() > 1))
+    });
+    require(archived.is_ok(), "no backup follows");
+    // This time precedes that backup.
+    let found = Copy::restore(a, &[&soon]).and_then(|copy| copy.sql("SELECT count(*) FROM ledger"));
+    require(
+        found.as_ref().is_ok_and(|it| *it == expected.len().to_string()),
+        "the first moment cannot be restored",
+    );
+    ensure!(problems.is_empty(), "{problems:?}\n{history}\n{found:?}");
+    Ok(())
+}
+
 /// The only member has a tablespace, and its copy is on another volume.
 pub fn tablespace(cluster: &Cluster) -> Result<()> {
     let (ledger, [a]) = fixture::start(cluster)?;
@@ -231,6 +270,15 @@ pub fn mistakes(cluster: &Cluster) -> Result<()> {
     deployment::etcdctl(a, &["del", key])?.checked()?;
 
     ensure!(primary.processes()?.postmaster == postmaster, "a refusal has stopped the primary");
+
+    println!("  the archive is not writable");
+    let set_mode = |mode: &str| cluster.client().sh(&format!("chmod -R {mode} 'the backups/archive'"));
+    set_mode("a-w")?;
+    primary.sql("SELECT pg_logical_emit_message(true, 'a', 'b'), pg_switch_wal()")?;
+    wait_until("the question mentions that", TIMEOUT, || {
+        Ok(b.cli(&["restore", "--accept", &name])?.text.contains("Archiving fails on"))
+    })?;
+    set_mode("u+w")?;
 
     println!("  an abort while the primary is stopped");
     let agent = [Target::Agent];
