@@ -46,6 +46,14 @@ pub(super) fn step(state: &mut State, out: &mut Output) -> Option<Role> {
             return startup::may_resume(state).then_some(Role::Starting);
         }
         Instance::Primary { data, .. } => kill_writable(state, out, &data),
+        // A copy of another member's directory is recognized only until that member's ID changes, so this cannot wait for the resume.
+        Instance::Stopped { .. }
+            if maintenance::is_passive(state)
+                && state.local.data_dir() != DataDirId(0)
+                && state.operations.is_idle() =>
+        {
+            action::copied::assign_id(state, out);
+        }
         _ if maintenance::is_passive(state) => {}
         Instance::Absent => return Some(Role::Vacant),
         Instance::Incomplete => operation::start(state, out, Op::SetAside),

@@ -176,3 +176,15 @@ fn leader_does_not_list_a_copy_for_the_position_of_its_predecessor() {
     a.settle();
     assert!(is_listed(&a));
 }
+
+#[test]
+fn copy_of_another_member_gets_its_id_in_maintenance_mode_but_stays_stopped() {
+    let mut b =
+        Host::new(config("b"), persistent_state("a", &[1, 2]), store_led_by_a(2), stopped(at(2, 200)));
+    b.command(primacy_core::Command::Pause(true));
+    b.input(Input::Guard(Guard::Idle));
+    b.complete_startup();
+    b.settle();
+    assert_ne!(b.durable.copy, data_dir_id("a"));
+    assert!(!b.node.instance().is_running());
+}
