@@ -214,6 +214,21 @@ pub async fn command(
     .await
 }
 
+/// Sends an authenticated `POST` to a member. The timeout does not cover the body of the response, which may be large.
+pub async fn download(
+    rest: &Rest,
+    endpoint: &Endpoint,
+    path: &str,
+    body: &str,
+) -> Result<Response<Incoming>, Error> {
+    let connection = Connection::to_member(rest, endpoint).await?;
+    with_timeout(
+        RESPONSE_TIMEOUT,
+        connection.send(Method::POST, path, rest.client_authorization.as_deref(), body),
+    )
+    .await
+}
+
 /// Sends an authenticated `DELETE` to a member and returns the status code and body.
 pub async fn delete(rest: &Rest, endpoint: &Endpoint, path: &str) -> Result<(u16, String), Error> {
     let connection = Connection::to_member(rest, endpoint).await?;

@@ -16,6 +16,7 @@
 //! | module | purpose |
 //! |---|---|
 //! | [`adoption`] | taking over an instance from another manager |
+//! | `major` | a major upgrade |
 //! | `recovery` | clone, rewind, missing WAL |
 //! | `replication` | following, promotion, synchronous standbys, slots, queries to other members |
 //! | [`archive`] | the WAL archive, and the spool of unarchived WAL |
@@ -39,6 +40,7 @@ mod fuzz;
 pub mod fuzz_targets;
 mod handle;
 mod lsn;
+mod major;
 pub mod names;
 mod process;
 mod recovery;
@@ -61,7 +63,7 @@ pub mod files {
 
 pub use compat::*;
 pub use config::sockets::runs_as;
-pub use datadir::accepted::AcceptedCopy;
+pub use datadir::accepted::{AcceptedCopy, Upgraded};
 pub use datadir::backup::is_unidentified_backup;
 pub use datadir::inspect::{DataDirInfo, DataDirState, ForeignData};
 pub use datadir::loss::{Commit, Gap, Loss};
@@ -73,6 +75,7 @@ pub use datadir::transit::finish_move;
 pub use error::Error;
 pub use handle::Postgres;
 pub use lsn::{Position, format_lsn, parse_lsn, segment_name, segment_start_lsn};
+pub use major::{MajorUpgrade, Survey};
 pub use process::activity::Activity;
 pub use recovery::script::RestoreScript;
 pub use recovery::space::{CopySpace, SpaceSurvey, VolumeSpace};

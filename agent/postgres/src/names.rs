@@ -93,6 +93,8 @@ pub const ORIGINAL_PREFIX: &str = "original-";
 pub const ACCEPTED: &str = "accepted.json";
 /// A part of such a copy that is being moved into place. The ID follows.
 pub const ACCEPTED_SUFFIX: &str = ".accepted-";
+/// The files of a major upgrade, or of its check. Beside a tablespace, or in its work directory: that tablespace's new files.
+pub const UPGRADE_SUFFIX: &str = ".upgrade";
 /// A staging directory for `initdb` or a clone. A number follows.
 pub const STAGING_SUFFIX: &str = ".new-";
 /// In a staging directory: marks it as the agent's, and lists the tablespace locations of the clone.
@@ -151,6 +153,8 @@ pub const LAST_LEADER: &str = "last-leader.json";
 pub const ROUTED: &str = "routed.json";
 /// A copy of the certificates, keys and keytabs in the data directory.
 pub const CREDENTIALS: &str = "credentials.json";
+/// The directories of the programs that the agent has chosen for major versions.
+pub const PROGRAMS: &str = "programs.json";
 /// The port number in the name of the socket through which `pg_rewind` reads a source.
 pub const REWIND_SOCKET_PORT: u16 = 1;
 /// A temporary directory for a segment that is requested from another member to see whether it exists.

@@ -45,6 +45,13 @@ impl Postgres {
         self.refresh_hba().await.map(drop)
     }
 
+    /// Uses the programs in `bin_dir` from now on, for data of another major version. The data directory must be vacant.
+    pub fn use_programs(&self, bin_dir: &std::path::Path) {
+        self.setup.edit(|settings| bin_dir.clone_into(&mut settings.bin_dir));
+        self.binaries.forget();
+        self.sockets.forget_default();
+    }
+
     /// Takes over `synchronous`, `chosen` and `ends_synchronous` from `new`, and applies them to a running server with
     /// [`Postgres::adopt_sync_mode`].
     ///

@@ -52,6 +52,12 @@ pub enum Feature {
     ShutdownInOneSignal,
     /// SIGINT makes the checkpointer write the shutdown checkpoint, and SIGUSR2 makes it exit.
     ShutdownInTwoSignals,
+    /// The parameter `max_active_replication_origins`.
+    OriginLimit,
+    /// `pg_upgrade` to this version keeps most statistics, and `vacuumdb` has `--missing-stats-only`.
+    KeptStatistics,
+    /// `pg_upgrade` from this version keeps the state of subscriptions.
+    KeptSubscriptions,
 }
 
 impl Feature {
@@ -65,12 +71,15 @@ impl Feature {
             | Feature::LoginTriggers
             | Feature::FailoverSlots
             | Feature::WalSummarizer
+            | Feature::KeptSubscriptions
             | Feature::SslNegotiation => 17..=NEWEST,
             // These signals are internal to PostgreSQL, so a version is added only once it has been tested.
             Feature::ShutdownInOneSignal => OLDEST..=17,
             Feature::ShutdownInTwoSignals => 18..=18,
             Feature::Radius => OLDEST..=18,
-            Feature::ChecksumsByDefault | Feature::Oauth => 18..=NEWEST,
+            Feature::ChecksumsByDefault | Feature::Oauth | Feature::OriginLimit | Feature::KeptStatistics => {
+                18..=NEWEST
+            }
             Feature::LogicalOnDemand
             | Feature::SenderShutdownTimeout
             | Feature::PaddedLsns
@@ -104,6 +113,15 @@ impl Version {
         }
     }
 
+    /// The version of a data directory.
+    ///
+    /// # Errors
+    /// If it has no `PG_VERSION`, or an unsupported version.
+    pub fn of_data(data_dir: &Path) -> Result<Version, Error> {
+        let path = data_dir.join("PG_VERSION");
+        Version::parse(&fs::read_to_string(&path).map_err(Error::io(format!("read {}", path.display())))?)
+    }
+
     /// The version of the server in `bin_dir`.
     ///
     /// # Errors
@@ -130,8 +148,7 @@ impl fmt::Display for Version {
 impl Settings {
     /// Whether the version of the data directory has the feature; false if there is no data directory.
     pub fn has(&self, feature: Feature) -> bool {
-        let text = fs::read_to_string(self.data_dir.join("PG_VERSION")).unwrap_or_default();
-        Version::parse(&text).is_ok_and(|version| version.has(feature))
+        Version::of_data(&self.data_dir).is_ok_and(|version| version.has(feature))
     }
 }
 

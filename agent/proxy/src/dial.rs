@@ -58,7 +58,8 @@ pub async fn establish(
 ) -> Result<Option<Established>, Stop> {
     // A TLS alert has no text. The client learns the reason from its next attempt, which is not held again.
     let was_held = client.kind == Some(Kind::Startup) && port.negotiation.follows_alert(client.address.ip());
-    let deadline = Instant::now() + if was_held { Duration::ZERO } else { limits.hold_timeout };
+    let hold_timeout = if was_held { Duration::ZERO } else { limits.hold_timeout };
+    let (mut deadline, mut was_paused) = (Instant::now() + hold_timeout, false);
     let mut held = None;
     let mut has_failed = false;
     let mut silent_closes = 0;
@@ -101,6 +102,10 @@ pub async fn establish(
                 true
             }
         };
+        let is_paused = port.is_paused();
+        if std::mem::replace(&mut was_paused, is_paused) || is_paused {
+            deadline = Instant::now() + hold_timeout;
+        }
         if Instant::now() >= deadline {
             let waited = limits.hold_timeout;
             return Err(Stop::Unavailable(format!("{} (hold_timeout is {waited:?})", port.reason())));

@@ -103,7 +103,8 @@ impl Port {
         table.open = add(&mut table.servers, &route.backends);
         add(&mut table.servers, &route.keep);
         old.iter().for_each(|server| server.cut());
-        let changed = route.backends != table.route.backends || route.refuse != table.route.refuse;
+        let changed = route.backends != table.route.backends
+            || (route.refuse, route.is_paused) != (table.route.refuse, table.route.is_paused);
         table.route = route;
         if changed || had_targets == table.targets().is_empty() {
             self.on_change.notify_waiters();
@@ -141,6 +142,10 @@ impl Port {
         chosen.map_or(Choice::RetryLater, |server| {
             Choice::Server(Assignment::new(server, client, sticky.is_some()))
         })
+    }
+
+    pub fn is_paused(&self) -> bool {
+        lock(&self.table).route.is_paused
     }
 
     /// Returns whether `server` may receive new connections now.

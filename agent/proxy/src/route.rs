@@ -42,6 +42,8 @@ pub struct Route {
     pub primary: Option<(Backend, Duration)>,
     /// Whether a connection that finds no server is refused at once instead of held.
     pub refuse: bool,
+    /// The lack of a server is planned. The `hold_timeout` of held connections begins when that ends.
+    pub is_paused: bool,
     /// Why `backends` is empty or has expired. Refused clients see this text, before authentication.
     pub reason: String,
 }

@@ -10,7 +10,7 @@
 //! | [`offline`] | adoption, removal and rebuild of a cluster whose agents are stopped |
 //! | [`setup`] | the files of a new member |
 //! | [`doctor`] | health checks of hosts, cluster and etcd |
-//! | [`procedure`] | rolling restarts and restores of the whole cluster |
+//! | [`procedure`] | rolling restarts, restores and major upgrades of the whole cluster |
 //! | [`backup`] | managed backups, and restores beside the cluster |
 //! | [`rotation`] | replacing the CA and the passwords |
 //! | [`pki`] | the cluster CA, certificate renewal and join tokens |

@@ -131,6 +131,10 @@ pub enum Command {
     ///
     /// PostgreSQL keeps running in its role, and no session ends. Run this as root or as the agent's user.
     Upgrade(UpgradeArgs),
+    /// Upgrade the whole cluster to a later major version of PostgreSQL
+    ///
+    /// It checks every member and rehearses the upgrade first. Writes then pause while pg_upgrade runs. No table is copied.
+    UpgradePostgres(UpgradePostgresArgs),
     /// Re-clone a standby and quarantine its old data directory [default: this configuration's member]
     Reinit(ReinitArgs),
     /// Set up, take, list and verify backups with pgBackRest
@@ -141,7 +145,7 @@ pub enum Command {
     /// The copy is a separate server with a private socket. It changes nothing in the cluster or in the repository until
     /// --accept makes it the data of the whole cluster.
     Restore(super::backup_args::RestoreArgs),
-    /// Show, follow or abort the rolling restart, rotation or restore that is in progress
+    /// Show, follow or abort the rolling restart, rotation, restore or major upgrade that is in progress
     Procedure(ProcedureArgs),
     /// Show and administer etcd
     #[command(subcommand)]
@@ -662,4 +666,28 @@ pub struct ProcedureArgs {
     /// Print its record as JSON
     #[arg(long, conflicts_with_all = ["follow", "abort"])]
     pub json: bool,
+}
+
+#[derive(Args, Debug)]
+pub struct UpgradePostgresArgs {
+    #[command(flatten)]
+    pub cluster: Cluster,
+    /// The new major version, such as 18
+    #[arg(long, value_name = "VERSION")]
+    pub to: String,
+    /// The directory of its programs on the members [default: as postgresql.bin_dir with the new number, or that of the packages]
+    #[arg(long, value_name = "DIR")]
+    pub bin_dir: Option<PathBuf>,
+    /// Only check and rehearse the upgrade, while the cluster serves
+    #[arg(long)]
+    pub check: bool,
+    /// Do not rehearse pg_upgrade on a copy of the schema
+    #[arg(long)]
+    pub no_rehearsal: bool,
+    /// Do not ask for confirmation
+    #[arg(long)]
+    pub force: bool,
+    /// Like --force, and also accept the loss of what the upgrade does not keep, such as unlogged tables and logical slots
+    #[arg(long)]
+    pub accept_loss: bool,
 }

@@ -42,6 +42,7 @@ mod terminal;
 mod token;
 mod tree;
 mod upgrade;
+mod upgrade_postgres;
 mod validate;
 mod version;
 
@@ -97,6 +98,7 @@ pub async fn run(command: Command) -> Code {
         Command::Reload(args) => reload::run(&args).await,
         Command::Restart(args) => restart::run(&args).await,
         Command::Upgrade(args) => upgrade::run(&args).await,
+        Command::UpgradePostgres(args) => upgrade_postgres::run(&args).await,
         Command::Reinit(args) => reinit::run(&args).await,
         Command::Backup(command) => backup::run(&command).await,
         Command::Restore(args) => backup::restore::run(&args).await,

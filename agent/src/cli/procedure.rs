@@ -25,13 +25,13 @@ pub async fn run(args: &ProcedureArgs) -> Result<(), Failure> {
     } else {
         stored.log.iter().try_for_each(|line| print_line(line))?;
     }
-    print_line(&format!("{}: {}", title(&stored.goal), describe(&stored.stage)))
+    print_line(&format!("{}: {}", title(&stored.goal), describe(&stored)))
 }
 
 /// The line of `primacy list` about a procedure in progress.
 pub(super) fn footer(contents: &Contents) -> String {
     let stored = find(contents).filter(|it| !it.has_ended());
     stored
-        .map(|it| format!("\n The {} is in progress: {}", title(&it.goal), describe(&it.stage)))
+        .map(|it| format!("\n The {} is in progress: {}", title(&it.goal), describe(&it)))
         .unwrap_or_default()
 }

@@ -65,6 +65,8 @@ pub struct Member {
     pub is_stopping: bool,
     /// The agent exits and no standby streams, so there may be no agent left to end a pause.
     pub is_last: bool,
+    /// A [procedure](crate::policy::procedure) keeps the cluster without a primary. The timeout of a pause begins after that.
+    pub is_held: bool,
     /// The last activated epoch.
     pub epoch: Epoch,
 }
@@ -195,7 +197,7 @@ impl Controller {
             return Step::Wait(Span::ZERO);
         }
         let marked = groups(pooler, |group| group.is_marked);
-        let expiry = self.expiry(now, member.epoch, !marked.is_empty());
+        let expiry = self.expiry(now, member, !marked.is_empty());
         if let Some(drain) = self.drain {
             return self.continue_drain(now, drain, member, pooler);
         }
@@ -234,8 +236,9 @@ impl Controller {
 
     /// Records an observation of the markers, and returns when the present pause must end. A new epoch restarts the
     /// timeout, because its primary may have resumed and paused again between two observations.
-    fn expiry(&mut self, now: Time, epoch: Epoch, is_marked: bool) -> Option<Time> {
-        let is_continuous = now.since(self.last_observation) <= OBSERVATION_GAP_MAX;
+    fn expiry(&mut self, now: Time, member: &Member, is_marked: bool) -> Option<Time> {
+        let epoch = member.epoch;
+        let is_continuous = now.since(self.last_observation) <= OBSERVATION_GAP_MAX && !member.is_held;
         let known = self.marked.filter(|(_, first)| *first == epoch && is_continuous);
         self.marked = is_marked.then(|| known.unwrap_or((now, epoch)));
         self.last_observation = now;

@@ -164,6 +164,8 @@ fn last_leader_time(state: &State, record: &LeaseRecord) -> Time {
     }
     match &record.released {
         Some(_) if was_never_activated(state, record) => after_turns(state, 0),
+        // The switch of a restore or an upgrade names its source.
+        Some(released) if released.to.as_ref() == Some(state.me()) => after_turns(state, 0),
         // No standby could take over after this clean shutdown, so waiting would only prolong the outage.
         Some(released)
             if released.end.is_some()

@@ -1,10 +1,10 @@
-//! The node's part in a [procedure](crate::policy::procedure): a hold before a restore, and the data directories after it.
+//! The node's part in a [procedure](crate::policy::procedure): a hold before a restore or an upgrade, and the data directories after it.
 
 use super::{lease, startup};
 use crate::protocol::instance::PersistentState;
 use crate::rules::{lineage, restore};
 use crate::state::State;
-use crate::types::Time;
+use crate::types::{Epoch, Nonce, Time};
 
 /// Whether this member must neither lead nor keep another one leading. In maintenance mode the operator is in charge.
 pub(crate) fn is_held(state: &State) -> bool {
@@ -25,23 +25,36 @@ pub(crate) fn has_stood_down(state: &State, now: Time) -> bool {
     is_held(state) && is_idle && has_ended && !state.store.is_stale()
 }
 
-/// Whether a restore has replaced the local data. A backup or a copy is judged once it has its own lineage.
+/// Whether a restore or an upgrade has replaced the local data. A backup or a copy is judged once it has its own lineage.
 pub(crate) fn is_replaced(state: &State) -> bool {
     restore::has_replaced(state.store.view(), state.local.persistent())
         && state.local.data().is_some()
         && !startup::is_unidentified_copy(state)
 }
 
-/// Whether this member has the copy that the cluster is waiting for.
-pub(crate) fn is_source(state: &State) -> bool {
-    restore::awaited_source(state.store.view()) == Some(state.me())
+/// Whether the local data is this cluster's from before an upgrade, which has changed the system identifier.
+pub(crate) fn predates_upgrade(state: &State) -> bool {
+    let is_recorded = |(epoch, nonce): &(Epoch, Nonce)| {
+        state.store.view().epochs.get(epoch).is_some_and(|record| record.nonce == *nonce)
+    };
+    is_replaced(state) && state.local.persistent().lineage.iter().any(is_recorded)
 }
 
-/// The state with which the source installs the copy.
+/// Whether a stopped server must not be started as a standby. The data that the cluster is waiting for may start during a hold.
+pub(crate) fn keeps_stopped(state: &State) -> bool {
+    is_held(state) && restore::awaited_source(state.store.view()).is_none()
+}
+
+/// Whether this member has a copy that the cluster is waiting for.
+pub(crate) fn has_copy(state: &State) -> bool {
+    restore::awaited_copy(state.store.view(), state.me()).is_some()
+}
+
+/// The state with which this member installs its copy.
 pub(crate) fn restored_state(state: &State) -> Option<PersistentState> {
     let (view, mark) = (state.store.view(), restore::mark(state.store.view())?);
     Some(PersistentState {
-        copy: mark.copy,
+        copy: restore::awaited_copy(view, state.me())?,
         lineage: lineage::path(view, mark.epoch)?,
         highest: state.local.highest_epoch().max(mark.epoch),
         // The copy's promotion is intended.

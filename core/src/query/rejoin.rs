@@ -95,9 +95,9 @@ pub(crate) fn divergence(state: &State) -> Option<Position> {
     point.filter(|point| *point < data.position && !state.store.is_standby_cluster())
 }
 
-/// Whether data that a restore has replaced may be quarantined now. Except on the source, it stays in place until it can be cloned.
+/// Whether data that a restore has replaced may be quarantined now. Unless this member has a copy, it stays in place until it can be cloned.
 pub(crate) fn is_replacement_due(state: &State, now: Time) -> bool {
-    procedure::is_replaced(state) && (procedure::is_source(state) || live_upstream(state, now).is_some())
+    procedure::is_replaced(state) && (procedure::has_copy(state) || live_upstream(state, now).is_some())
 }
 
 pub(crate) fn may_quarantine(state: &State, operation: &Operation, now: Time) -> bool {

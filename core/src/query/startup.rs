@@ -1,6 +1,6 @@
 //! Decides what a restarted agent may resume, and whether its data directory belongs to this cluster.
 
-use super::{lease, maintenance};
+use super::{lease, maintenance, procedure};
 use crate::protocol::event::NeedsOperator;
 use crate::protocol::instance::Instance;
 use crate::rules::copied;
@@ -78,7 +78,9 @@ pub(crate) fn lost_bootstrap(state: &State) -> bool {
 
 /// A reason to halt because the data directory or the scope belongs to another cluster or manager.
 pub(crate) fn ownership_conflict(state: &State) -> Option<NeedsOperator> {
-    if let Some((ours, clusters)) = system_mismatch(state).filter(|_| !is_unused(state)) {
+    if let Some((ours, clusters)) =
+        system_mismatch(state).filter(|_| !is_unused(state) && !procedure::predates_upgrade(state))
+    {
         return Some(NeedsOperator::OtherSystem { ours, clusters });
     }
     if state.store.view().initialize.as_ref().is_some_and(|initialize| initialize.foreign) {

@@ -113,7 +113,7 @@ fn blocked(state: &State, now: Time) -> Option<Blocked> {
     let record = state.store.lease_record()?;
     match state.instance() {
         Instance::Absent | Instance::Standby { .. }
-            if procedure::is_held(state) || procedure::is_source(state) || procedure::is_replaced(state) =>
+            if procedure::is_held(state) || procedure::has_copy(state) || procedure::is_replaced(state) =>
         {
             None
         }

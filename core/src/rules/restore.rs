@@ -1,6 +1,6 @@
-//! Replaces the data of a whole cluster by a restored copy.
+//! Replaces the data of a whole cluster by a restored or upgraded copy.
 //!
-//! One transaction writes a released lease, a quorum record that lets only the copy lead next, and a mark with the copy's timeline.
+//! One transaction writes a released lease, a quorum record that lets only the copies lead next, and a mark with the copy's timeline.
 //! That timeline is above all earlier ones, so each member can tell at any later time whether its data directory was replaced.
 
 use super::{adopt, rebuild, reservation, standby_cluster};
@@ -10,7 +10,7 @@ use crate::protocol::records::{
     EpochRecord, Heartbeat, LeaseRecord, QuorumRecord, Record, Released, WalSeal,
 };
 use crate::protocol::view::View;
-use crate::types::{DataDirId, Epoch, Incarnation, MachineId, Name, Nonce, Span};
+use crate::types::{Config, DataDirId, Epoch, Incarnation, MachineId, Name, Nonce, Span};
 use alloc::vec::Vec;
 
 pub use crate::protocol::operation::RESTORED;
@@ -31,7 +31,15 @@ pub fn awaited_source(view: &View) -> Option<&Name> {
     view.rule.as_ref().filter(|record| record.epoch == mark.epoch).map(|record| &record.leader)
 }
 
-/// Whether a restore has replaced the data directory with this state.
+/// The ID of the copy that `member` is to install, until a leader has been activated.
+pub(crate) fn awaited_copy(view: &View, member: &Name) -> Option<DataDirId> {
+    let record = awaited_source(view).and(view.rule.as_ref())?;
+    (record.leader == *member)
+        .then_some(record.leader_copy)
+        .or_else(|| record.quorum.members.get(member).copied())
+}
+
+/// Whether a restore or an upgrade has replaced the data directory with this state.
 pub fn has_replaced(view: &View, saved: &PersistentState) -> bool {
     mark(view).zip(saved.lineage.last()).is_some_and(|(mark, (newest, _))| *newest < mark.epoch)
 }
@@ -41,14 +49,16 @@ pub fn highest_used(view: &View) -> Epoch {
     view.highest_epoch().max(reservation::reserved(view))
 }
 
-/// The records that make `copy` the cluster's data, on the member `source` and with the ID `data_dir`.
+/// The records that make `copy` the cluster's data. It has the ID `data_dir` on the member with this `config`, and the members of
+/// `quorum` have it too.
 pub(crate) fn records(
     view: &View,
-    source: &Name,
+    config: &Config,
     copy: &Data,
     data_dir: DataDirId,
-    ttl: Span,
+    quorum: Quorum,
 ) -> Vec<Record> {
+    let (source, ttl) = (&config.me, config.ttl);
     let (position, epoch, mut nonce) = (copy.position, copy.position.epoch, Nonce(0));
     let mut records = Vec::new();
     for (timeline, derived) in adopt::derived_lineage(copy) {
@@ -65,7 +75,7 @@ pub(crate) fn records(
         }
     }
     let (boot, machine, suspect_after) = (Incarnation(0), MachineId(0), Span::ZERO);
-    let released = Some(Released { end: Some(position.lsn), to: None });
+    let released = Some(Released { end: Some(position.lsn), to: Some(source.clone()) });
     records.extend([
         Record::Reign(LeaseRecord {
             epoch,
@@ -78,12 +88,7 @@ pub(crate) fn records(
             released,
         }),
         Record::Beat(Heartbeat { epoch, end: position.lsn, mark: nonce }),
-        Record::Rule(QuorumRecord {
-            epoch,
-            leader: source.clone(),
-            leader_copy: data_dir,
-            quorum: Quorum::default(),
-        }),
+        Record::Rule(QuorumRecord { epoch, leader: source.clone(), leader_copy: data_dir, quorum }),
         Record::Pledge(WalSeal { member: RESTORED.into(), epoch, held: false, position, copy: data_dir }),
     ]);
     records

@@ -114,7 +114,7 @@ fn stopped(state: &mut State, out: &mut Output, data: &Data) {
     if state.store.is_stale() && data.position.epoch > state.store.epoch() {
         return;
     }
-    if procedure::is_held(state) {
+    if procedure::keeps_stopped(state) {
         return;
     }
     if action::copied::assign_id(state, out) || rejoin::kept_wal(state, out.now).is_some() {

@@ -54,7 +54,7 @@ fn obtain_data(state: &mut State, out: &mut Output) -> Option<Role> {
     if let Some(upstream) = rejoin::upstream(state) {
         operation::start(state, out, Op::Clone(upstream));
     } else if restore::awaited_source(state.store.view()).is_some() {
-        if procedure::is_source(state) {
+        if procedure::has_copy(state) {
             operation::start(state, out, Op::Clone(RESTORED.into()));
         }
     } else if standby_cluster::is_sole_member(state) {

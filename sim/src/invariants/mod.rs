@@ -44,6 +44,7 @@
 //! | I52 | `run` | A primary that alone is cut off from the store, or whose storage fails, hands over without loss. |
 //! | I53 | `run` | Routine operation needs no exemption and no consent, and loses no commit in a synchronous mode. |
 //! | I54 | `run` | A procedure ends complete or aborted, and replaced data is quarantined and never serves again. |
+//! | I55 | `run` | A major upgrade keeps all WAL, and the number of synchronous standbys. |
 
 pub(crate) mod adjusted_lease;
 pub(crate) mod crash_failover;

@@ -4,10 +4,11 @@ use crate::plan::FaultKind;
 use crate::rng::Rng;
 use crate::world::World;
 use crate::world::event::{HostId, Site};
-use crate::world::postgres::Data;
+use crate::world::postgres::{Data, Timeline};
 use primacy_core::policy::procedure::{Facts, Goal, Procedure, Report, Stage, Step, next, switch};
+use primacy_core::policy::restore::highest_used;
 use primacy_core::store::Txn;
-use primacy_core::{DataDirId, Incarnation, Name, Time, instance};
+use primacy_core::{DataDirId, Incarnation, Lsn, Name, SystemId, Time, instance};
 use std::collections::BTreeSet;
 
 /// A procedure in a run.
@@ -16,8 +17,10 @@ pub(super) struct Simulated {
     pub rng: Rng,
     /// The record in the store; `None` until the cluster is healthy again.
     pub stored: Option<Procedure>,
-    /// The copy of a restore.
+    /// The copy of a restore, or the result of `pg_upgrade`.
     pub copy: Option<Data>,
+    /// The hosts that have linked their files for an upgrade.
+    pub linked: BTreeSet<HostId>,
     pub has_switched: bool,
     pub runners: Vec<Runner>,
     /// The faults to come, each with the number of the step in which it begins. `None` is an operator's abort.
@@ -58,6 +61,18 @@ fn is_online(world: &World, host: HostId) -> bool {
         && world.passes(store, here)
 }
 
+fn own_data(world: &World, host: HostId) -> Option<&Data> {
+    world.hosts[usize::from(host)].postgres.data.as_ref()
+}
+
+/// The result of `pg_upgrade` on `host`.
+fn upgraded(world: &World, host: HostId) -> Option<Data> {
+    let (data, epoch) = (own_data(world, host)?, highest_used(&world.store.view).next());
+    let timelines =
+        data.timelines.iter().copied().chain([Timeline { epoch, by: host, start: data.end }]).collect();
+    Some(Data { system: SystemId(data.system.0 + 100), timelines, end: Lsn(data.end.0 + 2), ..data.clone() })
+}
+
 impl Simulated {
     /// Delivers the stored record to the agent of `host`, after a random delay. Returns whether the agent must be held.
     pub fn watch(&mut self, world: &World, host: HostId) -> bool {
@@ -80,7 +95,7 @@ impl Simulated {
             }
             runner.seen = Some((stored.clone(), running));
         }
-        self.runners[at].seen.as_ref().is_some_and(|(seen, _)| seen.holds())
+        self.runners[at].seen.as_ref().is_some_and(|(seen, _)| seen.holds(world.setup.name(host)))
     }
 
     /// Takes the agent's next decision. Returns whether it begins to restart its server.
@@ -113,14 +128,27 @@ impl Simulated {
             (Step::Work, _) if rng.permille(20) => {
                 Write::Report(Report::Failed { reason: "a simulated error".into(), is_uncertain: false })
             }
-            (Step::Work, _) => Write::Report(Report::Done),
+            (Step::Work, _) => Write::Report(match &seen.stage {
+                Stage::Convert { .. } if matches!(&seen.goal, Goal::Upgrade(it) if it.source == node.config().me) =>
+                {
+                    self.copy = upgraded(world, host);
+                    Report::Done
+                }
+                Stage::Link { end, .. }
+                    if own_data(world, host).is_some_and(|data| data.position() == *end) =>
+                {
+                    self.linked.insert(host);
+                    Report::Linked { copy: DataDirId(u64::MAX - u64::from(host)) }
+                }
+                _ => Report::Done,
+            }),
             (Step::Report(report), _) => Write::Report(report),
             (Step::Enter(stage), _) => Write::Enter(stage),
             (Step::Switch, _) => {
-                let (copy, mut after) = (self.copy.as_ref().expect("a restore has a copy"), seen.clone());
+                let (copy, mut after) = (self.copy.as_ref().expect("a switch has a copy"), seen.clone());
                 let found =
                     instance::Data { system: copy.system, position: copy.position(), forks: copy.forks() };
-                match switch(&mut after, node, &found, DataDirId(u64::MAX)) {
+                match switch(&mut after, node, &found, DataDirId(u64::MAX - u64::from(host))) {
                     Ok(txn) => Write::Switch(Box::new(after), txn),
                     Err(reason) => Write::Enter(Stage::aborted(reason)),
                 }

@@ -1,19 +1,24 @@
-//! The last phase of some runs, in which a restore of the whole cluster or a rolling restart is interrupted.
+//! The last phase of some runs, in which a restore of the whole cluster, a major upgrade or a rolling restart is interrupted.
 //!
 //! I54: the procedure ends complete or aborted, and the cluster then has the copy's data or its own. No member runs `initdb`. After
 //! the switch, the old data is never writable and never rewound, and every member keeps it in quarantine.
+//!
+//! I55: the switch of an upgrade loses no WAL of an elected primary, and lists as many synchronous standbys as commits needed before.
 
 use super::procedure::{Runner, Simulated, Write};
 use super::state::Run;
 use crate::invariants::{Violation, progress};
 use crate::plan::{FaultKind, name};
 use crate::rng::Rng;
+use crate::world::World;
 use crate::world::event::{Event, HostId};
 use crate::world::postgres::{Data, Timeline};
 use primacy_core::instance::Op;
-use primacy_core::policy::procedure::{Goal, Procedure, Restart, Restore, Stage};
+use primacy_core::policy::procedure::{Goal, Procedure, Restart, Restore, Stage, Upgrade};
 use primacy_core::policy::restore::highest_used;
+use primacy_core::store::{Record, Txn};
 use primacy_core::{Command, Epoch, Lsn, Message};
+use std::collections::BTreeSet;
 
 /// One second in microseconds.
 const SECOND: u64 = 1_000_000;
@@ -40,6 +45,7 @@ impl Run {
             rng,
             stored: None,
             copy: None,
+            linked: BTreeSet::new(),
             has_switched: false,
             runners,
             faults: Vec::new(),
@@ -85,7 +91,11 @@ impl Run {
         let draw = |rng: &mut Rng| rng.between(0, u64::from(hosts) - 1) as HostId;
         let source = draw(rng);
         let is_restore = world.setup.configs[usize::from(source)].priority > 0 && rng.permille(850);
-        let goal = if is_restore {
+        let is_upgrade = rng.permille(450);
+        let source = if is_upgrade { leader } else { source };
+        let goal = if is_upgrade {
+            Goal::Upgrade(Upgrade::new(world.setup.name(leader).clone(), "18".into()))
+        } else if is_restore {
             let data = world.hosts[usize::from(leader)].postgres.data.as_ref().expect("a primary has data");
             let start = Lsn(rng.between(1, data.end.0));
             let epoch = Epoch(highest_used(&world.store.view).0 + rng.between(33, 64) as u32);
@@ -99,8 +109,10 @@ impl Run {
             Goal::Restart(restart)
         };
         for _ in 0..rng.between(0, 3) {
-            let (step, host) =
-                (rng.between(0, 4) as u32, [source, leader, draw(rng)][rng.between(0, 2) as usize]);
+            let (step, host) = (
+                rng.between(0, if is_upgrade { 7 } else { 4 }) as u32,
+                [source, leader, draw(rng)][rng.between(0, 2) as usize],
+            );
             match rng.between(0, 8) {
                 0 | 1 => this.faults.push((step, Some(FaultKind::HostDies(host)))),
                 2 => this.faults.push((step, Some(FaultKind::AgentDies(host)))),
@@ -152,10 +164,21 @@ impl Run {
             }
             Write::Enter(stage) => stored.enter(stage),
             Write::Switch(after, txn) if self.world.store.would_commit(&txn) => {
-                let copy = this.copy.as_ref().expect("a restore has a copy");
+                let (copy, is_restore) = (
+                    this.copy.as_ref().expect("a switch has a copy"),
+                    matches!(stored.goal, Goal::Restore(_)),
+                );
+                if let Some(problem) =
+                    check_upgrade(&self.world, copy, &this.linked, &txn).filter(|_| !is_restore)
+                {
+                    return self.record_violation(Violation {
+                        id: "I55",
+                        what: format!("major upgrade: {problem}"),
+                    });
+                }
                 self.conformance.suspend();
                 self.apply_external(self.world.now, |world, output| {
-                    this.has_switched = world.switch_to(copy, txn, output)
+                    this.has_switched = world.switch_to(copy, is_restore, txn, output)
                 });
                 *stored = *after;
             }
@@ -185,10 +208,12 @@ impl Run {
             Err(problem) => return Err(format!("{problem} in the stage {:?}", stored.stage)),
         };
         let is_complete = stored.stage == Stage::Complete;
-        let label = match (&this.copy, is_complete) {
-            (None, _) => "rolling restart ended",
-            (Some(_), true) => "cluster restored",
-            (Some(_), false) => "restore of the cluster aborted",
+        let label = match (&stored.goal, is_complete) {
+            (Goal::Restore(_), true) => "cluster restored",
+            (Goal::Restore(_), false) => "restore of the cluster aborted",
+            (Goal::Upgrade(_), true) => "cluster upgraded",
+            (Goal::Upgrade(_), false) => "major upgrade aborted",
+            _ => "rolling restart ended",
         };
         *self.counts.told.entry(label).or_default() += 1;
         let Some(copy) = &this.copy else { return Ok(true) };
@@ -202,4 +227,23 @@ impl Run {
             _ => Ok(true),
         }
     }
+}
+
+/// Checks I55 for a switch to `copy` that is about to commit.
+fn check_upgrade(world: &World, copy: &Data, linked: &BTreeSet<HostId>, txn: &Txn) -> Option<String> {
+    let (view, kept) = (&world.store.view, |data: &Data| {
+        data.timeline().is_none_or(|it| copy.holds(it.epoch, it.by, data.end))
+    });
+    let leader = view.rule.as_ref().and_then(|rule| world.setup.host(&rule.leader))?;
+    if !world.hosts[usize::from(leader)].postgres.data.as_ref().is_none_or(kept) {
+        return Some(format!("the new version lacks WAL of {}", name(leader)));
+    }
+    let before = view.rule.as_ref().map(|rule| rule.quorum.acks.min(rule.quorum.members.len()))?;
+    let quorum = txn
+        .put
+        .iter()
+        .find_map(|record| if let Record::Rule(rule) = record { Some(&rule.quorum) } else { None })?;
+    let has_linked = |name| world.setup.host(name).is_some_and(|host| linked.contains(&host));
+    let is_kept = quorum.acks.min(quorum.members.len()) >= before && quorum.members.keys().all(has_linked);
+    (!is_kept).then(|| format!("commits needed {before} standbys, but the quorum is {quorum:?} and the hosts {linked:?} have linked their files"))
 }

@@ -71,7 +71,10 @@ impl World {
     fn is_elsewhere(&self, host: HostId, epoch: Epoch, by: HostId, end: Lsn) -> bool {
         let others = (0..).zip(&self.hosts).filter(|(other, _)| *other != host);
         others.flat_map(|(_, it)| &it.postgres.data).any(|data| !data.torn && data.holds(epoch, by, end))
-            || self.waiting_copy().is_some_and(|(_, copy)| copy.holds(epoch, by, end))
+            || (0..)
+                .zip(&self.hosts)
+                .filter_map(|(it, _)| self.waiting_copy(it))
+                .any(|copy| copy.holds(epoch, by, end))
     }
 
     /// While an assumption is broken, there may be no single elected history. The only copy of an acknowledged commit is still
@@ -175,7 +178,7 @@ impl World {
         let since = self.record.beaten.max(machine.postgres.hangs_since).max(machine.heard_of_lease);
         // A standby leader clones the other site, also in failsafe mode.
         let leads = machine.node().is_some_and(|node| node.is_standby_leader(self.local(host)));
-        let has_copy = self.waiting_copy().is_some_and(|(source, _)| source == host);
+        let has_copy = self.waiting_copy(host).is_some();
         if intact
             && !unused
             && !leads

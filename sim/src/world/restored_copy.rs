@@ -1,4 +1,4 @@
-//! The copy that `primacy restore --accept` makes the data of the whole cluster.
+//! The copy that `primacy restore --accept` or `primacy upgrade-postgres` makes the data of the whole cluster.
 
 use super::event::HostId;
 use super::output::StepOutput;
@@ -10,12 +10,20 @@ use primacy_core::store::{Request, Txn, WalSeal};
 use primacy_core::{Epoch, lineage};
 
 impl World {
-    /// Applies the transaction that switches to `copy`, and returns whether it has committed.
-    pub(crate) fn switch_to(&mut self, copy: &Data, txn: Txn, output: &mut StepOutput) -> bool {
+    /// Applies the transaction that switches to `copy`, and returns whether it has committed. Only a restore `may_lose` commits.
+    pub(crate) fn switch_to(
+        &mut self,
+        copy: &Data,
+        may_lose: bool,
+        txn: Txn,
+        output: &mut StepOutput,
+    ) -> bool {
         let (_, Some((revision, records))) = self.store.answer(&Request::Transact(txn)) else { return false };
         self.record.promotions.extend(copy.timeline().map(|timeline| (timeline.epoch, *timeline)));
         // The operator has accepted the loss of exactly the commits that the copy lacks.
-        for commits in [&mut self.record.acknowledged, &mut self.record.promised] {
+        for commits in
+            [&mut self.record.acknowledged, &mut self.record.promised].into_iter().filter(|_| may_lose)
+        {
             commits.retain(|(epoch, by), end| {
                 copy.reaches(*epoch, *by).inspect(|reached| *end = (*end).min(*reached)).is_some()
             });
@@ -34,27 +42,36 @@ impl World {
         self.restore_mark().is_some_and(|mark| data.timelines.iter().all(|it| it.epoch != mark.epoch))
     }
 
-    /// The accepted copy and its host, unless that has installed it.
-    pub(super) fn waiting_copy(&self) -> Option<(HostId, Data)> {
+    /// The copy that `host` has made, unless it has installed that.
+    pub(super) fn waiting_copy(&self, host: HostId) -> Option<Data> {
         let mark = self.restore_mark()?;
         let path = lineage::path(&self.store.view, mark.epoch)?;
         let timelines = path.iter().filter_map(|(epoch, _)| self.record.promotions.get(epoch)).copied();
         let (timelines, end, checkpoint): (Vec<_>, _, Epoch) =
             (timelines.collect(), mark.position.lsn, mark.epoch);
-        let (host, system) = (timelines.last()?.by, self.store.view.initialize.as_ref()?.system?);
-        let is_installed = self.hosts[usize::from(host)].saved.lineage.iter().any(|it| it.0 == mark.epoch);
-        (!is_installed)
-            .then(|| (host, Data { system, timelines, end, checkpoint, signal: true, ..Data::new(host) }))
+        let (source, system) = (timelines.last()?.by, self.store.view.initialize.as_ref()?.system?);
+        let machine = &self.hosts[usize::from(host)];
+        let is_installed = machine.saved.lineage.iter().any(|it| it.0 == mark.epoch);
+        let rule = self.store.view.rule.as_ref().filter(|rule| rule.epoch == mark.epoch);
+        let is_linked = rule.is_some_and(|rule| rule.quorum.members.contains_key(self.setup.name(host)));
+        ((host == source || is_linked) && !is_installed).then(|| Data {
+            system,
+            timelines,
+            end,
+            checkpoint,
+            signal: true,
+            ..Data::new(host)
+        })
     }
 
     /// Moves the accepted copy into the vacant data directory.
     pub(super) fn install_copy(&mut self, host: HostId, operation: &Operation) -> Result<(), Failure> {
-        let copy = self.waiting_copy().filter(|(source, _)| *source == host).ok_or(Failure::TimedOut)?;
+        let copy = self.waiting_copy(host).ok_or(Failure::TimedOut)?;
         let machine = self.host(host);
         if machine.postgres.data.is_some() || machine.postgres.full {
             return Err(Failure::TimedOut);
         }
-        (machine.postgres.data, machine.saved) = (Some(copy.1), operation.saved.clone());
+        (machine.postgres.data, machine.saved) = (Some(copy), operation.saved.clone());
         Ok(())
     }
 }

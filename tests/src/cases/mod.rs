@@ -87,6 +87,7 @@ pub const AREAS: &[(&str, &[Case])] = &[
     ("restore", restore::CASES),
     ("procedures", procedures::CASES),
     ("backups", procedures::managed_backups::CASES),
+    ("major-upgrades", procedures::upgrade_postgres::CASES),
     ("standby-cluster", standby_cluster::CASES),
     ("standby-queries", standby_queries::CASES),
     ("storage", storage::CASES),

@@ -6,8 +6,9 @@ use super::known::RECOVERY;
 use super::lenient::Notes;
 use super::programs::{self, Programs};
 use super::raw;
-use crate::host::directories;
+use crate::host::{directories, majors};
 use primacy_core::policy::reclone_space::Consent;
+use primacy_postgres::Version;
 use primacy_tls::Secret;
 use std::collections::BTreeMap;
 use std::fmt;
@@ -97,12 +98,45 @@ impl Postgres {
         self.custom_conf.clone().or_else(|| former.find(|path| path.exists()))
     }
 
-    /// Finds the directory of PostgreSQL's programs.
+    /// Finds the directory of PostgreSQL's programs. After a major upgrade, the data's version takes precedence over `bin_dir`.
     ///
     /// # Errors
     /// If a required program is missing.
     pub fn find_bin_dir(&self) -> anyhow::Result<PathBuf> {
+        let data = Version::of_data(&self.data_dir).ok();
+        match (self.configured_bin_dir(), data) {
+            (Ok(dir), Some(data)) if majors::of_programs(&dir).is_some_and(|own| own < data) => {
+                Ok(self.find_programs(data, None).unwrap_or(dir))
+            }
+            // The old version may have been uninstalled.
+            (Err(error), _) => majors::recorded(&self.run_dir(), data)
+                .and_then(|dir| self.complete_programs(&dir).ok())
+                .ok_or(error),
+            (configured, _) => configured,
+        }
+    }
+
+    fn configured_bin_dir(&self) -> anyhow::Result<PathBuf> {
         directories::find_bin_dir(self.bin_dir.as_deref(), &self.data_dir, &self.programs.names)
+    }
+
+    fn complete_programs(&self, dir: &Path) -> anyhow::Result<PathBuf> {
+        directories::find_bin_dir(Some(dir), &self.data_dir, &self.programs.names)
+    }
+
+    /// Finds the programs of one major version, first in the `given` directory. This blocks.
+    ///
+    /// # Errors
+    /// If they are not installed.
+    pub fn find_programs(&self, version: Version, given: Option<&Path>) -> anyhow::Result<PathBuf> {
+        let others = majors::candidates(version, &self.run_dir(), self.configured_bin_dir().ok().as_deref());
+        let candidates: Vec<_> = given.map(Path::to_owned).into_iter().chain(others).collect();
+        let found = candidates.iter().find(|dir| majors::of_programs(dir) == Some(version));
+        self.complete_programs(found.ok_or_else(|| {
+            let places: std::collections::BTreeSet<_> =
+                candidates.iter().map(|dir| dir.to_string_lossy()).collect();
+            anyhow::anyhow!("PostgreSQL {version} is in none of {}", Vec::from_iter(places).join(", "))
+        })?)
     }
 
     /// The superuser, replication and rewind roles, in this order.

@@ -199,7 +199,12 @@ impl Rest {
     pub fn is_open(&self) -> bool {
         let admits_all = self.allowlist == Allowlist::default()
             || self.allowlist.networks.iter().any(|network| network.prefix_len() == 0);
-        self.authentication.is_none() && self.clients == ClientAuth::Anybody && admits_all
+        !self.authenticates() && admits_all
+    }
+
+    /// Whether a client needs a password or a certificate for requests that change something.
+    pub fn authenticates(&self) -> bool {
+        self.authentication.is_some() || self.clients != ClientAuth::Anybody
     }
 
     /// The URL at which other hosts reach `path` on this member.

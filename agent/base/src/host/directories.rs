@@ -230,9 +230,7 @@ fn packaged(data_dir: &Path) -> Option<PathBuf> {
     let wanted = std::fs::read_to_string(data_dir.join("PG_VERSION")).ok();
     let versions = Version::all()
         .filter(|version| wanted.as_ref().is_none_or(|text| text.trim() == version.to_string()));
-    let dirs = versions
-        .flat_map(|major| [format!("/usr/lib/postgresql/{major}/bin"), format!("/usr/pgsql-{major}/bin")]);
-    let mut installed = dirs.map(PathBuf::from).filter(|dir| dir.join("initdb").is_file());
+    let mut installed = versions.flat_map(super::majors::packaged).filter(|dir| dir.join("initdb").is_file());
     installed.next().filter(|_| installed.next().is_none())
 }
 

@@ -7,6 +7,7 @@ pub mod escape;
 pub mod files;
 pub mod init;
 pub mod machine;
+pub mod majors;
 pub mod memory;
 pub mod open_files;
 pub mod page_cache;

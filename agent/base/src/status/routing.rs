@@ -20,6 +20,9 @@ pub struct RoutingReport {
     pub version: String,
     /// The running members and the leader, so that a proxy finds them without the store.
     pub members: BTreeMap<String, MemberUrls>,
+    /// A restore or a major upgrade keeps the cluster without a primary.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub held: bool,
 }
 
 /// The addresses in a member key.

@@ -3,13 +3,13 @@
 use super::credential_files;
 use super::timing::probe_deadline;
 use crate::config::{self, Settings};
-use crate::host::program_names;
+use crate::host::{majors, program_names};
 use anyhow::Context;
 use primacy_postgres::{
-    DesiredConfig, Error, Feature, Options, Postgres, User, Version, programs, requires_sync_standbys,
+    DesiredConfig, Error, Feature, Options, Postgres, User, programs, requires_sync_standbys,
 };
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 /// Creates the adapter for the instance that `settings` describe.
 pub(super) fn create(settings: &Settings, run_dir: PathBuf) -> anyhow::Result<Postgres> {
@@ -108,25 +108,14 @@ pub fn desired_config(common: &config::Postgres) -> DesiredConfig {
     DesiredConfig { primary: (primary != standby).then(|| Arc::new(primary)), ..standby }
 }
 
-/// Runs `postgres --version` once per process, because later calls come from the event loop.
-fn has_ssl_negotiation(bin_dir: &Path) -> bool {
-    static RESULT: OnceLock<bool> = OnceLock::new();
-    *RESULT.get_or_init(|| {
-        let output =
-            std::process::Command::new(programs::path(bin_dir, "postgres")).arg("--version").output();
-        let text =
-            output.map(|output| String::from_utf8_lossy(&output.stdout).into_owned()).unwrap_or_default();
-        let version = text.split_whitespace().find_map(|word| Version::parse(word).ok());
-        version.is_some_and(|version| version.has(Feature::SslNegotiation))
-    })
-}
-
 fn convert(settings: &Settings, bin_dir: PathBuf, run_dir: PathBuf) -> primacy_postgres::Settings {
     let postgres = &settings.postgres;
     let user = |login: &config::Login| {
         let mut connection = login.libpq_options(&run_dir);
         // An older libpq would reject the whole connection string.
-        if login.direct_tls && has_ssl_negotiation(&bin_dir) {
+        if login.direct_tls
+            && majors::of_programs(&bin_dir).is_some_and(|version| version.has(Feature::SslNegotiation))
+        {
             connection.push(("sslnegotiation", "direct".to_owned()));
         }
         User { name: login.username.clone(), password: login.password.clone(), connection }

@@ -3,7 +3,8 @@
 //! Hard links would not do, because both segment recycling and `pg_rewind` overwrite files in place.
 
 use crate::archive::config::{Archive, blocking};
-use crate::archive::inventory::file_names;
+use crate::archive::inventory::{Marker, file_names};
+use crate::archive::lookup::Lookup;
 use crate::error::Error;
 use crate::format;
 use crate::handle::Postgres;
@@ -97,6 +98,36 @@ impl Postgres {
 }
 
 impl Archive {
+    /// Archives the files that a stopped primary has left queued or spooled. With `archive_library`, it only checks that there are none.
+    ///
+    /// # Errors
+    /// If the archive lacks one of them afterwards.
+    pub async fn push_remaining(&self, patience: std::time::Duration) -> Result<(), Error> {
+        if !self.is_enabled() || !self.has_command() && !self.uses_library() {
+            return Ok(());
+        }
+        for file in self
+            .inventory(|_| false)
+            .await?
+            .files
+            .iter()
+            .filter(|file| file.spooled || file.marker == Marker::Ready)
+        {
+            let pushed = match self.uses_library() {
+                true => Err(Error::Unfit("archive_library had not archived it at the shutdown".to_owned())),
+                false => self.push(&file.name, Instant::now() + patience).await,
+            };
+            if let Err(error) = pushed
+                && self.look_up(&file.name, Instant::now() + patience).await != Lookup::Identical
+            {
+                return Err(Error::Unfit(format!("{} is not archived: {error}", file.name)));
+            }
+            self.dequeue(&file.name).await?;
+            self.unspool(&file.name).await?;
+        }
+        Ok(())
+    }
+
     /// Records the first segment that the slot retains, and the segments to spool before a rewind or re-clone.
     ///
     /// # Errors

@@ -42,6 +42,10 @@ impl Binaries {
         Binaries { setup, answers: Shared::default() }
     }
 
+    pub(crate) fn forget(&self) {
+        *self.answers.lock() = Answers::default();
+    }
+
     /// The cached answers, unless the program has changed.
     fn answers(&self) -> Answers {
         let program = fs::metadata(programs::path(&self.setup.get().bin_dir, "postgres"));

@@ -1,4 +1,4 @@
-//! Makes a restored copy the data directory. Every step can be repeated, and the directory appears complete or not at all.
+//! Makes a restored or upgraded copy the data directory. Every step can be repeated, and the directory appears complete or not at all.
 
 use crate::datadir::backup::remove_inherited;
 use crate::datadir::external::relink;
@@ -11,7 +11,7 @@ use crate::handle::Postgres;
 use crate::lsn::Position;
 use crate::names::{
     ACCEPTED, ACCEPTED_AT, ACCEPTED_SUFFIX, COPIES_SUFFIX, IDENTITY, ORIGINAL_PREFIX, RESTORED,
-    STANDBY_SIGNAL,
+    STANDBY_SIGNAL, UPGRADE_SUFFIX,
 };
 use crate::settings::Setup;
 use crate::util::dirs::{CancelOnDrop, create_directory, entry_names, rename_durably};
@@ -44,12 +44,31 @@ pub struct AcceptedCopy {
     pub id: u64,
     /// For the OID of each tablespace, the directory to which it is moved.
     pub tablespaces: BTreeMap<String, PathBuf>,
+    /// Set if a major upgrade has made the copy.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub upgrade: Option<Upgraded>,
+}
+
+/// A data directory of the new version, before its installation.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Upgraded {
+    /// The number of the cluster's procedure.
+    pub procedure: u64,
+    /// The new system identifier.
+    pub system: u64,
+    /// The timeline of its WAL.
+    pub timeline: u32,
+    /// The end of its WAL.
+    pub lsn: u64,
+    /// The directory of the new programs.
+    pub bin_dir: PathBuf,
 }
 
 impl AcceptedCopy {
     /// Describes a copy.
     pub fn new(id: u64, tablespaces: BTreeMap<String, PathBuf>) -> AcceptedCopy {
-        AcceptedCopy { id, tablespaces }
+        AcceptedCopy { id, tablespaces, upgrade: None }
     }
 
     /// Reads the description in the directory of a copy.
@@ -102,10 +121,9 @@ impl Setup {
         cancelled: &impl Fn() -> bool,
     ) -> Result<(), Error> {
         let copies = layout::side_path(&self.data_dir, COPIES_SUFFIX);
-        let mut described = entry_names(&copies).unwrap_or_default().into_iter().filter_map(|name| {
-            let copy = copies.join(name);
-            Some((AcceptedCopy::load(&copy)?, copy))
-        });
+        let places = entry_names(&copies).unwrap_or_default().into_iter().map(|name| copies.join(name));
+        let places = places.chain([layout::side_path(&self.data_dir, UPGRADE_SUFFIX)]);
+        let mut described = places.filter_map(|copy| Some((AcceptedCopy::load(&copy)?, copy)));
         let (accepted, copy) = described.find(|(it, _)| it.id == id).ok_or_else(|| {
             Error::Unfit(format!(
                 "the accepted copy is no longer in {}; put it back, or restore and accept another one on any member",
@@ -131,6 +149,7 @@ impl Setup {
                 rename_durably(&partial, to)?;
             }
             relink(&new, &link, location)?;
+            drop(fs::remove_dir(from));
         }
         self.move_wal(&new, cancelled)?;
         record_time(&new.join(format!("pg_wal/{:08X}.history", end.timeline)))?;

@@ -118,7 +118,7 @@ pub(crate) fn is_version_dir(dir: &Path, name: &OsString) -> bool {
     name.to_string_lossy().starts_with(&version_prefix(dir))
 }
 
-fn is_renamable(location: &Path) -> bool {
+pub(crate) fn is_renamable(location: &Path) -> bool {
     let above = location.parent().unwrap_or(location);
     !is_mount_point(location)
         && !has_work_dir(location)

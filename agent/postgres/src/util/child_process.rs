@@ -99,6 +99,11 @@ impl Program {
         self
     }
 
+    pub fn in_dir(mut self, dir: &std::path::Path) -> Program {
+        self.command.current_dir(dir);
+        self
+    }
+
     /// Redirects standard output and standard error.
     pub fn output_to(mut self, out: impl Into<Stdio>, err: impl Into<Stdio>) -> Program {
         self.command.stdout(out).stderr(err);

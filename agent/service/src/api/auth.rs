@@ -91,7 +91,7 @@ async fn check(
 /// together with etcd. The request's nonce is no secret: that of an adopted cluster follows from its public history.
 fn may_be_leader(api: &Api, client: &ClientInfo, headers: &HeaderMap) -> bool {
     let rest = &api.settings.get().rest;
-    if rest.authentication.is_some() || rest.clients != ClientAuth::Anybody {
+    if rest.authenticates() {
         return true;
     }
     let leader = api.status.node().and_then(|node| Some(node.view().reign.as_ref()?.holder.clone()));

@@ -10,7 +10,6 @@ use crate::store::dynamic_config::{self, Change, ChangeError};
 use axum::extract::State;
 use axum::http::request::Parts;
 use axum::http::{Method, StatusCode};
-use primacy_tls::ClientAuth;
 use serde_json::Value;
 use std::time::Duration;
 use tokio::time::timeout;
@@ -38,10 +37,7 @@ pub(super) async fn change(
     RequiredBody(body): RequiredBody,
 ) -> ApiResult {
     let section = serde_json::from_slice::<Section>(&body).unwrap_or_default();
-    let settings = api.settings.get();
-    let is_unprotected =
-        settings.rest.authentication.is_none() && settings.rest.clients == ClientAuth::Anybody;
-    if is_unprotected && !only_changes_pause(&method, &section) {
+    if !api.settings.get().rest.authenticates() && !only_changes_pause(&method, &section) {
         return Err(ApiResponse::text(
             StatusCode::FORBIDDEN,
             "the configuration includes commands that all members run, so changing it requires authentication: set \

@@ -28,6 +28,7 @@ mod state;
 mod status;
 mod switchover;
 mod ui;
+mod upgrade;
 mod wal;
 mod warming;
 pub mod witness;

@@ -8,7 +8,7 @@ use super::response::{ApiResponse, ApiResult};
 use super::state::Api;
 use super::{
     audit, auth, backup, diagnostics, dynamic, events, failover, failsafe, health, join, reinitialize,
-    reload, restart, rotation, routing, status, switchover, ui, wal, warming,
+    reload, restart, rotation, routing, status, switchover, ui, upgrade, wal, warming,
 };
 use crate::http::Outcome;
 use axum::Router;
@@ -45,6 +45,7 @@ pub(super) fn router(api: Api) -> Router {
         ("/warming", resource().get(warming::get).post(warming::post)),
         ("/backup", resource().post(backup::post)),
         ("/wal", resource().post(wal::post)),
+        ("/upgrade-bundle", resource().post(upgrade::post)),
     ];
     let mut router = Router::new();
     for (path, methods) in resources {
@@ -198,6 +199,14 @@ mod tests {
         let body = r#"{"scope":"x","member":"a","nonce":1,"wal":{"timeline":1,"lsn":0,"segment_size":0,"bytes":""}}"#;
         for (restapi, authenticated, code) in [("", true, 403), (CLOSED, false, 401), (CLOSED, true, 409)] {
             assert_eq!(call(&test_api(restapi), "POST /wal", Some(body), authenticated).await.0, code);
+        }
+    }
+
+    #[tokio::test]
+    async fn catalogs_are_sent_only_to_authenticated_clients() {
+        for (restapi, authenticated, code) in [("", true, 403), (CLOSED, false, 401), (CLOSED, true, 404)] {
+            let body = Some(r#"{"procedure":1}"#);
+            assert_eq!(call(&test_api(restapi), "POST /upgrade-bundle", body, authenticated).await.0, code);
         }
     }
 

@@ -37,6 +37,7 @@ pub(super) async fn get(State(api): State<Api>, Query(query): Params, extensions
         answer: Answer::new(offer, received, answered),
         version: version(offer),
         members: members(&api),
+        held: api.status.node_is(|node| node.is_held()),
     };
     ApiResponse::json(StatusCode::OK, &serde_json::json!(report))
 }

@@ -8,12 +8,11 @@ use axum::body::{Body, to_bytes};
 use axum::extract::State;
 use axum::http::StatusCode;
 use primacy_postgres::UnsentWal;
-use primacy_tls::ClientAuth;
 use tokio::time::timeout;
 
 pub(super) async fn post(State(api): State<Api>, body: Body) -> ApiResult {
     let settings = api.settings.get();
-    if settings.rest.authentication.is_none() && settings.rest.clients == ClientAuth::Anybody {
+    if !settings.rest.authenticates() {
         let text =
             "receiving WAL requires authentication: set restapi.authentication or restapi.verify_client";
         return Err(ApiResponse::text(StatusCode::FORBIDDEN, text));

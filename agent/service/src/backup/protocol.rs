@@ -15,7 +15,7 @@ use std::time::Duration;
 pub const PATH: &str = "/backup";
 
 /// How long an agent works on one request. A repository on a lost network file system never answers.
-pub(super) const TIME_LIMIT: Duration = Duration::from_secs(90);
+pub(crate) const TIME_LIMIT: Duration = Duration::from_secs(90);
 
 /// What a member is asked to do.
 #[derive(Serialize, Deserialize)]

@@ -36,6 +36,7 @@ impl Shared {
             member.primary_since = node.is_primary(now).then(|| since.unwrap_or(now));
             member.is_last = node.is_exiting()
                 && matches!(node.instance(), Instance::Primary { followers, .. } if followers.is_empty());
+            member.is_held = node.is_held();
             member.epoch = node.view().rule.as_ref().map(|record| record.epoch).unwrap_or_default();
         }
         if member != before {

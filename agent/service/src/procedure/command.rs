@@ -21,13 +21,24 @@ pub fn title(goal: &Goal) -> String {
         Goal::Restart(_) => "rolling restart".to_owned(),
         Goal::Rotation => "rotation of credentials".to_owned(),
         Goal::Restore(restore) => format!("restore to copy {} on {}", restore.copy, restore.source),
+        Goal::Upgrade(upgrade) if upgrade.is_check => {
+            format!("check of an upgrade to PostgreSQL {}", upgrade.to)
+        }
+        Goal::Upgrade(upgrade) => format!("upgrade to PostgreSQL {}", upgrade.to),
         _ => "procedure of a later release".to_owned(),
     }
 }
 
 /// What happens in the stage, or how the procedure has ended.
-pub fn describe(stage: &Stage) -> String {
-    match stage {
+pub fn describe(procedure: &Procedure) -> String {
+    let is_upgrade = matches!(procedure.goal, Goal::Upgrade(_));
+    match &procedure.stage {
+        Stage::Prepare if is_upgrade => "creating the new version's data directory".to_owned(),
+        Stage::Convert { .. } => "running pg_upgrade".to_owned(),
+        Stage::Link { .. } => "linking the files of each member".to_owned(),
+        Stage::Install { .. } => "switched to the new version; starting the servers".to_owned(),
+        Stage::Start if is_upgrade => "promoting the primary".to_owned(),
+        Stage::Finish => "collecting statistics; the cluster accepts writes again".to_owned(),
         Stage::Choose => "choosing the next member".to_owned(),
         Stage::Restart { member, .. } => format!("restarting {member}"),
         Stage::Switchover { leader, candidate } => format!("switching over from {leader} to {candidate}"),
@@ -50,7 +61,7 @@ fn excluded_by(other: &Procedure) -> Failure {
     Failure::not_done(format!(
         "the {} is in progress ({}), so nothing was done. Wait for it with `primacy procedure --follow`{remedy}",
         title(&other.goal),
-        describe(&other.stage)
+        describe(other)
     ))
 }
 
@@ -103,7 +114,8 @@ pub async fn follow(
                 if stage.0.replace(stored.step) != Some(stored.step) {
                     stage.1 = Instant::now();
                     // The log of a rolling restart has its stages.
-                    matches!(stored.goal, Goal::Restore(_)).then(|| report(&describe(&stored.stage)));
+                    matches!(stored.goal, Goal::Restore(_) | Goal::Upgrade(_))
+                        .then(|| report(&describe(&stored)));
                 }
                 if matches!(&stored.goal, Goal::Restart(it) if stage.1.elapsed() > Duration::from_secs(it.timeout.into()) + PATIENCE)
                 {
@@ -139,7 +151,7 @@ pub async fn abort(store: &StoreClient) -> Result<Procedure, Failure> {
             return Err(Failure::not_done(format!(
                 "the {} has passed its point of no return ({}); see \"Procedures\" in docs/operations/maintenance.md",
                 title(&stored.goal),
-                describe(&stored.stage)
+                describe(&stored)
             )));
         }
         let change = |it: &mut Procedure| it.enter(Stage::aborted("an operator has aborted it"));

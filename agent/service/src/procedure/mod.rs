@@ -3,12 +3,13 @@
 //! | Module | Responsibility |
 //! |---|---|
 //! | `runner` | each agent's loop around [`next`](primacy_core::policy::procedure::next) |
-//! | [`rolling`], `restore` | the work of each goal's stages |
+//! | [`rolling`], `restore`, `upgrade` | the work of each goal's stages |
 //! | [`command`] | begins, follows and aborts a procedure from any host |
 
 pub mod command;
 mod restore;
 pub mod rolling;
 mod runner;
+mod upgrade;
 
 pub use runner::run;

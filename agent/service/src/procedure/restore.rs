@@ -7,9 +7,8 @@ use crate::config::Settings;
 use crate::control::Handles;
 use crate::host::tasks::blocking;
 use crate::store::jobs::Queue;
-use crate::store::{StoreError, procedure as stored};
 use anyhow::{Context as _, anyhow, ensure};
-use primacy_core::policy::procedure::{self, Goal, Procedure, Restore, Stage};
+use primacy_core::policy::procedure::{Restore, Stage};
 use primacy_core::{Node, Position};
 use primacy_postgres::Postgres;
 use std::time::Duration;
@@ -94,26 +93,5 @@ async fn mark(agent: &Handles) {
         let (request, settings) =
             (Request::Mark("primacy before a restore".to_owned()), agent.settings.get());
         let _ = timeout(MARK_TIMEOUT, request.send::<Mark>(&settings.rest, &endpoint)).await;
-    }
-}
-
-/// Switches to the copy, or aborts the procedure if the copy is no longer as it was prepared.
-pub(super) async fn switch(
-    agent: &Handles,
-    postgres: &Postgres,
-    seen: &Procedure,
-    node: &Node,
-) -> Result<(), StoreError> {
-    let (Goal::Restore(goal), mut next) = (&seen.goal, seen.clone()) else { return Ok(()) };
-    let txn = async {
-        let (data, data_dir) = Accepted::open(&agent.settings.get(), &goal.copy)?.inspect(postgres).await?;
-        procedure::switch(&mut next, node, &data, data_dir).map_err(anyhow::Error::msg)
-    };
-    match txn.await {
-        Ok(txn) => stored::switch(&agent.client, seen, &next, &txn).await.map(drop),
-        Err(error) => {
-            let aborted = Stage::aborted(format!("{}: {error:#}", goal.source));
-            stored::update(&agent.client, seen, |it| it.enter(aborted.clone())).await.map(drop)
-        }
     }
 }

@@ -1,15 +1,17 @@
 //! Advances the cluster's procedure, as far as this member's part goes.
 
 use super::command::{describe, title};
-use super::{restore, rolling};
+use super::upgrade::Findings;
+use super::{restore, rolling, upgrade};
+use crate::backup::accept::Accepted;
 use crate::control::Handles;
 use crate::host::clock::now;
 use crate::host::tasks::Permanent;
 use crate::http::Outcome;
 use crate::store::StoreError;
-use crate::store::procedure::{find, update};
-use primacy_core::policy::procedure::{Facts, Goal, Procedure, Report, Stage, Step, next};
-use primacy_core::{Message, Name, Time};
+use crate::store::procedure::{self as stored, find, update};
+use primacy_core::policy::procedure::{Facts, Goal, Procedure, Report, Stage, Step, next, switch};
+use primacy_core::{Message, Name, Node, Time};
 use primacy_postgres::Postgres;
 use serde_json::json;
 use std::time::Duration;
@@ -18,6 +20,9 @@ use tokio::time::{Instant, sleep, timeout};
 
 /// The interval between two decisions while the record is unchanged, and between two attempts to store a report.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
+
+/// The interval between two attempts to delete the files of an upgrade.
+const CLEANUP_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A stage of a procedure in progress.
 struct Current {
@@ -36,14 +41,21 @@ pub async fn run(agent: Handles, postgres: Postgres) {
     let (mut current, mut is_held) = (None::<Current>, false);
     loop {
         let procedure = find(&agent.directory.get());
-        let holds = procedure.as_ref().is_some_and(Procedure::holds);
+        let holds = procedure.as_ref().is_some_and(|it| it.holds(&agent.settings.get().name));
         if std::mem::replace(&mut is_held, holds) != holds {
             agent.status.tell(Message::Hold(holds));
         }
         let changed = agent.directory.procedure_changed.notified();
         let Some(procedure) = procedure.clone().filter(|it| !it.has_ended()) else {
-            current.take().and(procedure).inspect(|ended| announce(&agent, ended));
-            changed.await;
+            current.take().and(procedure.as_ref()).inspect(|ended| announce(&agent, ended));
+            let clean_up = async {
+                while postgres.has_upgrade_files() {
+                    upgrade::discard_leftovers(&agent, &postgres, procedure.as_ref()).await;
+                    sleep(CLEANUP_INTERVAL).await;
+                }
+                std::future::pending().await
+            };
+            tokio::select! { () = changed => {}, () = clean_up => {} }
             continue;
         };
         let before = current.take().filter(|it| it.id == procedure.id);
@@ -60,7 +72,7 @@ pub async fn run(agent: Handles, postgres: Postgres) {
 }
 
 fn announce(agent: &Handles, procedure: &Procedure) {
-    let message = format!("{}: {}", title(&procedure.goal), describe(&procedure.stage));
+    let message = format!("{}: {}", title(&procedure.goal), describe(procedure));
     tracing::info!("{message}");
     let fields = json!({"id": procedure.id, "goal": json!(procedure.goal)["kind"], "stage": json!(procedure.stage)["name"]});
     agent.status.events.emit("procedure", &message, &fields);
@@ -88,15 +100,44 @@ async fn advance(
                 .await?;
         }
         Step::Enter(stage) => drop(update(&agent.client, procedure, |it| it.enter(stage.clone())).await?),
-        Step::Switch => restore::switch(agent, postgres, procedure, &node).await?,
+        Step::Switch => switch_to_copy(agent, postgres, procedure, &node).await?,
         _ => {}
     }
     Ok(())
 }
 
+/// Switches to the restored or upgraded copy, or aborts the procedure if that is no longer as it was prepared.
+async fn switch_to_copy(
+    agent: &Handles,
+    postgres: &Postgres,
+    seen: &Procedure,
+    node: &Node,
+) -> Result<(), StoreError> {
+    let mut next = seen.clone();
+    let txn = async {
+        let (data, data_dir) = match &seen.goal {
+            Goal::Restore(goal) => {
+                Accepted::open(&agent.settings.get(), &goal.copy)?.inspect(postgres).await?
+            }
+            Goal::Upgrade(goal) => upgrade::inspect(agent, postgres, seen.id, goal).await?,
+            _ => anyhow::bail!("it has no copy"),
+        };
+        switch(&mut next, node, &data, data_dir).map_err(anyhow::Error::msg)
+    };
+    match txn.await {
+        Ok(txn) => stored::switch(&agent.client, seen, &next, &txn).await.map(drop),
+        Err(error) => {
+            let aborted = Stage::aborted(format!("{}: {error:#}", node.config().me));
+            update(&agent.client, seen, |it| it.enter(aborted.clone())).await.map(drop)
+        }
+    }
+}
+
 /// Does this member's work of the stage, and stores the report.
 async fn work(agent: Handles, postgres: Postgres, procedure: Procedure, began: Instant) {
     let (_permanent, me) = (Permanent::here(), agent.settings.get().name.clone());
+    let (mut findings, failed) =
+        (Findings::default(), |error: anyhow::Error| (format!("{error:#}"), Outcome::Failed));
     let result = match (&procedure.goal, &procedure.stage) {
         (Goal::Restart(goal), Stage::Choose) => {
             return rolling::work::choose(&agent, &procedure, goal, began).await;
@@ -109,14 +150,22 @@ async fn work(agent: Handles, postgres: Postgres, procedure: Procedure, began: I
         (Goal::Restart(_), Stage::Switchover { candidate, .. }) => {
             rolling::work::switch_over(&agent, candidate).await.map_err(|it| (it.text, it.outcome))
         }
-        (Goal::Restore(goal), stage) => restore::work(&agent, &postgres, goal, stage)
+        (Goal::Restore(goal), stage) => restore::work(&agent, &postgres, goal, stage).await.map_err(failed),
+        (Goal::Upgrade(goal), _) => upgrade::work(&agent, &postgres, &procedure, goal)
             .await
-            .map_err(|error| (format!("{error:#}"), Outcome::Failed)),
+            .map(|found| findings = found)
+            .map_err(failed),
         _ => return,
     };
     let change = |procedure: &mut Procedure| {
         let Err((reason, outcome)) = &result else {
-            return drop(procedure.reports.insert(me.clone(), Report::Done));
+            findings.notes.iter().for_each(|line| procedure.note(line));
+            if let Goal::Upgrade(goal) = &mut procedure.goal {
+                goal.losses.extend(findings.losses.iter().cloned());
+            }
+            return drop(
+                procedure.reports.insert(me.clone(), findings.report.clone().unwrap_or(Report::Done)),
+            );
         };
         let is_uncertain = *outcome == Outcome::Unknown;
         procedure.reports.insert(me.clone(), Report::Failed { reason: reason.clone(), is_uncertain });

@@ -54,6 +54,8 @@ pub struct Destinations {
     pub read_write: Servers,
     /// The standbys.
     pub read_only: Servers,
+    /// An agent that answers reports that a restore or a major upgrade keeps the cluster without a primary.
+    pub is_held: bool,
     /// Whether the last request to the store succeeded; `None` if there has been none.
     pub store_reachable: Option<bool>,
     /// Whether each member's agent answered the last request.
@@ -116,6 +118,7 @@ struct Agent {
     name: Option<Name>,
     listed_at: Time,
     reachable: Option<bool>,
+    is_held: bool,
     /// The last error that was logged.
     error: String,
 }
@@ -185,6 +188,7 @@ impl Discovery {
                     }
                     _ => {}
                 }
+                agent.is_held = result.as_ref().is_ok_and(|(report, _)| report.held);
                 if let Ok((report, asked)) = result {
                     self.observe_report(endpoint, &report, asked);
                 }
@@ -242,6 +246,7 @@ impl Discovery {
                 name: None,
                 listed_at: Time(0),
                 reachable: None,
+                is_held: false,
                 error: String::new(),
             }
         });
@@ -261,6 +266,7 @@ impl Discovery {
             epoch: routes.epoch,
             read_write: self.servers(&routes.read_write),
             read_only: self.servers(&routes.read_only),
+            is_held: self.agents.values().any(|agent| agent.is_held),
             store_reachable: self.store_reachable,
             agents_reachable,
         }

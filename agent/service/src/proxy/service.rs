@@ -162,6 +162,7 @@ fn route(port: Port, destinations: &Destinations) -> Route {
     // The read-only port can have sessions on the primary too.
     let Servers { keep, until, .. } = &destinations.read_write;
     route.primary = keep.first().map(|primary| (primary.backend(), Duration::from_micros(until.0)));
+    route.is_paused = destinations.is_held;
     route.reason = match port {
         _ if !destinations.agents_reachable.values().any(|reachable| *reachable) => {
             "no agent is reachable; see the proxy's log"

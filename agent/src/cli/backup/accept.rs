@@ -125,13 +125,16 @@ format!(".\nArchiving fails on {name}: {error}.\nUnless you repair that first, n
 }
 
 /// Prints what the source and the standbys wait for once the cluster has switched, since only the operator may be able to end that.
-async fn show_waits(settings: &Settings) -> std::convert::Infallible {
+pub(in crate::cli) async fn show_waits(settings: &Settings) -> std::convert::Infallible {
     let mut shown = std::collections::BTreeSet::new();
     loop {
         tokio::time::sleep(POLL_INTERVAL * 30).await;
         let contents = read_cluster(settings).await.unwrap_or_default().contents;
-        let has_switched = find(&contents).is_some_and(|it| it.stage == Stage::Start);
-        let is_down = !contents.members.is_empty() && !contents.members.contains_key(settings.name.as_str());
+        let switched = find(&contents).filter(|it| !it.has_ended() && !it.may_abort());
+        let has_switched = switched.is_some();
+        let is_down = switched
+            .is_some_and(|it| matches!(it.goal, Goal::Restore(_)) && it.stage == Stage::Start)
+            && !contents.members.contains_key(settings.name.as_str());
         let waits =
             contents.members.iter().filter_map(|(name, key)| Some(format!("{name}: {}", obstacle(key)?)));
         let waits = waits.chain(is_down.then(|| format!("waiting for the agent of {}", settings.name)));
@@ -144,7 +147,7 @@ fn obstacle(member: &crate::store::directory::Member) -> Option<&str> {
 }
 
 /// Waits until each running standby follows the primary, or cannot without an operator.
-async fn await_standbys(settings: &Settings) -> Result<(), Failure> {
+pub(in crate::cli) async fn await_standbys(settings: &Settings) -> Result<(), Failure> {
     let steps = Steps::default();
     loop {
         let Snapshot { contents, view, .. } = read_cluster(settings).await?;

@@ -1,6 +1,6 @@
 //! `primacy backup` and `primacy restore`.
 
-mod accept;
+pub(super) mod accept;
 mod progress;
 pub mod restore;
 mod setup;

@@ -9,7 +9,7 @@ use crate::status::member::{Checksums, Extensions, Identity, Wal};
 use crate::status::upstream::{DELAYED_FIELD, ERROR_FIELD, UPSTREAM_FIELD};
 use crate::status::wait_reason::wait_reason;
 use crate::status::{MemberStatus, Overview, SOURCE_ADDRESSES_FIELD};
-use crate::store::directory::{Member, PROCEDURES_FIELD, WAITS_WITH_DATA_FIELD};
+use crate::store::directory::{Member, POSTGRES_MAJOR_FIELD, PROCEDURES_FIELD, WAITS_WITH_DATA_FIELD};
 use primacy_core::instance::Instance;
 use primacy_core::status::{MemberRole, PostgresState, SyncRole};
 use primacy_core::{Lsn, Node, Status, Time};
@@ -87,6 +87,10 @@ pub fn member(snapshot: &Overview, settings: &Settings, now: Time) -> Member {
     more.optional(ERROR_FIELD, error);
     more.flag(crate::status::upstream::WATCHES_STREAMS_FIELD, true);
     more.flag(PROCEDURES_FIELD, true);
+    more.optional(
+        POSTGRES_MAJOR_FIELD,
+        snapshot.details.server_version.map(|number| (number / 10_000).to_string()),
+    );
     let data = snapshot
         .node
         .as_deref()

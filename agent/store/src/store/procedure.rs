@@ -2,9 +2,9 @@
 
 use super::backend::{Backend, StoreError, Write};
 use super::directory::{Contents, PROCEDURE_NOTE, PROCEDURES_FIELD};
-use super::{hosts, records, transaction};
+use super::{hosts, patroni_keys, records, transaction};
 use primacy_core::policy::procedure::{Goal, Procedure};
-use primacy_core::store::Txn;
+use primacy_core::store::{Record, Txn};
 use primacy_postgres::format;
 use serde::Deserialize as _;
 use std::time::Duration;
@@ -83,6 +83,11 @@ pub async fn switch(
     let (paths, key) = (store.paths(), store.paths().note(PROCEDURE_NOTE));
     let expected = txn.compare.iter().map(|(key, revision)| transaction::unchanged(paths, key, *revision));
     let writes = txn.put.iter().map(|record| Write::Put(paths.of(&record.key()), records::encode(record)));
+    let writes = writes.chain(txn.put.iter().filter_map(|record| {
+        let Record::Initialize(initialize) = record else { return None };
+        let (key, value) = patroni_keys::initialize(paths, initialize.system);
+        Some(Write::Put(key, value))
+    }));
     let own = Write::Put(key.clone(), format::encode(next).expect("a procedure is a JSON object"));
     let (expected, writes) = (expected.chain([(key, revision)]).collect(), writes.chain([own]).collect());
     store.compare_and_swap(expected, writes, REQUEST_TIMEOUT).await

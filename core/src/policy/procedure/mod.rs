@@ -1,4 +1,4 @@
-//! Operations on the whole cluster that take several steps: a rolling restart, a rotation and a restore.
+//! Operations on the whole cluster that take several steps: a rolling restart, a rotation, a restore and a major upgrade.
 //!
 //! A cluster has one [`Procedure`] record. A command writes its goal, and every agent then calls [`next`] until it has ended. No agent
 //! coordinates the others: the record says whose work is due, and any member can store the next stage. A member that has not reported
@@ -7,13 +7,18 @@
 mod record;
 mod restore;
 mod step;
+mod upgrade;
 
-pub use record::{Goal, Procedure, Report, Restart, Restore, Selection, Stage};
-pub use restore::{check_copy, switch};
+pub use record::{Goal, Procedure, Report, Restart, Restore, Selection, Stage, Upgrade};
+pub use restore::check_copy;
 pub use step::{Facts, Step};
 
+use crate::node::Node;
+use crate::protocol::instance::Data;
+use crate::protocol::records::Record;
+use crate::protocol::transaction::Txn;
 use crate::state::role::Role;
-use crate::types::Span;
+use crate::types::{DataDirId, Span};
 use alloc::format;
 use alloc::string::String;
 use step::work_of;
@@ -33,8 +38,30 @@ pub fn next(procedure: &Procedure, facts: &Facts<'_>) -> Step {
         (_, Some(aborted)) => Step::Enter(aborted),
         (Goal::Restart(restart), None) => next_of_restart(procedure, restart, facts),
         (Goal::Restore(restore), None) => restore::next(procedure, restore, facts),
+        (Goal::Upgrade(upgrade), None) => upgrade::next(procedure, upgrade, facts),
         (Goal::Rotation | Goal::Unknown, None) => Step::Wait,
     }
+}
+
+/// The switch to the restored or upgraded `copy`, which has the ID `data_dir` on the `source`. The transaction and the changed
+/// `procedure` must be one write.
+///
+/// # Errors
+/// The reason and the remedy, if the copy cannot become the cluster's data. The procedure is unchanged then.
+pub fn switch(
+    procedure: &mut Procedure,
+    source: &Node,
+    copy: &Data,
+    data_dir: DataDirId,
+) -> Result<Txn, String> {
+    let (put, stage) = match procedure.goal {
+        Goal::Upgrade(_) => upgrade::switch(procedure, source, copy, data_dir)?,
+        _ => restore::switch(procedure, source, copy, data_dir)?,
+    };
+    procedure.enter(stage);
+    let compare =
+        put.iter().map(Record::key).map(|key| (key.clone(), source.view().revision(&key))).collect();
+    Ok(Txn { compare, put })
 }
 
 fn next_of_restart(procedure: &Procedure, restart: &Restart, facts: &Facts<'_>) -> Step {

@@ -1,6 +1,6 @@
 //! The record of a procedure, and its changes.
 
-use crate::types::{Name, Position, Revision};
+use crate::types::{DataDirId, Epoch, Name, Position, Revision};
 use alloc::boxed::Box;
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
@@ -45,6 +45,8 @@ pub enum Goal {
     Rotation,
     /// Make a restored copy the cluster's data.
     Restore(Restore),
+    /// Upgrade PostgreSQL to a later major version, or only check that.
+    Upgrade(Upgrade),
     /// A goal of a later release.
     #[cfg_attr(feature = "serde", serde(other))]
     Unknown,
@@ -106,6 +108,42 @@ impl Restore {
     }
 }
 
+/// A major upgrade.
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+#[non_exhaustive]
+pub struct Upgrade {
+    /// The primary, which runs `pg_upgrade`.
+    pub source: Name,
+    /// The new major version.
+    pub to: String,
+    /// The directory of its programs, for the members that have it.
+    pub bin_dir: Option<String>,
+    /// The procedure ends after [`Stage::Check`].
+    pub is_check: bool,
+    /// That stage includes `pg_upgrade` on a copy of the schema.
+    pub rehearses: bool,
+    /// The operator accepts the `losses`.
+    pub accepts_loss: bool,
+    /// What the upgrade does not keep, as far as the checks have found it.
+    pub losses: BTreeSet<String>,
+}
+
+impl Upgrade {
+    /// An upgrade that must not lose anything.
+    pub fn new(source: Name, to: String) -> Upgrade {
+        Upgrade {
+            source,
+            to,
+            bin_dir: None,
+            is_check: false,
+            rehearses: false,
+            accepts_loss: false,
+            losses: BTreeSet::new(),
+        }
+    }
+}
+
 /// A stage. Its work can be repeated.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[cfg_attr(
@@ -124,16 +162,25 @@ pub enum Stage {
     Switchover { leader: Name, candidate: Name },
     /// The command rotates the credentials.
     Rotate,
-    /// Each member checks that it can take part in the restore.
+    /// Each member checks that it can take part in the restore or the upgrade.
     Check,
-    /// The source shuts the copy down. The cluster still serves.
+    /// The source shuts the copy down, or creates the new version's data directory. The cluster still serves.
     Prepare,
-    /// All members are [held](crate::Message::Hold). The stage ends with the switch, which is the point of no return.
+    /// All members are [held](crate::Message::Hold). In a restore the stage ends with the switch, which is the point of no return.
     Stop,
+    /// The source runs `pg_upgrade` on the data whose WAL has this `end`. It has released its lease at the revision `lease`.
+    /// The standbys write a restartpoint meanwhile.
+    Convert { lease: Revision, end: Position },
+    /// Each member links its own files into a new data directory. The stage ends with the switch.
+    Link { lease: Revision, end: Position },
+    /// The `members` start their new data directories, which are on this `timeline`, as standbys.
+    Install { members: BTreeSet<Name>, timeline: Epoch },
     /// The `member` with the most WAL archives what remains of it, up to its `end`.
     Archive { member: Name, end: Position },
-    /// The source becomes the primary, and requests a backup.
+    /// The source becomes the primary. After a restore it requests a backup.
     Start,
+    /// The primary begins new backups, and collects statistics.
+    Finish,
     /// The goal has been reached.
     Complete,
     /// The procedure has ended for this `reason`. Its last step may still take effect if that `is_uncertain`.
@@ -159,6 +206,8 @@ pub enum Report {
     Failed { reason: String, is_uncertain: bool },
     /// The member has seen the end of the lease that was last written at the revision `lease`. Its WAL has this `end`.
     StoodDown { lease: Revision, end: Option<Position> },
+    /// The member has a complete data directory of the new version, with the ID `copy`.
+    Linked { copy: DataDirId },
 }
 
 impl Stage {
@@ -183,7 +232,7 @@ impl Procedure {
         let stage = match goal {
             Goal::Restart(_) => Stage::Choose,
             Goal::Rotation => Stage::Rotate,
-            Goal::Restore(_) => Stage::Check,
+            Goal::Restore(_) | Goal::Upgrade(_) => Stage::Check,
             Goal::Unknown => Stage::Unknown,
         };
         let (id, previous) = (last.map_or(1, |last| last.id + 1), previous.map(Box::new));
@@ -207,13 +256,20 @@ impl Procedure {
 
     /// Whether it is in progress, and has not passed its point of no return.
     pub fn may_abort(&self) -> bool {
-        let is_irreversible = matches!(self.stage, Stage::Archive { .. } | Stage::Start | Stage::Unknown);
+        let is_irreversible = matches!(
+            self.stage,
+            Stage::Archive { .. } | Stage::Install { .. } | Stage::Start | Stage::Finish | Stage::Unknown
+        );
         !self.has_ended() && !is_irreversible && self.goal != Goal::Unknown
     }
 
-    /// The value for [`Message::Hold`](crate::Message::Hold).
-    pub fn holds(&self) -> bool {
-        self.stage == Stage::Stop
+    /// The value of [`Message::Hold`](crate::Message::Hold) for this member.
+    pub fn holds(&self, member: &Name) -> bool {
+        match (&self.stage, &self.goal) {
+            (Stage::Stop | Stage::Convert { .. } | Stage::Link { .. } | Stage::Install { .. }, _) => true,
+            (Stage::Start, Goal::Upgrade(upgrade)) => upgrade.source != *member,
+            _ => false,
+        }
     }
 
     /// Begins the next stage.

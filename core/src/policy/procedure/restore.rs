@@ -2,22 +2,17 @@
 //! [the records](crate::policy::restore) that the switch has written, with or without this procedure.
 
 use super::record::{Procedure, Report, Restore, Stage};
-use super::step::{Facts, Step, work_of};
+use super::step::{ANSWER_TIMEOUT, Facts, STAGE_TIMEOUT, Step, lease_revision, work_of};
 use crate::node::Node;
 use crate::protocol::instance::Data;
-use crate::protocol::records::{Key, Record};
-use crate::protocol::transaction::Txn;
+use crate::protocol::quorum::Quorum;
+use crate::protocol::records::Record;
 use crate::protocol::view::View;
 use crate::rules::{restore, standby_cluster};
-use crate::types::{DataDirId, Name, Revision, Span};
+use crate::types::{DataDirId, Name};
 use alloc::format;
 use alloc::string::String;
-
-/// How long a running member may take to check itself, or to report a hold that the switch does not depend on.
-const ANSWER_TIMEOUT: Span = Span::secs(60);
-
-/// How long the primary may take to shut down, and a member to archive its last WAL.
-const STAGE_TIMEOUT: Span = Span::secs(600);
+use alloc::vec::Vec;
 
 pub(super) fn next(procedure: &Procedure, goal: &Restore, facts: &Facts<'_>) -> Step {
     let (source, has_reported) = (&goal.source, |name: &Name| procedure.reports.contains_key(name));
@@ -51,11 +46,6 @@ pub(super) fn next(procedure: &Procedure, goal: &Restore, facts: &Facts<'_>) -> 
         Stage::Archive { member, .. } => work_of(member, facts),
         _ => Step::Wait,
     }
-}
-
-/// The revision of the last write that has begun, renewed or released the lease.
-fn lease_revision(view: &View) -> Revision {
-    view.revision(&Key::Reign).max(view.revision(&Key::Beat))
 }
 
 fn stop(procedure: &Procedure, goal: &Restore, facts: &Facts<'_>) -> Step {
@@ -115,20 +105,16 @@ pub fn check_copy(view: &View, copy: &Data) -> Result<(), String> {
     }
 }
 
-/// The switch to `copy`, which gets the ID `data_dir`. The transaction and the changed `procedure` must be one write.
-///
-/// # Errors
-/// As [`check_copy`]. The procedure is unchanged then.
-pub fn switch(
-    procedure: &mut Procedure,
+/// The records of the switch, and the stage after it.
+pub(super) fn switch(
+    procedure: &Procedure,
     source: &Node,
     copy: &Data,
     data_dir: DataDirId,
-) -> Result<Txn, String> {
-    let (view, config) = (source.view(), source.config());
+) -> Result<(Vec<Record>, Stage), String> {
+    let view = source.view();
     check_copy(view, copy)?;
-    let put = restore::records(view, &config.me, copy, data_dir, config.ttl);
-    let compare = put.iter().map(Record::key).map(|key| (key.clone(), view.revision(&key))).collect();
+    let put = restore::records(view, source.config(), copy, data_dir, Quorum::default());
     let ends = procedure.reports.iter().filter_map(|(name, report)| match report {
         Report::StoodDown { end, .. } => Some(((*end)?, name.clone())),
         _ => None,
@@ -138,6 +124,5 @@ pub fn switch(
         view.epochs.contains_key(&timeline) && view.rule.as_ref().is_some_and(|it| it.epoch <= timeline)
     };
     let newest = ends.filter(|(end, _)| is_elected(end.epoch)).max();
-    procedure.enter(newest.map_or(Stage::Start, |(end, member)| Stage::Archive { member, end }));
-    Ok(Txn { compare, put })
+    Ok((put, newest.map_or(Stage::Start, |(end, member)| Stage::Archive { member, end })))
 }

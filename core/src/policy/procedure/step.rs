@@ -2,8 +2,16 @@
 
 use super::record::{Report, Stage};
 use crate::node::Node;
-use crate::types::{Name, Span, Time};
+use crate::protocol::records::Key;
+use crate::protocol::view::View;
+use crate::types::{Name, Revision, Span, Time};
 use alloc::collections::BTreeSet;
+
+/// How long a running member may take for a brief step, or for one that the procedure does not depend on.
+pub(super) const ANSWER_TIMEOUT: Span = Span::secs(60);
+
+/// How long a member may take for a long step, such as a shutdown.
+pub(super) const STAGE_TIMEOUT: Span = Span::secs(600);
 
 /// What one member knows.
 #[derive(Clone, Copy, Debug)]
@@ -48,4 +56,9 @@ pub enum Step {
 
 pub(super) fn work_of(member: &Name, facts: &Facts<'_>) -> Step {
     if member == facts.me() { Step::Work } else { Step::Wait }
+}
+
+/// The revision of the last write that has begun, renewed or released the lease.
+pub(super) fn lease_revision(view: &View) -> Revision {
+    view.revision(&Key::Reign).max(view.revision(&Key::Beat))
 }

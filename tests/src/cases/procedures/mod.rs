@@ -21,6 +21,7 @@ mod reverted;
 mod rotation;
 pub(super) mod sites;
 pub(super) mod upgrade;
+pub(super) mod upgrade_postgres;
 
 use super::harness::Case;
 
@@ -51,7 +52,6 @@ pub const CASES: &[Case] = &[
     Case::full("procedure-site-archive-gap", sites::archive_gap),
     Case::full("procedure-site-join", sites::join_standby_site),
     // upgrades.md
-    Case::full("procedure-major-upgrade", major_upgrade::with_pg_upgrade),
     Case::full("procedure-failed-major-upgrade", major_upgrade::after_failure),
     // runbook.md, storage.md and maintenance.md
     Case::full("procedure-data-mode", repairs::changed_mode),

@@ -7,7 +7,7 @@ use super::rewind::{self, Rewinder};
 use super::script::Failures;
 use super::set_aside::{set_aside, set_aside_leftovers};
 use super::stop_lease::StopLease;
-use super::{bootstrap, hooks, restore, standby_cluster};
+use super::{bootstrap, hooks, major, restore, standby_cluster};
 use crate::host::clock::{instant, now, sleep};
 use crate::instance::archive::Archiver;
 use crate::instance::context::Context;
@@ -185,8 +185,12 @@ impl Executor {
             Op::Clone(source) if source.as_str() == REMOTE => {
                 standby_cluster::clone(ctx, &self.replicas, operation).await
             }
+            Op::Clone(_) if major::install(ctx, operation).await? => Ok(()),
             Op::Clone(source) if source.as_str() == RESTORED => restore::install(ctx, operation).await,
-            Op::Clone(leader) => self.replicas.clone_member(leader, operation).await,
+            Op::Clone(leader) => {
+                major::match_leader(ctx, leader).await?;
+                self.replicas.clone_member(leader, operation).await
+            }
             Op::Rewind(source) if source.as_str() == REMOTE => {
                 standby_cluster::rewind(ctx, operation, &self.monitor.last()).await
             }

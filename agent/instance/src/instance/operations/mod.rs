@@ -5,6 +5,7 @@ mod clone;
 mod crash;
 mod executor;
 mod hooks;
+mod major;
 mod methods;
 mod primary;
 mod report;

@@ -58,6 +58,7 @@ pub async fn set_aside(ctx: &Context, operation: &Operation, instance: &Instance
     if instance.data().is_some()
         && space::consent(ctx) == Consent::Never
         && !space::will_be_reused(ctx)
+        && super::major::linked_copy(ctx).is_none()
         && let Some(leader) = space::leader(ctx)
     {
         space::require_room(ctx, &leader, operation).await?;
@@ -76,7 +77,13 @@ pub async fn set_aside(ctx: &Context, operation: &Operation, instance: &Instance
     let reason = match (instance, diverged_at) {
         _ if was_emptied => EMPTIED.to_owned(),
         _ if ctx.with_node(Node::is_replaced) == Some(true) => {
-            "`primacy restore --accept` has replaced it".to_owned()
+            let system = ctx.with_node(|node| node.view().initialize.as_ref()?.system).flatten();
+            let command = if instance.data().map(|data| data.system) == system {
+                "restore --accept"
+            } else {
+                "upgrade-postgres"
+            };
+            format!("`primacy {command}` has replaced it")
         }
         _ if abandoned_rewind => "recovery for an abandoned rewind wrote local WAL".to_owned(),
         (Instance::Incomplete, _) => "incomplete: a clone, a restore or a rewind was interrupted".to_owned(),

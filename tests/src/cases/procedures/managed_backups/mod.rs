@@ -1,7 +1,7 @@
 //! The commands of backups.md and restore.md that manage pgBackRest.
 
 mod changes;
-mod fixture;
+pub(super) mod fixture;
 mod mistakes;
 mod recovery;
 mod speed;

@@ -1,0 +1,65 @@
+//! Gives a member without data the cluster's major version, after an upgrade.
+
+use crate::host::clock::instant;
+use crate::host::tasks::blocking;
+use crate::host::{majors, program_names};
+use crate::instance::context::Context;
+use crate::instance::convert::{failure, state_failure};
+use crate::instance::datadir::{state_file, volume};
+use crate::store::directory::POSTGRES_MAJOR_FIELD;
+use primacy_core::instance::{Failure, Operation};
+use primacy_core::{Name, SystemId};
+use primacy_postgres::{Upgraded, Version, programs};
+use std::path::Path;
+
+/// The data directory that this member has linked, if the cluster has switched to that upgrade. It replaces a clone, even if the
+/// member was down until another one had been elected.
+pub fn linked_copy(ctx: &Context) -> Option<Upgraded> {
+    let system = ctx.with_node(|node| node.view().initialize.as_ref()?.system).flatten();
+    ctx.postgres.upgraded_copy().map(|(_, copy)| copy).filter(|copy| Some(SystemId(copy.system)) == system)
+}
+
+/// Installs the [`linked_copy`], if there is one for the history of `operation`. Returns whether there was.
+pub async fn install(ctx: &Context, operation: &Operation) -> Result<bool, Failure> {
+    let is_ancestor =
+        |copy: &Upgraded| operation.saved.lineage.iter().any(|(epoch, _)| epoch.0 == copy.timeline);
+    let Some(copy) = linked_copy(ctx).filter(is_ancestor) else { return Ok(false) };
+    volume::check_mounted(ctx)?;
+    let identity = state_file::identity(&operation.saved).map_err(state_failure)?;
+    use_programs(ctx, &copy.bin_dir);
+    ctx.postgres.install_upgrade(&identity, instant(operation.until)).await.map_err(failure)?;
+    Ok(true)
+}
+
+/// Chooses the programs with which `leader` can be cloned.
+pub async fn match_leader(ctx: &Context, leader: &Name) -> Result<(), Failure> {
+    let published = ctx
+        .directory
+        .get()
+        .members
+        .get(leader.as_str())
+        .and_then(|key| Version::parse(key.text(POSTGRES_MAJOR_FIELD)?).ok());
+    let (settings, present) = (ctx.settings(), ctx.postgres.current_settings());
+    let found = blocking(move || {
+        let Some(version) =
+            published.filter(|it| majors::of_programs(&present.bin_dir).is_some_and(|own| own < *it))
+        else {
+            return Ok(None);
+        };
+        let dir = settings.postgres.find_programs(version, None)?;
+        majors::record(&present.run_dir, version, &dir).map(|()| Some(dir))
+    });
+    let refusal = |why| {
+        Failure::Other(
+            format!("the cluster has been upgraded, but {why}; install it, or set postgresql.bin_dir").into(),
+        )
+    };
+    found.await.map_err(refusal)?.inspect(|dir| use_programs(ctx, dir));
+    Ok(())
+}
+
+fn use_programs(ctx: &Context, bin_dir: &Path) {
+    tracing::info!(bin_dir = %bin_dir.display(), "using the programs of the cluster's major version");
+    programs::set_names(bin_dir, program_names::usable(bin_dir, &ctx.settings().postgres.programs.names).0);
+    ctx.postgres.use_programs(bin_dir);
+}

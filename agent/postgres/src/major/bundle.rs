@@ -1,0 +1,207 @@
+//! The bundle: a line of JSON with the [`Manifest`], followed by the contents of its files.
+
+use super::workspace::{Tree, split_relation};
+use crate::datadir::host_files::DIRECTORIES;
+use crate::error::Error;
+use crate::format;
+use crate::util::dirs::entry_names;
+use serde::{Deserialize, Serialize};
+use std::collections::{BTreeMap, BTreeSet, HashMap};
+use std::fs::{self, File};
+use std::io::{self, BufRead as _, BufReader, BufWriter, Read as _, Write as _};
+use std::os::unix::fs::{FileExt as _, MetadataExt as _};
+use std::path::Path;
+
+/// The shutdown checkpoint of the old primary. Only data at exactly this checkpoint may be linked.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Origin {
+    pub system: u64,
+    pub timeline: u32,
+    pub checkpoint: u64,
+}
+
+/// Describes the new data directory. All paths are relative to a data directory.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Manifest {
+    pub(super) origin: Origin,
+    /// Parents come first.
+    pub(super) directories: Vec<String>,
+    pub(super) files: Vec<Included>,
+    /// The new path of each old relation. A member links all forks and segments that it has.
+    pub(super) links: BTreeMap<String, String>,
+}
+
+/// A file in the bundle.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Included {
+    pub path: String,
+    pub size: u64,
+    /// The bytes in the bundle. The others are zeros.
+    pub stored: u64,
+}
+
+impl Manifest {
+    /// Parses the first line of a bundle, for a member that has the `tablespaces` with these OIDs.
+    pub(crate) fn parse(line: &[u8], tablespaces: &BTreeSet<String>) -> Result<Manifest, Error> {
+        let manifest: Manifest =
+            format::decode(line).map_err(|why| Error::io("read the manifest of the upgrade")(why.into()))?;
+        let files = manifest.files.iter().map(|file| &file.path);
+        let paths = manifest
+            .directories
+            .iter()
+            .chain(files)
+            .chain(manifest.links.iter().flat_map(|(old, new)| [old, new]));
+        let outside = paths.into_iter().find(|path| !is_inside(path, tablespaces)).cloned();
+        match outside {
+            Some(path) => Err(Error::Unfit(format!(
+                "the manifest of the upgrade names {path:?}, which is outside the data directory and its tablespaces; check that \
+                 restapi.connect_address of the primary leads to its agent"
+            ))),
+            None => Ok(manifest),
+        }
+    }
+}
+
+fn is_inside(path: &str, tablespaces: &BTreeSet<String>) -> bool {
+    let parts: Vec<_> = path.split('/').collect();
+    let is_known = match parts[..] {
+        ["PG_VERSION"] | ["pg_tblspc"] => true,
+        ["pg_tblspc", oid, version, ..] => tablespaces.contains(oid) && version.starts_with("PG_"),
+        [first, ..] => first != "pg_tblspc" && DIRECTORIES.split_whitespace().any(|name| name == first),
+        [] => false,
+    };
+    is_known && !parts.iter().any(|part| ["", ".", ".."].contains(part))
+}
+
+/// Opens a bundle, and returns its manifest and the reader of its files.
+pub(super) fn open(
+    path: &Path,
+    tablespaces: &BTreeSet<String>,
+) -> Result<(Manifest, BufReader<File>), Error> {
+    let failed = || Error::io(format!("read {}", path.display()));
+    let (mut reader, mut line) = (BufReader::new(File::open(path).map_err(failed())?), Vec::new());
+    reader.read_until(b'\n', &mut line).map_err(failed())?;
+    Ok((Manifest::parse(&line, tablespaces)?, reader))
+}
+
+/// Writes the bundle for the directory `new`, into which `pg_upgrade` has linked files of `old`. It appears complete or not at all.
+pub(super) fn write(
+    path: &Path,
+    origin: Origin,
+    old: &Path,
+    new: &Path,
+    go_on: &dyn Fn() -> Result<(), Error>,
+) -> Result<(), Error> {
+    let manifest = describe(origin, old, new)?;
+    let (partial, failed) =
+        (path.with_extension("partial"), || Error::io(format!("write {}", path.display())));
+    let mut writer = BufWriter::new(File::create(&partial).map_err(failed())?);
+    writeln!(writer, "{}", serde_json::json!(format::versioned(&manifest))).map_err(failed())?;
+    for file in &manifest.files {
+        go_on()?;
+        File::open(new.join(&file.path))
+            .and_then(|from| io::copy(&mut from.take(file.stored), &mut writer))
+            .map_err(failed())?;
+    }
+    writer.flush().and_then(|()| fs::rename(&partial, path)).map_err(failed())
+}
+
+fn describe(origin: Origin, old: &Path, new: &Path) -> Result<Manifest, Error> {
+    let inode = |dir: &Path, path: &str| {
+        let found =
+            dir.join(path).metadata().map_err(Error::io(format!("access {}", dir.join(path).display())))?;
+        Ok::<_, Error>((found.dev(), found.ino()))
+    };
+    let is_first = |path: &&String| split_relation(path).1.is_empty();
+    let before = Tree::read(old, &["base", "pg_tblspc"])?;
+    let before = before
+        .files
+        .iter()
+        .filter(is_first)
+        .map(|path| Ok((inode(old, path)?, path)))
+        .collect::<Result<HashMap<_, _>, Error>>()?;
+    let present = entry_names(new)?;
+    let names = DIRECTORIES
+        .split_whitespace()
+        .chain(["PG_VERSION"])
+        .filter(|name| present.iter().any(|it| it == name));
+    let Tree { directories, files } = Tree::read(new, &names.collect::<Vec<_>>())?;
+    let mut linked = BTreeMap::new();
+    for path in files.iter().filter(is_first) {
+        linked.extend(before.get(&inode(new, path)?).map(|old| (path.as_str(), *old)));
+    }
+    let (mut included, mut unlogged) = (Vec::new(), BTreeSet::new());
+    for path in &files {
+        let (relation, suffix) = split_relation(path);
+        // Standbys have only the initialization fork of an unlogged relation, from which a promotion creates the rest.
+        unlogged.extend((suffix == "_init").then_some(relation));
+        if suffix == "_init" || !linked.contains_key(relation) {
+            included
+                .push(measure(new, path).map_err(Error::io(format!("read {}", new.join(path).display())))?);
+        }
+    }
+    let links = linked
+        .into_iter()
+        .filter(|(new, _)| !unlogged.contains(new))
+        .map(|(new, old)| (old.clone(), new.to_owned()))
+        .collect();
+    Ok(Manifest { origin, directories, files: included, links })
+}
+
+/// Finds the zeros at the end of a file, which make up nearly all of a new WAL segment.
+fn measure(dir: &Path, path: &str) -> io::Result<Included> {
+    let file = File::open(dir.join(path))?;
+    let size = file.metadata()?.len();
+    let (mut stored, mut page) = (size, [0; 8192]);
+    while stored >= 8192 && file.read_exact_at(&mut page, stored - 8192).map(|()| page == [0; 8192])? {
+        stored -= 8192;
+    }
+    Ok(Included { path: path.to_owned(), size, stored })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn paths_outside_the_data_directory_and_its_tablespaces_are_refused() {
+        let errors = |path: &str| {
+            let file = json!([{"path": path, "size": 0, "stored": 0}]);
+            let places = [
+                ("directories", json!([path])),
+                ("files", file),
+                ("links", json!({path: "base/1/2"})),
+                ("links", json!({"base/1/2": path})),
+            ];
+            let refused = places.into_iter().filter(|(field, value)| {
+                let mut manifest = json!({"origin": {"system": 1, "timeline": 1, "checkpoint": 1}, "directories": [], "files": [], "links": {}});
+                manifest[field] = value.clone();
+                let parsed = Manifest::parse(manifest.to_string().as_bytes(), &BTreeSet::from(["16400".to_owned()]));
+                parsed.is_err_and(|error| error.to_string().contains("outside the data directory"))
+            });
+            refused.count()
+        };
+        for path in [
+            "PG_VERSION",
+            "base/5/16401",
+            "pg_tblspc",
+            "pg_tblspc/16400/PG_18_1/5/16402",
+            "pg_wal/archive_status",
+        ] {
+            assert_eq!(errors(path), 0, "{path}");
+        }
+        let in_tablespaces = [
+            "pg_tblspc/16400",
+            "pg_tblspc/7/PG_18_1/5",
+            "pg_tblspc/16400/other",
+            "pg_tblspc/16400/PG_18_1/../../x",
+        ];
+        for path in ["", "/etc/passwd", "../data/base/5/1", "base/../../x", "base//1", "postgresql.auto.conf"]
+            .iter()
+            .chain(&in_tablespaces)
+        {
+            assert_eq!(errors(path), 4, "{path}");
+        }
+    }
+}

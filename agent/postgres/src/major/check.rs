@@ -1,0 +1,241 @@
+//! The checks before an upgrade, which run while the server does.
+
+use super::scratch::Scratch;
+use super::survey::Survey;
+use super::workspace::{MajorUpgrade, blocking, unlimited};
+use crate::datadir::external::{movable_dirs, tablespace_links};
+use crate::error::Error;
+use crate::handle::Postgres;
+use crate::settings::{Settings, Setup};
+use crate::util::bytes::Bytes;
+use crate::util::child_process::Program;
+use crate::util::dirs::entry_names;
+use crate::util::layout::client_socket_dir;
+use crate::util::quoting::quoted;
+use crate::util::{files, programs};
+use crate::version::{Feature, Version};
+use std::collections::BTreeSet;
+use std::fs;
+use std::path::Path;
+use std::time::Duration;
+use tokio::time::Instant;
+
+/// The programs that an upgrade needs besides those of a member.
+const OLD_PROGRAMS: [&str; 3] = ["pg_ctl", "pg_resetwal", "pg_dumpall"];
+const NEW_PROGRAMS: [&str; 7] =
+    ["pg_ctl", "pg_resetwal", "pg_dumpall", "pg_upgrade", "pg_dump", "pg_restore", "vacuumdb"];
+
+/// The space for one temporary data directory, besides its catalogs and two WAL segments.
+const SCRATCH_BYTES: u64 = 64 << 20;
+
+impl MajorUpgrade {
+    /// Checks that this host can run the surveyed databases on the new version, and returns the configured parameters that it will
+    /// ignore. The primary needs more programs and space.
+    ///
+    /// # Errors
+    /// The first problem, with its remedy.
+    pub async fn check(&self, survey: &Survey, is_primary: bool) -> Result<BTreeSet<String>, Error> {
+        let (old, dir) = (self.postgres.setup(), self.dir());
+        let needed =
+            OLD_PROGRAMS.iter().map(|name| programs::path(&old.bin_dir, name)).filter(|_| is_primary);
+        if let Some(path) = needed
+            .chain(NEW_PROGRAMS.map(|name| programs::path(&self.bin_dir, name)))
+            .find(|path| !path.is_file())
+        {
+            return Err(Error::Unfit(format!(
+                "{} is missing; install the package that has it",
+                path.display()
+            )));
+        }
+        // The primary has the catalogs in both temporary directories, in the bundle and in its new data directory.
+        let bytes = (survey.catalog_bytes + 2 * survey.number("wal_segment_size") + SCRATCH_BYTES)
+            * if is_primary { 4 } else { 2 };
+        self.reset().await?;
+        blocking(move |_| check_directories(&old, &dir, bytes)).await?;
+        let ignored = self.check_parameters().await?;
+        let scratch = self.new_scratch(survey);
+        scratch.create(survey).await?;
+        scratch.start().await?;
+        let checked = self.check_extensions(&scratch, survey).await;
+        scratch.stop().await.and(checked).map(|()| ignored)
+    }
+
+    pub(super) fn new_scratch(&self, survey: &Survey) -> Scratch {
+        Scratch::new(&self.postgres.setup(), &self.bin_dir, self.to, self.dir().join("new"), survey)
+    }
+
+    pub(super) fn old_scratch(&self, survey: &Survey) -> Result<Scratch, Error> {
+        let old = self.postgres.setup();
+        Ok(Scratch::new(&old, &old.bin_dir, Version::of_data(&old.data_dir)?, self.dir().join("old"), survey))
+    }
+
+    /// The agent omits unknown parameters from the file that it writes, but cannot do so in the user's files.
+    async fn check_parameters(&self) -> Result<BTreeSet<String>, Error> {
+        let (old, config) = (self.postgres.setup(), self.postgres.desired_config());
+        let new = Postgres::with_options(
+            self.new_version(self.dir().join("data")),
+            self.postgres.options().clone(),
+        );
+        let own = [old.base_conf(), old.data_dir.join("postgresql.auto.conf")];
+        let text = own.iter().fold(String::new(), |text, path| {
+            format!("{text}include_if_exists {}\n", quoted(&path.to_string_lossy()))
+        });
+        let output = new.binaries.try_config("port", text, unlimited()).await?;
+        let refusal = |reason: &str| {
+            Error::Unfit(format!(
+                "PostgreSQL {} rejects the configuration; correct it, or use ALTER SYSTEM RESET: {reason}",
+                self.to
+            ))
+        };
+        if !output.succeeded {
+            let problems = output
+                .err
+                .lines()
+                .filter_map(|line| Some(line.split_once("LOG:").or(line.split_once("FATAL:"))?.1.trim()));
+            return Err(refusal(&problems.collect::<Vec<_>>().join("; ")));
+        }
+        new.validate_parameters(&config, unlimited()).await.map_err(|error| refusal(&error.to_string()))?;
+        Ok(&new.binaries.unknown_parameters(&config).await
+            - &self.postgres.binaries.unknown_parameters(&config).await)
+    }
+
+    async fn check_extensions(&self, scratch: &Scratch, survey: &Survey) -> Result<(), Error> {
+        let (what, to) = ("check the extensions", self.to);
+        let available = scratch.value(what, "SELECT json_agg(name) FROM pg_available_extensions").await?;
+        let available: BTreeSet<String> =
+            serde_json::from_str(&available).map_err(|why| Error::io(what)(why.into()))?;
+        let missing: Vec<_> = survey.extensions.difference(&available).map(String::as_str).collect();
+        if !missing.is_empty() {
+            return Err(Error::Unfit(format!(
+                "PostgreSQL {to} lacks the extension {}; install it for that version, or use DROP EXTENSION",
+                missing.join(", ")
+            )));
+        }
+        for library in &survey.libraries {
+            if let Err(error) =
+                scratch.value("load it", &format!("LOAD '{}'; SELECT 1", library.replace('\'', "''"))).await
+            {
+                return Err(Error::Unfit(format!(
+                    "PostgreSQL {to} lacks the library {library} ({error}); install it for that version, or update or drop what uses it"
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    /// After [`check`](Self::check), loads the schema into a temporary server of the old version, and upgrades that. Returns how
+    /// long `pg_upgrade` has taken.
+    ///
+    /// # Errors
+    /// If the real upgrade would fail too, or the schema cannot be dumped.
+    pub async fn rehearse(&self, survey: &Survey) -> Result<Duration, Error> {
+        let (live, old, dump) =
+            (self.postgres.setup(), self.old_scratch(survey)?, self.dir().join("schema.sql"));
+        let options = [
+            "--schema-only",
+            "--binary-upgrade",
+            "--quote-all-identifiers",
+            "--lock-wait-timeout=60s",
+            "--no-sync",
+        ];
+        let omitted = ["--no-tablespaces", "--no-subscriptions", "--no-role-passwords"];
+        self.client(&live.bin_dir, "pg_dumpall")
+            .args(options)
+            .args(omitted)
+            .arg("--file")
+            .arg(&dump)
+            .run(unlimited())
+            .await?;
+        old.create(survey).await?;
+        old.start().await?;
+        // The dump creates the superuser, unless that has made it.
+        let psql = old.settings.program("psql").args([
+            "-Xq",
+            "-d",
+            "template1",
+            "-o",
+            "/dev/null",
+            "-v",
+            "VERBOSITY=terse",
+        ]);
+        let psql = psql
+            .args(["-U", &survey.superuser, "-p", &old.settings.port.to_string(), "-h"])
+            .arg(&old.settings.run_dir);
+        let loaded = psql.env("PGOPTIONS", CLIENT_OPTIONS).arg("-f").arg(&dump).finish(unlimited()).await?;
+        old.stop().await?;
+        let harmless = format!("role \"{}\" already exists", survey.superuser);
+        let mut errors =
+            loaded.err.lines().filter_map(|line| line.split_once("ERROR:")).map(|(_, error)| error.trim());
+        if let Some(error) = errors.find(|error| *error != harmless) {
+            return Err(Error::Unfit(format!(
+                "the schema cannot be dumped and restored, which pg_upgrade needs: {error}"
+            )));
+        }
+        loaded.success()?;
+        let began = Instant::now();
+        self.new_scratch(survey).upgrade_from(&old).await?;
+        Ok(began.elapsed())
+    }
+
+    /// Collects the statistics that `pg_upgrade` has not kept, on the running new version.
+    ///
+    /// # Errors
+    /// If `vacuumdb` fails.
+    pub async fn analyze(&self) -> Result<(), Error> {
+        let missing = self.to.has(Feature::KeptStatistics).then_some("--missing-stats-only");
+        let vacuumdb =
+            self.client(&self.bin_dir, "vacuumdb").args(["--all", "--analyze-in-stages", "--quiet"]);
+        vacuumdb.args(missing).run(unlimited()).await.map(drop)
+    }
+
+    /// A client program that connects to the instance.
+    fn client(&self, bin_dir: &Path, name: &'static str) -> Program {
+        let live = self.postgres.setup();
+        let program = Settings { bin_dir: bin_dir.to_owned(), ..Default::default() }.program(name);
+        let program = program
+            .env("PGPASSWORD", live.superuser.password.as_deref().unwrap_or_default())
+            .env("PGOPTIONS", CLIENT_OPTIONS);
+        program
+            .args(["-w", "-U", &live.superuser.name, "-p", &live.port.to_string(), "-h"])
+            .arg(client_socket_dir(&live.run_dir))
+    }
+}
+
+/// Overrides settings of roles and databases that would make a client program fail.
+const CLIENT_OPTIONS: &str = "-c statement_timeout=0 -c lock_timeout=0 -c idle_session_timeout=0 -c default_transaction_read_only=off \
+                              -c role=none -c synchronous_commit=local";
+
+/// Checks that `dir` has room for `bytes`, that files can be linked into it, and that the data directory can be quarantined.
+fn check_directories(old: &Setup, dir: &Path, bytes: u64) -> Result<(), Error> {
+    let data_dir =
+        old.data_dir.canonicalize().map_err(Error::io(format!("access {}", old.data_dir.display())))?;
+    movable_dirs(&old.data_dir)?;
+    let links = tablespace_links(&old.data_dir)?;
+    let is_inside = |location: &Path| location.canonicalize().is_ok_and(|it| it.starts_with(&data_dir));
+    if links.len() < entry_names(&data_dir.join("pg_tblspc"))?.len()
+        || links.iter().any(|(_, location)| is_inside(location))
+    {
+        return Err(Error::Unfit(format!(
+            "a tablespace is inside {}; move its tables to one outside",
+            data_dir.display()
+        )));
+    }
+    let link = dir.join("link");
+    let failed = format!(
+        "create a hard link from {} in {}; both must be on one file system that supports that",
+        data_dir.display(),
+        dir.display()
+    );
+    fs::hard_link(data_dir.join("PG_VERSION"), &link).map_err(Error::io(failed))?;
+    files::remove(&link)?;
+    let volume = rustix::fs::statvfs(dir).map_err(|why| Error::io("read the free space")(why.into()))?;
+    match volume.f_bavail * volume.f_frsize {
+        free if free < bytes => Err(Error::Unfit(format!(
+            "too little space at {}: {} are free, but the copies of the catalogs need {}; free some space",
+            data_dir.display(),
+            Bytes(free),
+            Bytes(bytes)
+        ))),
+        _ => Ok(()),
+    }
+}

@@ -1,0 +1,136 @@
+//! Runs `pg_upgrade` on a copy of the stopped primary's catalogs.
+
+use super::bundle::{self, Origin};
+use super::scratch::Scratch;
+use super::survey::Survey;
+use super::workspace::{MajorUpgrade, Tree, blocking, split_relation, unlimited};
+use crate::archive::history_name;
+use crate::datadir::control::ControlData;
+use crate::datadir::external::tablespace_links;
+use crate::datadir::host_files::DIRECTORIES;
+use crate::error::Error;
+use crate::lsn::{Position, segment_name};
+use crate::names::ACCEPTED_AT;
+use crate::util::dirs::create_directory;
+use crate::util::files;
+use std::fs::{self, File};
+use std::os::unix::fs::symlink;
+use std::path::Path;
+use std::time::UNIX_EPOCH;
+
+const SURVEY: &str = "survey.json";
+
+/// The entries that `pg_upgrade` and a server without slots need. The WAL is copied separately.
+const COPIED: [&str; 8] =
+    ["PG_VERSION", "global", "base", "pg_tblspc", "pg_xact", "pg_multixact", "pg_twophase", "pg_logical"];
+
+impl MajorUpgrade {
+    /// Does the work of [`convert`](Self::convert) that is possible while the server runs.
+    ///
+    /// # Errors
+    /// If `initdb` fails, or a file cannot be written.
+    pub async fn prepare(&self, survey: &Survey) -> Result<(), Error> {
+        self.reset().await?;
+        let (dir, text) = (self.dir(), serde_json::json!(survey).to_string());
+        blocking(move |_| files::replace(&dir.join(SURVEY), text.as_bytes())).await?;
+        self.new_scratch(survey).create(survey).await
+    }
+
+    /// Writes the bundle for the stopped primary, whose WAL has this `end`. The new version continues on `timeline`, so that the
+    /// names of its WAL files differ from all earlier ones. Returns whether extensions have later versions.
+    ///
+    /// # Errors
+    /// If `pg_upgrade` fails. The call cannot be repeated without [`prepare`](Self::prepare).
+    pub async fn convert(&self, end: Position, timeline: u32) -> Result<bool, Error> {
+        let (live, path) = (self.postgres.setup(), self.dir().join(SURVEY));
+        let survey = blocking(move |_| {
+            let survey = serde_json::from_slice::<Survey>(&files::read_bytes(&path)?);
+            files::remove(&path)?;
+            survey.map_err(|_| Error::Unfit("pg_upgrade was interrupted; repeat the command".to_owned()))
+        });
+        let (survey, control) = (survey.await?, live.control(unlimited()).await?);
+        let (old, new) = (self.old_scratch(&survey)?, self.new_scratch(&survey));
+        let (from, to, own, at) =
+            (live.data_dir.clone(), old.dir().to_owned(), survey.clone(), control.clone());
+        blocking(move |go_on| copy_catalogs(&from, &to, &own, (&at, end), go_on)).await?;
+        if !control.clean_primary || live.control(unlimited()).await? != control {
+            return Err(Error::Unfit("the primary was started again; repeat the command".to_owned()));
+        }
+        old.configure(&survey).await?;
+        let has_updates = new.upgrade_from(&old).await?;
+        self.begin_timeline(&new, end, timeline).await?;
+        let origin = Origin {
+            system: control.system_id,
+            timeline: control.checkpoint.timeline,
+            checkpoint: control.checkpoint.lsn,
+        };
+        let (from, to, bundle) = (old.dir().to_owned(), new.dir().to_owned(), self.bundle());
+        blocking(move |go_on| bundle::write(&bundle, origin, &from, &to, go_on)).await?;
+        Ok(has_updates)
+    }
+
+    /// Moves the upgraded directory from timeline 1 to `timeline`, which branches off at `end`.
+    async fn begin_timeline(&self, new: &Scratch, end: Position, timeline: u32) -> Result<(), Error> {
+        // `pg_resetwal` keeps the segment number if that is higher.
+        let reset =
+            new.settings.program("pg_resetwal").args(["-l", &format!("{timeline:08X}{:016X}", 1), "-D"]);
+        reset.arg(new.dir()).run(unlimited()).await?;
+        let earlier = files::read(&self.postgres.setup().wal_dir().join(history_name(end.timeline)))?
+            .map(|text| text + "\n");
+        let reason = format!(
+            "upgraded to PostgreSQL {}{ACCEPTED_AT}{}",
+            self.to,
+            UNIX_EPOCH.elapsed().unwrap_or_default().as_secs()
+        );
+        let line = new.settings.history_line(end).replace("no recovery target specified", &reason);
+        files::write(
+            new.settings.wal_dir().join(history_name(timeline)),
+            (earlier.unwrap_or_default() + &line).into_bytes(),
+        )
+        .await?;
+        // No standby starts before a server has replaced the `wal_level` that `pg_resetwal` records, or with lower limits than its.
+        let limits = [
+            "max_connections=10",
+            "max_locks_per_transaction=10",
+            "max_prepared_transactions=0",
+            "shared_preload_libraries=",
+        ];
+        let single =
+            new.settings.program("postgres").arg("--single").args(limits.map(|limit| format!("--{limit}")));
+        single.arg("-D").arg(new.dir()).arg("template1").run(unlimited()).await.map(drop)
+    }
+}
+
+/// Copies the data directory `from`, with empty files in place of the surveyed data. A relation that is newer than the survey is
+/// copied too. The tablespaces get directories beside `to`.
+fn copy_catalogs(
+    from: &Path,
+    to: &Path,
+    survey: &Survey,
+    (control, end): (&ControlData, Position),
+    go_on: &dyn Fn() -> Result<(), Error>,
+) -> Result<(), Error> {
+    let mut tree = Tree::read(from, &COPIED)?;
+    DIRECTORIES.split_whitespace().try_for_each(|name| create_directory(&to.join(name)))?;
+    for (link, _) in tablespace_links(from)? {
+        let location = to.with_file_name("tablespaces").join(link.file_name().unwrap_or_default());
+        create_directory(&location)?;
+        symlink(&location, to.join(&link))
+            .map_err(Error::io(format!("create {}", to.join(&link).display())))?;
+    }
+    tree.directories.iter().try_for_each(|name| create_directory(&to.join(name)))?;
+    let segments = control.checkpoint.lsn / control.segment..=end.lsn.saturating_sub(1) / control.segment;
+    tree.files.extend(segments.map(|number| {
+        format!("pg_wal/{}", segment_name(end.timeline, number * control.segment, control.segment))
+    }));
+    for name in &tree.files {
+        go_on()?;
+        let copied = match split_relation(name) {
+            (relation, "") if survey.data.contains(relation) => File::create(to.join(name)).map(drop),
+            (relation, _) if survey.data.contains(relation) => continue,
+            _ => fs::copy(from.join(name), to.join(name)).map(drop),
+        };
+        copied.map_err(Error::io(format!("copy {} to {}", from.join(name).display(), to.display())))?;
+    }
+    Ok(())
+}

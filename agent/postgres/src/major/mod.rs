@@ -1,0 +1,28 @@
+//! A major upgrade of one member, in a directory beside its data directory.
+//!
+//! `pg_upgrade` never sees the live data. It runs on a copy of the catalogs, in which the files of tables and indexes are empty. Every
+//! member, the primary included, then builds its new data directory from the result and from hard links to its own files. The old
+//! directory is unchanged until [`Postgres::install_upgrade`], so an upgrade is abandoned by deleting the new one.
+//!
+//! | module | purpose |
+//! |---|---|
+//! | `check` | the new version's software, the space, and the rehearsal |
+//! | `convert` | `pg_upgrade` on the stopped primary's catalogs |
+//! | `link` | builds, installs and discards the new data directory |
+//! | `bundle` | the file that takes the result of `pg_upgrade` to the members |
+//! | `scratch` | temporary servers, and `pg_upgrade` between them |
+//! | `survey` | the facts that the running server has |
+//! | `workspace` | [`MajorUpgrade`], and the places of its files |
+//!
+//! [`Postgres::install_upgrade`]: crate::Postgres::install_upgrade
+
+mod bundle;
+mod check;
+mod convert;
+mod link;
+mod scratch;
+mod survey;
+mod workspace;
+
+pub use survey::Survey;
+pub use workspace::MajorUpgrade;

@@ -1,0 +1,223 @@
+//! Temporary data directories, their servers, and `pg_upgrade` between two of them. Nothing here is durable.
+
+use super::survey::Survey;
+use super::workspace::{Tree, blocking, unlimited};
+use crate::error::Error;
+use crate::settings::{Settings, User};
+use crate::sql::Sessions;
+use crate::sql::session::{Libraries, Repeat, session_config};
+use crate::util::child_process::Program;
+use crate::util::files;
+use crate::util::layout::client_socket_dir;
+use crate::util::quoting::quoted;
+use crate::version::{Feature, Version};
+use std::fs;
+use std::path::{Path, PathBuf};
+
+/// The number in the name of a temporary server's socket, which differs from that of the instance's in the same directory.
+const PORT: u16 = 2;
+
+/// The most lines of `pg_upgrade`'s reports in an error.
+const REPORT_LINES: usize = 25;
+
+/// The server has only a socket in the private run directory, and runs no background worker that could reach another host.
+const PARAMETERS: &str = "\
+listen_addresses = ''
+unix_socket_permissions = 0700
+fsync = off
+autovacuum = off
+max_worker_processes = 0
+max_logical_replication_workers = 0
+max_wal_senders = 0
+max_wal_size = '128MB'
+huge_pages = off
+dynamic_shared_memory_type = mmap
+";
+
+/// A temporary data directory.
+pub(super) struct Scratch {
+    pub settings: Settings,
+    version: Version,
+}
+
+impl Scratch {
+    /// Describes the directory `data_dir` for the programs in `bin_dir`, which are of this `version`.
+    pub fn new(
+        member: &Settings,
+        bin_dir: &Path,
+        version: Version,
+        data_dir: PathBuf,
+        survey: &Survey,
+    ) -> Scratch {
+        let superuser = User { name: survey.superuser.clone(), ..User::default() };
+        let (bin_dir, run_dir) = (bin_dir.to_owned(), client_socket_dir(&member.run_dir));
+        Scratch {
+            settings: Settings { bin_dir, data_dir, run_dir, port: PORT, superuser, ..Settings::default() },
+            version,
+        }
+    }
+
+    pub fn dir(&self) -> &Path {
+        &self.settings.data_dir
+    }
+
+    /// Runs `initdb` with the options of the surveyed cluster.
+    pub async fn create(&self, survey: &Survey) -> Result<(), Error> {
+        let option = |name: &str, setting| format!("--{name}={}", survey.setting(setting));
+        let mut options = vec![
+            option("encoding", "encoding"),
+            option("lc-collate", "collate"),
+            option("lc-ctype", "ctype"),
+        ];
+        options.push(format!("--wal-segsize={}", survey.number("wal_segment_size") >> 20));
+        match survey.setting("provider") {
+            "i" => options.extend(["--locale-provider=icu".to_owned(), option("icu-locale", "locale")]),
+            "b" => {
+                options.extend(["--locale-provider=builtin".to_owned(), option("builtin-locale", "locale")])
+            }
+            _ => {}
+        }
+        match survey.setting("data_checksums") {
+            "on" => options.push("--data-checksums".to_owned()),
+            _ if self.version.has(Feature::ChecksumsByDefault) => {
+                options.push("--no-data-checksums".to_owned())
+            }
+            _ => {}
+        }
+        let initdb = self.settings.program("initdb").args([
+            "--no-sync",
+            "--auth=trust",
+            "--locale=C",
+            "-U",
+            &survey.superuser,
+        ]);
+        initdb.args(options).arg("-D").arg(self.dir()).run(unlimited()).await?;
+        self.configure(survey).await
+    }
+
+    /// Writes the configuration files.
+    pub async fn configure(&self, survey: &Survey) -> Result<(), Error> {
+        let origins =
+            survey.number("max_replication_slots").max(survey.number("max_active_replication_origins"));
+        let mut own = vec![
+            ("port", PORT.to_string()),
+            (
+                "unix_socket_directories",
+                format!("\"{}\"", self.settings.run_dir.to_string_lossy().replace('"', "\"\"")),
+            ),
+            ("max_locks_per_transaction", (64 + survey.tables / 50).to_string()),
+            ("max_replication_slots", origins.to_string()),
+        ];
+        let kept = ["shared_preload_libraries", "dynamic_library_path", "max_prepared_transactions"];
+        own.extend(kept.map(|name| (name, survey.setting(name).to_owned())));
+        own.extend(
+            self.version
+                .has(Feature::OriginLimit)
+                .then(|| ("max_active_replication_origins", origins.to_string())),
+        );
+        own.extend(self.version.has(Feature::LoginTriggers).then(|| ("event_triggers", "off".to_owned())));
+        let text = own
+            .iter()
+            .fold(PARAMETERS.to_owned(), |text, (name, value)| format!("{text}{name} = {}\n", quoted(value)));
+        let dir = self.dir().to_owned();
+        blocking(move |_| {
+            let contents = [
+                ("postgresql.conf", &*text),
+                ("pg_hba.conf", "local all all trust\n"),
+                ("pg_ident.conf", ""),
+            ];
+            contents
+                .iter()
+                .try_for_each(|(name, text)| fs::write(dir.join(name), text))
+                .map_err(Error::io(format!("configure {}", dir.display())))
+        })
+        .await
+    }
+
+    /// Starts the server as `pg_upgrade` does. It outlives a cancellation, and is killed when the upgrade is discarded.
+    pub async fn start(&self) -> Result<(), Error> {
+        let log = self.dir().with_extension("log");
+        if self.pg_ctl("start").args(["-o", "-b", "-l"]).arg(&log).finish(unlimited()).await?.succeeded {
+            return Ok(());
+        }
+        let text = files::tail(&log, 4096);
+        let reason = text
+            .lines()
+            .find_map(|line| line.split_once("FATAL:"))
+            .map_or(&*text, |(_, reason)| reason.trim());
+        Err(Error::Unfit(format!(
+            "PostgreSQL {} does not start: {reason}. Install the libraries in shared_preload_libraries for that version",
+            self.version
+        )))
+    }
+
+    pub async fn stop(&self) -> Result<(), Error> {
+        self.pg_ctl("stop").run(unlimited()).await.map(drop)
+    }
+
+    fn pg_ctl(&self, action: &str) -> Program {
+        self.settings.program("pg_ctl").args([action, "--timeout=600", "-D"]).arg(self.dir())
+    }
+
+    /// Runs a script, and returns the value of its last statement.
+    pub async fn value(&self, what: &'static str, script: &str) -> Result<String, Error> {
+        let config = session_config(&self.settings, "template1", Libraries::Skip);
+        Sessions::value_in(&config, what, script, Repeat::Harmless, unlimited()).await
+    }
+
+    /// Runs `pg_upgrade --link` from `old` to this directory. Returns whether it has found later versions of extensions.
+    pub async fn upgrade_from(&self, old: &Scratch) -> Result<bool, Error> {
+        let (new, old, parent) = (&self.settings, &old.settings, self.dir().with_file_name(""));
+        let jobs = std::thread::available_parallelism().map_or(1, |cores| cores.get().min(16));
+        let upgrade = new.program("pg_upgrade").in_dir(&parent).env("PGCTLTIMEOUT", "600");
+        let upgrade =
+            upgrade.args(["--link", "--no-sync", "-U", &new.superuser.name, &format!("--jobs={jobs}")]);
+        let paths = [
+            ("-b", &old.bin_dir),
+            ("-B", &new.bin_dir),
+            ("-d", &old.data_dir),
+            ("-D", &new.data_dir),
+            ("-s", &new.run_dir),
+        ];
+        let upgrade =
+            paths.into_iter().fold(upgrade, |upgrade, (option, path)| upgrade.arg(option).arg(path));
+        let output =
+            upgrade.args(["-p", &PORT.to_string(), "-P", &PORT.to_string()]).finish(unlimited()).await?;
+        if output.succeeded {
+            return files::exists(&parent.join("update_extensions.sql"));
+        }
+        let dir = self.dir().to_owned();
+        let words = blocking(move |_| Ok(explain(&(output.out + &output.err), &dir))).await?;
+        Err(Error::Program { program: "pg_upgrade", words })
+    }
+}
+
+/// Summarizes a failure from the `output` of `pg_upgrade` and from its files in `dir`, which are about to be deleted. The statements
+/// in its logs are left out, because they can contain passwords.
+fn explain(output: &str, dir: &Path) -> String {
+    let lines: Vec<_> = output.lines().map(str::trim).collect();
+    let failed_step = lines.iter().rposition(|line| line.ends_with(" ok")).map_or(0, |at| at + 1);
+    let is_useful = |line: &&&str| {
+        !line.is_empty() && !line.contains("pg_upgrade_output.d") && !line.starts_with("the probable cause")
+    };
+    let mut found: Vec<_> = lines[failed_step..]
+        .iter()
+        .filter(is_useful)
+        .map(|line| line.split_whitespace().collect::<Vec<_>>().join(" "))
+        .collect();
+    found.retain(|line| {
+        !["Failure, exiting", "*failure*"].contains(&line.as_str()) && !line.starts_with("Consult the last")
+    });
+    for path in Tree::read(dir, &["pg_upgrade_output.d"]).unwrap_or_default().files {
+        let is_error =
+            |line: &str| ["error:", "FATAL:", "from TOC entry"].iter().any(|word| line.contains(word));
+        let text = if path.ends_with(".txt") || path.ends_with(".log") {
+            files::tail(&dir.join(&path), 1 << 16)
+        } else {
+            continue;
+        };
+        found.extend(text.lines().filter(|line| path.ends_with(".txt") || is_error(line)).map(str::to_owned));
+    }
+    found.truncate(REPORT_LINES);
+    found.join("\n  ")
+}

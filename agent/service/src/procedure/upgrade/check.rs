@@ -1,0 +1,163 @@
+//! Checks a member while the cluster serves, and finds what the upgrade would not keep.
+
+use super::transfer;
+use crate::backup::pgbackrest::PgBackRest;
+use crate::control::Handles;
+use crate::instance::environment;
+use anyhow::{Context as _, anyhow, bail, ensure};
+use primacy_core::policy::procedure::{Procedure, Upgrade};
+use primacy_core::policy::standby_cluster::is_standby_cluster;
+use primacy_postgres::{Feature, Instant, MajorUpgrade, Postgres, Survey, Version, slot_name};
+use std::time::Duration;
+
+/// The time limit for examining all databases.
+pub(super) const SURVEY_TIMEOUT: Duration = Duration::from_secs(600);
+
+/// The pause beyond `pg_upgrade`, rounded up from the measurements in docs/internals/benchmarks.md: seconds, and a factor.
+const OVERHEAD: (f64, f64) = (5.0, 1.2);
+
+/// The most names in a message.
+const NAMES_MAX: usize = 10;
+
+/// A member that is being checked.
+pub(super) struct Member<'a> {
+    pub agent: &'a Handles,
+    pub postgres: &'a Postgres,
+    pub upgrade: &'a MajorUpgrade,
+    pub goal: &'a Upgrade,
+}
+
+impl Member<'_> {
+    /// Returns the lines for the operator, and the losses.
+    pub async fn check(
+        &self,
+        procedure: &Procedure,
+        to: Version,
+    ) -> anyhow::Result<(Vec<String>, Vec<String>)> {
+        let (Member { agent, upgrade, goal, .. }, settings) = (self, self.agent.settings.get());
+        let (me, is_source) = (&settings.name, settings.name == goal.source);
+        ensure!(
+            !is_standby_cluster(&agent.status.view()),
+            "a standby cluster has the version of its upstream; upgrade that, and create this cluster again"
+        );
+        let survey = self.survey().await?;
+        let from = Version::of_data(&settings.postgres.data_dir)?;
+        ensure!(from < to, "it runs PostgreSQL {from}, and can be upgraded only to a later major version");
+        if let Some(backup) = settings.backup() {
+            PgBackRest::of_member(&settings, backup).check_version(Some(to)).await?;
+        }
+        let ignored = Vec::from_iter(upgrade.check(&survey, is_source).await?);
+        let mut notes = Vec::from_iter(listed(&ignored).map(|names| {
+            format!("warning: {me}: PostgreSQL {to} lacks these parameters, so they will be ignored: {names}")
+        }));
+        let losses = self.losses(&survey, from, is_source);
+        if !goal.is_check && !goal.accepts_loss && !losses.is_empty() {
+            bail!("the upgrade would not keep {}; pass --accept-loss", losses.join(", and "));
+        }
+        if is_source {
+            notes.extend(self.check_archive().await?);
+            notes.extend(listed(&survey.prepared).map(|names| {
+                format!("warning: the upgrade is aborted if prepared transactions remain, such as {names}")
+            }));
+        } else {
+            transfer::fetch(agent, &goal.source, procedure.id, upgrade.bundle()).await?;
+            let is_delayed = agent
+                .directory
+                .get()
+                .members
+                .get(me.as_str())
+                .is_some_and(|key| key.more.contains_key(crate::status::upstream::DELAYED_FIELD));
+            notes
+                .extend(is_delayed.then(|| format!("warning: {me} delays its replay, so it will be cloned")));
+        }
+        if is_source && goal.rehearses {
+            notes.push(rehearse(upgrade, &survey).await?);
+        }
+        upgrade.reset().await?;
+        // The command has shown them before it has asked for confirmation.
+        notes.retain(|_| goal.is_check);
+        Ok((notes, losses))
+    }
+
+    async fn survey(&self) -> anyhow::Result<Survey> {
+        let has_server = self.agent.status.node_is(|node| node.instance().is_running());
+        ensure!(has_server, "its PostgreSQL is not running; see `primacy list`");
+        Ok(self.postgres.survey_for_upgrade(Instant::now() + SURVEY_TIMEOUT).await?)
+    }
+
+    fn losses(&self, survey: &Survey, from: Version, is_source: bool) -> Vec<String> {
+        let view = self.agent.status.view();
+        let is_member = |name: &&String| {
+            view.members.keys().any(|member| member.as_str() == *name || slot_name(member.as_str()) == **name)
+        };
+        let followers: Vec<_> = survey.followers.iter().filter(|name| !is_member(name)).cloned().collect();
+        let mut losses = vec![
+            ("the logical slots, whose consumers must be resynchronized", &survey.logical_slots),
+            (
+                "the standby clusters and other clients of physical replication, which must be created again",
+                &followers,
+            ),
+        ];
+        losses.extend(is_source.then_some((
+            "the contents of unlogged tables and sequences, even if it is aborted",
+            &survey.unlogged,
+        )));
+        let forgets = is_source && !from.has(Feature::KeptSubscriptions);
+        losses.extend(forgets.then_some((
+            "the state of subscriptions, which stay disabled until you resynchronize them",
+            &survey.subscriptions,
+        )));
+        losses.into_iter().filter_map(|(what, names)| Some(format!("{what} ({})", listed(names)?))).collect()
+    }
+
+    /// The old version's WAL cannot be archived after the switch, and a restore is the only way back.
+    async fn check_archive(&self) -> anyhow::Result<Option<String>> {
+        let (settings, contents) = (self.agent.settings.get(), self.agent.directory.get());
+        let error = contents
+            .members
+            .get(settings.name.as_str())
+            .and_then(|key| key.more.get("archive")?["error"].as_str());
+        error.map_or(Ok(()), |error| {
+            Err(anyhow!("archiving fails: {error}. Repair that first; see `primacy doctor`"))
+        })?;
+        let archive = self.postgres.archive(environment(), Instant::now() + SURVEY_TIMEOUT).await?;
+        let has_backup =
+            Option::as_ref(&self.agent.status.backup.get()).is_some_and(|report| report.newest.is_some());
+        Ok(match settings.backup() {
+            Some(_) if has_backup => None,
+            None if archive.is_enabled() && archive.command().contains("pgbackrest") => Some(format!(
+                "warning: afterwards, run `pgbackrest stanza-upgrade` and take a full backup; nothing is archived until then. Check that \
+                 your pgBackRest supports PostgreSQL {}",
+                self.goal.to
+            )),
+            None if archive.is_enabled() => Some(
+                "warning: take a base backup afterwards; the earlier ones restore only the old version"
+                    .to_owned(),
+            ),
+            _ => Some(
+                "warning: no backup of this cluster is known, and a restore is the only way back".to_owned(),
+            ),
+        })
+    }
+}
+
+async fn rehearse(upgrade: &MajorUpgrade, survey: &Survey) -> anyhow::Result<String> {
+    if !survey.allows_dump() {
+        return Ok("warning: the upgrade was not rehearsed, because a dump of the schema needs a higher max_locks_per_transaction".to_owned());
+    }
+    let took = upgrade.rehearse(survey).await.context("the rehearsal has failed")?.as_secs_f64();
+    Ok(format!(
+        "pg_upgrade took {took:.0} s in the rehearsal; expect writes to pause for about {:.0} s",
+        OVERHEAD.0 + OVERHEAD.1 * took
+    ))
+}
+
+/// `None` if there are no names.
+fn listed(names: &[String]) -> Option<String> {
+    let more = names
+        .len()
+        .checked_sub(NAMES_MAX + 1)
+        .map(|more| format!(" and {} more", more + 1))
+        .unwrap_or_default();
+    (!names.is_empty()).then(|| names[..names.len().min(NAMES_MAX)].join(", ") + &more)
+}

@@ -1,0 +1,120 @@
+//! `primacy upgrade-postgres`.
+
+use super::args::UpgradePostgresArgs;
+use super::backup::accept::{await_standbys, show_waits};
+use super::cluster::{read_cluster, settings, store_client};
+use super::failure::{Code, Failure};
+use super::terminal::{confirm, confirm_loss, notify, print_line};
+use crate::procedure::command::{begin, follow, require_none, result};
+use crate::store::StoreClient;
+use crate::store::directory::{Contents, POSTGRES_MAJOR_FIELD};
+use crate::store::procedure::{find, too_old};
+use primacy_core::policy::procedure::{Goal, Procedure, Upgrade};
+use primacy_postgres::Version;
+
+const CONSEQUENCES: &str = "Writes pause while pg_upgrade runs, and all sessions end, except those through PgBouncer in transaction mode.
+A failure before the switch returns to the old version with every commit. After the switch, the old data directories cannot be \
+started, and the only way back is to restore a backup, which loses all later commits";
+
+pub async fn run(args: &UpgradePostgresArgs) -> Result<(), Failure> {
+    let settings = settings(&args.cluster)?;
+    let to = Version::parse(&args.to).map_err(|error| Failure::not_done(format!("--to: {error}")))?;
+    let (contents, store) = (read_cluster(&settings).await?.contents, store_client(&settings)?);
+    let is_same = |goal: &Goal| matches!(goal, Goal::Upgrade(it) if !it.is_check && !args.check && it.to == to.to_string());
+    let begun = match find(&contents).filter(|it| !it.has_ended() && is_same(&it.goal)) {
+        Some(begun) => begun,
+        None => {
+            let mut goal = check(&store, &contents, args, to).await?;
+            let losses = goal.losses.iter().fold(String::new(), |text, loss| format!("{text}\n  - {loss}"));
+            if args.check {
+                let losses = (!losses.is_empty()).then(|| {
+                    format!(
+                        ". It needs --accept-loss or your confirmation, because it does not keep:{losses}"
+                    )
+                });
+                return print_line(&format!(
+                    "the cluster can be upgraded to PostgreSQL {to}{}",
+                    losses.unwrap_or_default()
+                ));
+            }
+            let question = format!("Upgrade the cluster to PostgreSQL {to}?");
+            if losses.is_empty() {
+                notify(&format!("{CONSEQUENCES}."));
+                confirm(args.force || args.accept_loss, &question)?;
+            } else {
+                confirm_loss(
+                    args.accept_loss,
+                    &format!("The upgrade does not keep:{losses}\n{CONSEQUENCES}"),
+                    &question,
+                )?;
+            }
+            (goal.is_check, goal.rehearses, goal.accepts_loss) =
+                (false, false, args.accept_loss || !losses.is_empty());
+            begin(&store, &Goal::Upgrade(goal), is_same).await?
+        }
+    };
+    notify(
+        "The agents continue without this command. Before the switch, `primacy procedure --abort` returns to the old version.",
+    );
+    let ended = tokio::select! {
+        ended = follow(&store, &begun, notify) => ended?,
+        never = show_waits(&settings) => match never {},
+    };
+    outcome(&ended, "The upgrade was aborted; the cluster continues on the old version, with every commit")?;
+    await_standbys(&settings).await?;
+    print_line(&format!(
+        "upgraded the cluster to PostgreSQL {to}; you may delete each member's old DATA_DIR.aside-NUMBER"
+    ))
+}
+
+/// Has the agents check the upgrade, and returns its goal with their findings.
+async fn check(
+    store: &StoreClient,
+    contents: &Contents,
+    args: &UpgradePostgresArgs,
+    to: Version,
+) -> Result<Upgrade, Failure> {
+    let refuse = |why: String| Failure::not_done(format!("{why}; nothing was done"));
+    let is_same = |goal: &Goal| matches!(goal, Goal::Upgrade(it) if it.is_check && it.to == to.to_string());
+    if !find(contents).is_some_and(|it| is_same(&it.goal)) {
+        require_none(contents)?;
+    }
+    if let old @ [_, ..] = &too_old(contents)[..] {
+        return Err(refuse(format!(
+            "the agent of {} is of an earlier release, and would ignore the upgrade; upgrade it",
+            old.join(", ")
+        )));
+    }
+    let leader = contents
+        .leader_name()
+        .ok_or_else(|| refuse("the cluster has no primary; see `primacy list`".to_owned()))?;
+    let present =
+        contents.members.get(leader).and_then(|key| Version::parse(key.text(POSTGRES_MAJOR_FIELD)?).ok());
+    if let Some(present) = present.filter(|present| *present >= to) {
+        return Err(refuse(format!(
+            "--to: the cluster runs PostgreSQL {present}, and can be upgraded only to a later major version. For a minor release, install \
+             it and run `primacy restart --rolling`"
+        )));
+    }
+    let mut goal = Upgrade::new(leader.into(), to.to_string());
+    let bin_dir = args
+        .bin_dir
+        .as_ref()
+        .map(std::path::absolute)
+        .transpose()
+        .map_err(|error| refuse(format!("--bin-dir: {error}")))?;
+    (goal.is_check, goal.rehearses, goal.bin_dir) =
+        (true, !args.no_rehearsal, bin_dir.map(|dir| dir.to_string_lossy().into_owned()));
+    let ended = follow(store, &begin(store, &Goal::Upgrade(goal.clone()), is_same).await?, notify).await?;
+    outcome(&ended, "Nothing was changed")?;
+    if let Goal::Upgrade(checked) = ended.goal {
+        goal.losses = checked.losses;
+    }
+    Ok(goal)
+}
+
+fn outcome(ended: &Procedure, consequence: &str) -> Result<(), Failure> {
+    result(&ended.stage).map_err(|Failure(code, why)| {
+        Failure(code, if code == Code::NotDone { format!("{why}\n{consequence}") } else { why })
+    })
+}

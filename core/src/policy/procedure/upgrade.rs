@@ -1,0 +1,172 @@
+//! The stages of a major upgrade.
+//!
+//! The upgraded data continues the cluster's history on a new timeline, and replaces the old data as a [restored copy](super::restore)
+//! does. Unlike that, it must have every commit: the switch requires that nobody has taken the lease since the source has released it.
+
+use super::record::{Procedure, Report, Stage, Upgrade};
+use super::step::{ANSWER_TIMEOUT, Facts, STAGE_TIMEOUT, Step, lease_revision, work_of};
+use crate::node::Node;
+use crate::protocol::instance::{Data, Instance};
+use crate::protocol::quorum::Quorum;
+use crate::protocol::records::{Initialize, Record};
+use crate::protocol::view::View;
+use crate::rules::restore;
+use crate::state::role::Role;
+use crate::types::{DataDirId, Name, Position, Span};
+use alloc::collections::BTreeMap;
+use alloc::format;
+use alloc::string::String;
+use alloc::vec::Vec;
+
+/// For how long only the source may be elected on the new version.
+const SOURCE_FIRST: Span = Span::secs(15);
+
+pub(super) fn next(procedure: &Procedure, goal: &Upgrade, facts: &Facts<'_>) -> Step {
+    let (source, has_reported) = (&goal.source, |name: &Name| procedure.reports.contains_key(name));
+    let (node, is_source) = (facts.node, *facts.me() == goal.source);
+    if let Some(reason) = obstacle(procedure, goal, facts).filter(|_| procedure.may_abort()) {
+        return Step::Enter(Stage::aborted(reason));
+    }
+    let pending = facts.running.iter().find(|name| !has_reported(name));
+    match &procedure.stage {
+        Stage::Check if pending.is_none() => {
+            Step::Enter(if goal.is_check { Stage::Complete } else { Stage::Prepare })
+        }
+        Stage::Prepare if has_reported(source) => Step::Enter(Stage::Stop),
+        Stage::Prepare => work_of(source, facts),
+        Stage::Convert { lease, end } if has_reported(source) => {
+            Step::Enter(Stage::Link { lease: *lease, end: *end })
+        }
+        Stage::Check | Stage::Convert { .. } | Stage::Link { .. } if !has_reported(facts.me()) => Step::Work,
+        Stage::Check if has_reported(source) && facts.age > STAGE_TIMEOUT => Step::Enter(Stage::aborted(
+            format!("{} has not reported; check its log", pending.unwrap_or(source)),
+        )),
+        Stage::Stop if facts.age > STAGE_TIMEOUT => {
+            Step::Enter(Stage::aborted("the primary has not stopped; check `primacy list`"))
+        }
+        Stage::Stop if is_source && node.has_stood_down(facts.now) => stopped(node),
+        Stage::Link { .. } if is_source => match (quorum(procedure, node), pending) {
+            (Ok(_), _) if pending.is_none() || facts.age > ANSWER_TIMEOUT => Step::Switch,
+            (Err(reason), _) if pending.is_none() || facts.age > STAGE_TIMEOUT => {
+                Step::Enter(Stage::aborted(reason))
+            }
+            _ => Step::Wait,
+        },
+        // A new primary waits only briefly for its synchronous standbys, so they must be running before the election.
+        Stage::Install { members, .. }
+            if members.intersection(facts.running).all(has_reported) || facts.age > ANSWER_TIMEOUT =>
+        {
+            Step::Enter(Stage::Start)
+        }
+        Stage::Install { timeline, .. } => match node.instance() {
+            Instance::Standby { data, ready: true, .. }
+                if data.position.epoch >= *timeline && !has_reported(facts.me()) =>
+            {
+                Step::Report(Report::Done)
+            }
+            _ => Step::Wait,
+        },
+        Stage::Start
+            if node.is_primary(facts.now) || !facts.running.contains(source) || facts.age > SOURCE_FIRST =>
+        {
+            Step::Enter(Stage::Finish)
+        }
+        Stage::Finish if !procedure.reports.is_empty() => Step::Enter(Stage::Complete),
+        Stage::Finish if matches!(node.role(), Role::Primary(_)) => Step::Work,
+        _ => Step::Wait,
+    }
+}
+
+/// Why the upgrade cannot reach its switch.
+fn obstacle(procedure: &Procedure, goal: &Upgrade, facts: &Facts<'_>) -> Option<String> {
+    let (node, view, source) = (facts.node, facts.node.view(), &goal.source);
+    if !facts.running.contains(source) {
+        return Some(format!("the agent of {source}, the primary, is not running"));
+    }
+    if node.is_paused() {
+        return Some("the cluster is in maintenance mode; run `primacy resume` first".into());
+    }
+    // Another member's view may be older than the procedure.
+    let lease = view.reign.as_ref().filter(|_| facts.me() == source && !node.is_store_stale())?;
+    let has_changed = match procedure.stage {
+        Stage::Convert { lease, .. } | Stage::Link { lease, .. } => lease_revision(view) != lease,
+        _ => lease.holder != *source,
+    };
+    let down = view
+        .members
+        .keys()
+        .find(|name| !facts.running.contains(*name))
+        .filter(|_| procedure.stage == Stage::Check);
+    match down {
+        _ if has_changed => Some("there has been a switchover or a failover".into()),
+        Some(name) => Some(format!(
+            "{name} is not running; start it, or run `primacy forget {name}` if it is gone for good"
+        )),
+        None => None,
+    }
+}
+
+/// The step of the source once its lease has ended.
+fn stopped(node: &Node) -> Step {
+    let view = node.view();
+    let released = view
+        .reign
+        .as_ref()
+        .and_then(|lease| Some(Position { epoch: lease.epoch, lsn: lease.released.as_ref()?.end? }));
+    match (node.instance(), released) {
+        (Instance::Stopped { data, .. }, Some(end)) if data.position == end => {
+            Step::Enter(Stage::Convert { lease: lease_revision(view), end })
+        }
+        (Instance::Unknown, Some(_)) => Step::Wait,
+        _ => Step::Enter(Stage::aborted("the primary has not shut down cleanly; check its log")),
+    }
+}
+
+/// The standbys that have linked their files, as the quorum of the new version. It must give the guarantee of the present one.
+fn quorum(procedure: &Procedure, source: &Node) -> Result<Quorum, String> {
+    let view = source.view();
+    let acks = view.rule.as_ref().map_or(0, |record| record.quorum.acks.min(record.quorum.members.len()));
+    let counts = |name: &Name| {
+        let member = view.members.get(name).filter(|_| *name != source.config().me);
+        member.is_some_and(|member| if acks > 0 { member.may_acknowledge() } else { member.priority > 0 })
+    };
+    let linked = procedure.reports.iter().filter_map(|(name, report)| match report {
+        Report::Linked { copy } if counts(name) => Some((name.clone(), *copy)),
+        _ => None,
+    });
+    let members: BTreeMap<_, _> = linked.collect();
+    if members.len() < acks {
+        return Err(format!(
+            "{} of the {acks} synchronous standbys that commits need could be upgraded; repeat the command when all standbys stream without lag",
+            members.len()
+        ));
+    }
+    Ok(Quorum { members, acks })
+}
+
+/// The records of the switch, and the stage after it.
+pub(super) fn switch(
+    procedure: &Procedure,
+    source: &Node,
+    copy: &Data,
+    data_dir: DataDirId,
+) -> Result<(Vec<Record>, Stage), String> {
+    let (view, config, timeline) = (source.view(), source.config(), copy.position.epoch);
+    let initialize = view.initialize.as_ref().filter(|_| continues(procedure, view, copy));
+    let initialize = initialize.ok_or("the cluster has changed since its primary was stopped")?;
+    let quorum = quorum(procedure, source)?;
+    let members = quorum.members.keys().chain([&config.me]).cloned().collect();
+    let mut put = restore::records(view, config, copy, data_dir, quorum);
+    put.push(Record::Initialize(Initialize { system: Some(copy.system), ..Initialize::clone(initialize) }));
+    Ok((put, Stage::Install { members, timeline }))
+}
+
+/// Whether `copy` begins an unused timeline at the end of all WAL that the cluster has written.
+fn continues(procedure: &Procedure, view: &View, copy: &Data) -> bool {
+    let (Stage::Link { lease, end }, timeline) = (&procedure.stage, copy.position.epoch) else {
+        return false;
+    };
+    lease_revision(view) == *lease
+        && copy.forks.get(&timeline) == Some(end)
+        && timeline > restore::highest_used(view)
+}

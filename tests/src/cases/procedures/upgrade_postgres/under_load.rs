@@ -1,0 +1,184 @@
+//! Upgrades that succeed while clients write.
+
+use anyhow::{Context, Result, ensure};
+use serde_json::json;
+
+use super::fixture::{
+    NEW, UPGRADE_TIMEOUT, await_stage, check, is_linked, new_programs, spawn, start, upgrade,
+};
+use crate::cases::harness::{Cluster, Node, TIMEOUT, wait_for, wait_until};
+use crate::cases::pgbouncer::{Pooler, section};
+use crate::cases::procedures::ledger::{self, Ledger};
+use crate::cases::procedures::managed_backups::fixture::{Copy, Repository, now, types};
+use crate::network::CLIENT;
+use crate::system::postgres;
+
+/// Objects whose files or catalogs an upgrade treats specially. `/dev/shm` is another file system on each host.
+const OBJECTS: [&str; 10] = [
+    "CREATE TABLESPACE space LOCATION '/dev/shm/space'",
+    "CREATE EXTENSION pg_trgm; CREATE EXTENSION amcheck",
+    "CREATE TABLE mixed TABLESPACE space AS SELECT n, repeat(md5(n::text), 1 + n % 1000 / 999 * 9000) t FROM generate_series(1, 20000) n",
+    "CREATE INDEX ON mixed USING gin (left(t, 8) gin_trgm_ops) TABLESPACE space; CREATE INDEX ON mixed (n); DELETE FROM mixed WHERE n < 3000",
+    "CREATE UNLOGGED TABLE cache (n serial PRIMARY KEY); INSERT INTO cache DEFAULT VALUES",
+    "CREATE SEQUENCE counter; SELECT setval('counter', 77), lo_from_bytea(7, 'large')",
+    "CREATE DATABASE \"o'ther \"\"one\"\"\" TABLESPACE space",
+    "VACUUM FULL pg_class, pg_proc, pg_largeobject",
+    "VACUUM",
+    "ALTER SYSTEM SET temp_buffers = '9MB'",
+];
+
+const CONTENTS: &str = "SELECT (SELECT sum(hashtext(x::text)) FROM mixed x), (SELECT sum(abalance) FROM pgbench_accounts), lo_get(7), \
+                        (SELECT count(*) FROM mixed WHERE left(t, 8) LIKE '%abc%')";
+
+const TRANSACTIONS: &str = "SELECT count(*) FROM pgbench_history";
+
+/// Two members, whose clients wait in PgBouncer and in the proxy for longer than their usual timeouts.
+pub fn briefly(cluster: &Cluster) -> Result<()> {
+    let pooler = Pooler::start(&cluster.client(), CLIENT, "")?;
+    cluster.configure(section(&[&pooler]));
+    cluster.configure(json!({"primacy": {"pgbouncer": {"drain_timeout": 3, "pause_timeout": 5}}}));
+    cluster.configure(json!({"proxy": {"read_write": "127.0.0.1:5000", "hold_timeout": 2}}));
+    let (ledger, nodes) = start::<2>(cluster)?;
+    let [a, b] = &nodes;
+    a.run(&["pgbench", "-iq", "-I", "dtGp"])?;
+    pooler.wait_serves(a.host)?;
+    let (load, command) = (pooler.pgbench("-c 2 -R 20")?, spawn(b, &["--force", "--no-rehearsal"])?);
+    await_stage(b, 0, "running pg_upgrade")?;
+    let query = "SELECT current_setting('server_version_num')::int / 10000, current_setting('synchronous_standby_names')";
+    let held = b.spawn_sql("host=127.0.0.1 port=5000 user=postgres", &[query])?;
+    println!("{}", command.wait(UPGRADE_TIMEOUT)?.checked()?);
+    let first = held.wait(TIMEOUT)?.checked()?;
+    ensure!(
+        first.starts_with(&format!("{NEW}|")) && first.contains("h2"),
+        "the first connection has found {first}"
+    );
+    let transactions = load.finish()?;
+    ensure!(
+        check(cluster, &ledger, &nodes, NEW)? == *a && is_linked(a)? && is_linked(b)?,
+        "another member leads, or one was cloned"
+    );
+    ensure!(
+        a.sql(TRANSACTIONS)? == transactions.to_string(),
+        "pgbench has counted {transactions} transactions"
+    );
+    Ok(())
+}
+
+/// Three members with a tablespace and extensions, and with managed backups if pgBackRest supports the new version.
+pub fn completely(cluster: &Cluster) -> Result<()> {
+    let has_backups = cluster.client().run(&["pgbackrest", "version"])?.as_str() >= "pgBackRest 2.55";
+    let repository = Repository::directory(cluster)?;
+    if has_backups {
+        cluster.dcs(json!({"primacy": {"backup": {"repository": repository.location}}}));
+    }
+    let pooler = Pooler::start(&cluster.client(), CLIENT, "")?;
+    cluster.configure(section(&[&pooler]));
+    let (ledger, nodes) = start::<3>(cluster)?;
+    let [a, b, _] = &nodes;
+    nodes.iter().try_for_each(|node| node.sh("mkdir /dev/shm/space").map(drop))?;
+    OBJECTS.iter().try_for_each(|statement| a.sql(statement).map(drop))?;
+    a.run(&["pgbench", "-iq", "-s2", "-IdtGvp", "--index-tablespace=space"])?;
+    if has_backups {
+        a.cli(&["backup", "run", "--full"])?.checked()?;
+    }
+    pooler.wait_serves(a.host)?;
+    let (loads, writer) =
+        ([pooler.pgbench("-c 4 -R 100")?, pooler.pgbench("-c 2 -R 4 -C")?], ledger.keep_writing(&[a])?);
+    let (mixed, old_rows) = (a.sql("SELECT sum(hashtext(x::text)) FROM mixed x")?, ledger::rows(a)?);
+    println!("{}", upgrade(b, &["--accept-loss"])?.checked()?);
+    let transactions = loads.into_iter().map(|load| load.finish()).sum::<Result<u64>>()?;
+    drop(writer);
+    println!(
+        "  PostgreSQL {} to {NEW}: {transactions} transactions through PgBouncer, none failed",
+        postgres::major()?
+    );
+    ensure!(check(cluster, &ledger, &nodes, NEW)? == *a, "another member leads");
+    ensure!(
+        a.sql(TRANSACTIONS)? == transactions.to_string() && a.sql(CONTENTS)?.starts_with(&mixed),
+        "rows are missing"
+    );
+    let kept = "SELECT nextval('counter'), current_setting('temp_buffers'), (SELECT count(*) FROM cache), \
+                (SELECT count(*) FROM pg_stats WHERE tablename = 'mixed')";
+    ensure!(
+        a.sql(kept)? == "78|9MB|0|2",
+        "the sequence, the setting, the unlogged rows and the statistics are {}",
+        a.sql(kept)?
+    );
+    nodes.iter().try_for_each(|node| {
+        is_linked(node)?.then_some(()).with_context(|| format!("{node:?} was cloned"))
+    })?;
+    compare(a, &nodes)?;
+    let primary = fail_over(cluster, &ledger, &nodes)?;
+    if !has_backups {
+        println!("  no restore: PostgreSQL {NEW} needs pgBackRest 2.55");
+        return Ok(());
+    }
+    wait_until("a full backup follows", TIMEOUT, || Ok(types(&primary)?.starts_with("full")))?;
+    let (count, copy) = (primary.sql("SELECT count(*) FROM ledger")?, Copy::restore(b, &[&now(&primary)?])?);
+    ensure!(
+        copy.sql(CONTENTS)? == primary.sql(CONTENTS)? && copy.sql("SELECT count(*) FROM ledger")? == count,
+        "the copy differs"
+    );
+    copy.discard()?;
+
+    println!("  the way back, on another host");
+    let [_, _, _, d] = cluster.nodes::<4>();
+    d.sh("mkdir /dev/shm/space")?;
+    repository.init(&d, &["--stanza", "lab", "--scope", "back"])?.checked()?;
+    d.start()?;
+    d.wait_ok("/primary")?;
+    ensure!(
+        d.sql("SHOW server_version")?.starts_with(&postgres::major()?.to_string()),
+        "the old backup has another version"
+    );
+    ensure!(ledger::rows(&d)?.is_superset(&old_rows), "the old version's archive lacks commits");
+    Ok(())
+}
+
+/// Checks that all members have the contents of `primary`, and pass `pg_amcheck`.
+fn compare(primary: &Node, nodes: &[Node]) -> Result<()> {
+    let (expected, amcheck) = (primary.sql(CONTENTS)?, format!("{}/pg_amcheck", new_programs()?));
+    for node in nodes {
+        node.wait_sql(CONTENTS, &expected)?;
+        node.run(&[&amcheck, "--heapallindexed", "--database=postgres"])?;
+    }
+    Ok(())
+}
+
+/// Freezes the first member with changes that no standby has, and waits until it has been rewound. Returns the new primary.
+fn fail_over(cluster: &Cluster, ledger: &Ledger, nodes: &[Node]) -> Result<Node> {
+    let old = &nodes[0];
+    old.sh("pkill -STOP -f 'walsende[r] '")?;
+    old.sql("SET synchronous_commit = local; UPDATE mixed SET t = 'lost' WHERE n % 7 = 0")?;
+    old.freeze()?;
+    let new = wait_for("a failover", TIMEOUT, || Ok(nodes[1..].iter().find(|node| node.is_ok("/primary"))))?;
+    new.sql("INSERT INTO cache DEFAULT VALUES")?;
+    old.thaw();
+    let primary = check(cluster, ledger, nodes, NEW)?;
+    ensure!(old.log().contains("rewinding") && is_linked(old)?, "{old:?} was not rewound");
+    ensure!(old.sql("SELECT count(*) FROM mixed WHERE t = 'lost'")? == "0", "the lost changes remain");
+    compare(&primary, nodes).map(|()| primary)
+}
+
+/// A standby that has not replayed the shutdown checkpoint is cloned, and so is a new member. No file names the new programs.
+pub fn with_delayed_standby(cluster: &Cluster) -> Result<()> {
+    let [_, _, c] = cluster.nodes();
+    c.configure(json!({"tags": {"nofailover": true}, "postgresql": {"recovery_conf": {"recovery_min_apply_delay": "1h"}}}));
+    let (ledger, nodes) = start::<2>(cluster)?;
+    let [a, b] = &nodes;
+    c.start()?;
+    c.wait_sql("SELECT count(*) FROM ledger", "20")?;
+    ledger.write(a)?;
+    let output = upgrade(a, &["--force"])?.checked()?;
+    ensure!(output.contains("h3 delays its replay") && output.contains("h3 has not replayed"), "{output}");
+    c.wait_sql("SELECT count(*) FROM ledger", "40")?;
+    ensure!(is_linked(b)? && !is_linked(&c)?, "the wrong member was cloned");
+
+    println!("  a restart and a re-clone");
+    c.stop()?;
+    b.stop()?;
+    b.sh("rm -r data")?;
+    a.stop()?;
+    nodes.iter().try_for_each(Node::start)?;
+    check(cluster, &ledger, &nodes, NEW).map(drop)
+}
