@@ -1,9 +1,13 @@
-//! The record of a procedure, and a node that is held for a restore.
+//! The record of a procedure, and a node that is held for a restore or an upgrade.
 
 use crate::host::*;
-use primacy_core::policy::procedure::{Facts, Goal, Procedure, Report, Restart, Restore, Stage, Step, next};
-use primacy_core::{Message, Name, Span};
+use primacy_core::instance::Data;
+use primacy_core::policy::procedure::{
+    Facts, Goal, Procedure, Report, Restart, Restore, Stage, Step, Upgrade, next, switch,
+};
+use primacy_core::{DataDirId, Lsn, Message, Name, Position, Revision, Span, SystemId};
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 fn restore() -> Goal {
     Goal::Restore(Restore::new("b".into(), "copy".into()))
@@ -93,4 +97,56 @@ fn held_primary_releases_its_lease_and_leads_again_after_an_abort() {
     assert!(a.node.view().reign.as_ref().unwrap().released.is_some());
     a.step(Message::Hold(false));
     crate::sync_replication::run_until(&mut a, |a| a.role() == "primary");
+}
+
+fn upgrade(source: &str) -> Goal {
+    Goal::Upgrade(Upgrade::new(source.into(), "18".into()))
+}
+
+/// A primary that has stopped for an upgrade, in the stage in which the members link their files, and the upgraded data.
+fn stopped_for_upgrade() -> (Host, Procedure, Data) {
+    let mut a = Host::primary();
+    a.step(Message::Hold(true));
+    a.settle();
+    let stopped = step(&in_stage(upgrade("a"), Stage::Stop), &a, &["a", "b", "c"], secs(0));
+    let Step::Enter(Stage::Convert { lease, end }) = stopped else { panic!("{stopped:?}") };
+    let (old, timeline) = (a.node.instance().data().unwrap(), end.epoch.next());
+    let forks = old.forks.iter().map(|(epoch, fork)| (*epoch, *fork)).chain([(timeline, end)]).collect();
+    let copy =
+        Data { system: SystemId(99), position: Position { epoch: timeline, ..end }, forks: Arc::new(forks) };
+    (a, in_stage(upgrade("a"), Stage::Link { lease, end }), copy)
+}
+
+#[test]
+fn upgrade_needs_every_member_and_the_same_primary() {
+    let a = Host::primary();
+    let all: Vec<_> = a.node.view().members.keys().map(Name::as_str).collect();
+    assert_eq!(step(&in_stage(upgrade("a"), Stage::Check), &a, &all, secs(0)), Step::Work);
+    let b = Host::standby();
+    assert!(is_abort(&step(&in_stage(upgrade("b"), Stage::Prepare), &b, &["a", "b"], secs(0))));
+    assert!(is_abort(&step(&in_stage(upgrade("a"), Stage::Prepare), &b, &["b"], secs(0))));
+}
+
+#[test]
+fn upgrade_switches_only_to_data_that_continues_the_released_lease() {
+    let (a, procedure, copy) = stopped_for_upgrade();
+    let switches = |mut procedure: Procedure, copy: &Data| {
+        switch(&mut procedure, &a.node, copy, DataDirId(7)).is_ok() && !procedure.may_abort()
+    };
+    assert!(switches(procedure.clone(), &copy));
+    let Stage::Link { lease, end } = procedure.stage else { unreachable!() };
+    let outdated = in_stage(upgrade("a"), Stage::Link { lease: Revision(lease.0 - 1), end });
+    assert!(is_abort(&step(&outdated, &a, &["a"], secs(0))) && !switches(outdated, &copy));
+    let later = Position { lsn: Lsn(end.lsn.0 + 1), ..end };
+    assert!(!switches(in_stage(upgrade("a"), Stage::Link { lease, end: later }), &copy));
+}
+
+#[test]
+fn only_the_source_of_an_upgrade_is_released_at_its_start() {
+    let holds =
+        |stage| ["a", "b"].map(|name| in_stage(upgrade("a"), Stage::clone(&stage)).holds(&name.into()));
+    assert_eq!(
+        [Stage::Prepare, Stage::Stop, Stage::Start, Stage::Finish].map(holds),
+        [[false; 2], [true; 2], [false, true], [false; 2]]
+    );
 }

@@ -218,7 +218,8 @@ impl Run {
         *self.counts.told.entry(label).or_default() += 1;
         let Some(copy) = &this.copy else { return Ok(true) };
         let data = world.hosts[usize::from(leader)].postgres.data.as_ref();
-        let has_copy = data.is_some_and(|data| data.timelines.starts_with(&copy.timelines));
+        let has_copy = data
+            .is_some_and(|data| data.system == copy.system && data.timelines.starts_with(&copy.timelines));
         match world.hosts.iter().position(|machine| machine.postgres.aside == 0) {
             _ if has_copy != is_complete || this.has_switched != is_complete => {
                 Err(format!("the primary's data contradicts the stage {:?}", stored.stage))

@@ -65,7 +65,7 @@ impl World {
         let data = machine.postgres.data.as_ref().zip(from.postgres.data.as_ref());
         linked
             && sends
-            && data.is_some_and(|(own, theirs)| own.can_stream_from(theirs))
+            && data.is_some_and(|(own, theirs)| own.system == theirs.system && own.can_stream_from(theirs))
             && self.verdict(host, source).is_none_or(|verdict| verdict == Verdict::Continues)
     }
 

@@ -12,6 +12,12 @@ pub fn wait_reason(node: &Node, now: Time, prefix: &str) -> Option<String> {
     if let Some(source) = primacy_core::policy::restore::awaited_source(node.view())
         .filter(|it| node.is_replaced() && **it != node.config().me)
     {
+        let (own, cluster) =
+            (node.instance().data().map(|data| data.system), node.view().initialize.as_ref()?.system);
+        let has_copy = node.view().rule.as_ref()?.quorum.members.contains_key(&node.config().me);
+        if own != cluster {
+            return (!has_copy).then(|| format!("the cluster has been upgraded; waiting to clone {source}, or another member that has the new version"));
+        }
         return Some(format!(
             "a restore has replaced this member's data; waiting for {source}, which has the restored copy. If {source} is lost, \
              restore and accept a copy on another member"

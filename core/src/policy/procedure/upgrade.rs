@@ -45,7 +45,7 @@ pub(super) fn next(procedure: &Procedure, goal: &Upgrade, facts: &Facts<'_>) -> 
             Step::Enter(Stage::aborted("the primary has not stopped; check `primacy list`"))
         }
         Stage::Stop if is_source && node.has_stood_down(facts.now) => stopped(node),
-        Stage::Link { .. } if is_source => match (quorum(procedure, node), pending) {
+        Stage::Link { .. } if is_source => match (linked_quorum(procedure, node), pending) {
             (Ok(_), _) if pending.is_none() || facts.age > ANSWER_TIMEOUT => Step::Switch,
             (Err(reason), _) if pending.is_none() || facts.age > STAGE_TIMEOUT => {
                 Step::Enter(Stage::aborted(reason))
@@ -123,7 +123,7 @@ fn stopped(node: &Node) -> Step {
 }
 
 /// The standbys that have linked their files, as the quorum of the new version. It must give the guarantee of the present one.
-fn quorum(procedure: &Procedure, source: &Node) -> Result<Quorum, String> {
+fn linked_quorum(procedure: &Procedure, source: &Node) -> Result<Quorum, String> {
     let view = source.view();
     let acks = view.rule.as_ref().map_or(0, |record| record.quorum.acks.min(record.quorum.members.len()));
     let counts = |name: &Name| {
@@ -154,7 +154,7 @@ pub(super) fn switch(
     let (view, config, timeline) = (source.view(), source.config(), copy.position.epoch);
     let initialize = view.initialize.as_ref().filter(|_| continues(procedure, view, copy));
     let initialize = initialize.ok_or("the cluster has changed since its primary was stopped")?;
-    let quorum = quorum(procedure, source)?;
+    let quorum = linked_quorum(procedure, source)?;
     let members = quorum.members.keys().chain([&config.me]).cloned().collect();
     let mut put = restore::records(view, config, copy, data_dir, quorum);
     put.push(Record::Initialize(Initialize { system: Some(copy.system), ..Initialize::clone(initialize) }));

@@ -60,6 +60,8 @@ pub struct GuardClient {
     degraded: RefCell<Option<String>>,
     /// A postmaster has exited since [`GuardClient::postmaster_exit`] last returned.
     postmaster_exited: Cell<bool>,
+    /// A postmaster has exited since the last start.
+    is_stopped: Cell<bool>,
     shut_down_at: Cell<Option<Instant>>,
     exits: Notify,
     /// The agent has sent itself SIGTERM because a required watchdog is missing.
@@ -89,6 +91,7 @@ impl GuardClient {
             state_changed: Notify::new(),
             degraded: RefCell::default(),
             postmaster_exited: Cell::new(false),
+            is_stopped: Cell::default(),
             shut_down_at: Cell::default(),
             exits: Notify::new(),
             shutdown_requested: Cell::new(false),
@@ -273,6 +276,7 @@ impl GuardClient {
             self.retire_outdated_guard().await;
         }
         self.postmaster_exited.set(false);
+        self.is_stopped.set(false);
         self.shut_down_at.set(None);
         let started = self.client(by).await?.request(Request::Start(start), by).await;
         if let Err(Error::Refused(why)) = &started {
@@ -488,7 +492,10 @@ impl GuardClient {
                     KillReason::Fence => "the leader lease was not renewed before the kill deadline",
                     KillReason::Promotion => "it was promoted outside of Primacy",
                 };
-                tracing::warn!("fencing: the guard killed PostgreSQL because {reason}");
+                // The deadline also passes while a restore or an upgrade keeps the former primary stopped.
+                if why != KillReason::Fence || !self.is_stopped.get() {
+                    tracing::warn!("fencing: the guard killed PostgreSQL because {reason}");
+                }
                 self.queue_state(Guard::Idle);
                 self.exited();
             }
@@ -506,6 +513,7 @@ impl GuardClient {
 
     fn exited(&self) {
         self.postmaster_exited.set(true);
+        self.is_stopped.set(true);
         self.exits.notify_waiters();
     }
 

@@ -69,9 +69,10 @@ fn messages(operation: &Operation, restores: bool) -> Option<(String, &'static s
         Op::Clone(source) if source.as_str() == primacy_core::policy::standby_cluster::REMOTE => {
             ("cloning the data directory from the upstream of the standby cluster".into(), "clone finished")
         }
-        Op::Clone(source) if source.as_str() == primacy_core::policy::restore::RESTORED => {
-            ("moving the restored copy into the data directory".into(), "the restored copy is in place")
-        }
+        Op::Clone(source) if source.as_str() == primacy_core::policy::restore::RESTORED => (
+            "moving the restored or upgraded data into the data directory".into(),
+            "the new data is in place",
+        ),
         Op::Clone(leader) if leader.as_str().is_empty() => {
             ("restoring a backup as a standby, without a leader".into(), "restore finished")
         }

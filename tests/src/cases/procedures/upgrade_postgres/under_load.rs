@@ -128,10 +128,10 @@ pub fn completely(cluster: &Cluster) -> Result<()> {
     d.start()?;
     d.wait_ok("/primary")?;
     ensure!(
-        d.sql("SHOW server_version")?.starts_with(&postgres::major()?.to_string()),
+        a.sql("SHOW server_version")?.starts_with(&postgres::major()?.to_string()),
         "the old backup has another version"
     );
-    ensure!(ledger::rows(&d)?.is_superset(&old_rows), "the old version's archive lacks commits");
+    ensure!(ledger::rows(a)?.is_superset(&old_rows), "the old version's archive lacks commits");
     Ok(())
 }
 
@@ -155,7 +155,7 @@ fn fail_over(cluster: &Cluster, ledger: &Ledger, nodes: &[Node]) -> Result<Node>
     new.sql("INSERT INTO cache DEFAULT VALUES")?;
     old.thaw();
     let primary = check(cluster, ledger, nodes, NEW)?;
-    ensure!(old.log().contains("rewinding") && is_linked(old)?, "{old:?} was not rewound");
+    ensure!(old.log().contains("pg_rewind finished") && is_linked(old)?, "{old:?} was not rewound");
     ensure!(old.sql("SELECT count(*) FROM mixed WHERE t = 'lost'")? == "0", "the lost changes remain");
     compare(&primary, nodes).map(|()| primary)
 }
