@@ -91,7 +91,7 @@ async fn check_upgrade(local: &Candidate, report: &mut Report) {
     };
     report.blockers.push(format!(
         "pg_upgrade has not completed this data directory, so it lacks the old cluster's data; the logs are in {}. Keep the old \
-         data directory, and see \"If pg_upgrade fails\" in docs/operations/upgrades.md. If a later run has reported success, \
+         data directory, and rename its global/pg_control.old back to pg_control if that exists. If a later run has reported success, \
          delete those logs instead",
         logs.display()
     ));

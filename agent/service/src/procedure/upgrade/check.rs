@@ -13,7 +13,7 @@ use std::time::Duration;
 /// The time limit for examining all databases.
 pub(super) const SURVEY_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// The pause beyond `pg_upgrade`, rounded up from the measurements in docs/internals/benchmarks.md: seconds, and a factor.
+/// The pause beyond `pg_upgrade`, rounded up from the measurements in docs/development/benchmarks.md: seconds, and a factor.
 const OVERHEAD: (f64, f64) = (5.0, 1.2);
 
 /// The most names in a message.

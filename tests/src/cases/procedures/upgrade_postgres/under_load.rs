@@ -121,12 +121,12 @@ pub fn completely(cluster: &Cluster) -> Result<()> {
     );
     copy.discard()?;
 
-    println!("  the way back, on another host");
-    let [_, _, _, d] = cluster.nodes::<4>();
-    d.sh("mkdir /dev/shm/space")?;
-    repository.init(&d, &["--stanza", "lab", "--scope", "back"])?.checked()?;
-    d.start()?;
-    d.wait_ok("/primary")?;
+    println!("  the way back");
+    cluster.wipe()?;
+    a.sh("mkdir /dev/shm/space")?;
+    repository.init(a, &["--stanza", "lab"])?.checked()?;
+    a.start()?;
+    a.wait_ok("/primary")?;
     ensure!(
         a.sql("SHOW server_version")?.starts_with(&postgres::major()?.to_string()),
         "the old backup has another version"
