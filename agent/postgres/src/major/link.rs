@@ -1,6 +1,7 @@
 //! Builds a member's new data directory from the bundle and its own files, and installs or discards it.
 
 use super::bundle::{self, Manifest, Origin};
+use super::scratch::PORT;
 use super::workspace::{MajorUpgrade, Tree, blocking, split_relation, unlimited};
 use crate::datadir::accepted::{AcceptedCopy, Upgraded};
 use crate::datadir::external::{is_renamable, storage_dirs, tablespace_links};
@@ -250,8 +251,14 @@ impl Postgres {
             return Ok(());
         }
         kill_creators(&dir, unlimited()).await?;
-        let own = dir.clone();
-        blocking(move |_| remove_linked(&own)).await?;
+        let (own, socket) = (dir.clone(), self.setup().run_dir.join(format!(".s.PGSQL.{PORT}")));
+        blocking(move |_| {
+            [layout::with_suffix(&socket, ".lock"), socket]
+                .iter()
+                .try_for_each(|path| files::remove(path))?;
+            remove_linked(&own)
+        })
+        .await?;
         remove_all(dir, unlimited()).await
     }
 }

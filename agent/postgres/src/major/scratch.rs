@@ -15,7 +15,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// The number in the name of a temporary server's socket, which differs from that of the instance's in the same directory.
-const PORT: u16 = 2;
+pub(super) const PORT: u16 = 2;
 
 /// The most lines of `pg_upgrade`'s reports in an error.
 const REPORT_LINES: usize = 25;

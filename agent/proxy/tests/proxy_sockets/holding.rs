@@ -44,6 +44,20 @@ fn the_hold_timeout_gives_the_reason_after_declining_encryption() {
 }
 
 #[test]
+fn the_hold_timeout_begins_after_a_planned_pause() {
+    let rig = Rig::with(|limits| limits.hold_timeout = SHORT);
+    let mut paused = Route::default();
+    paused.is_paused = true;
+    rig.proxy.publish(0, paused);
+    let mut client = rig.client(STARTUP);
+    rig.wait_held(1);
+    std::thread::sleep(SHORT * 3);
+    assert_eq!(rig.stats().refused_unavailable_total, 0);
+    rig.proxy.publish(0, Route::default());
+    client.expect_error("57P03", "hold_timeout is 200ms");
+}
+
+#[test]
 fn max_held_and_a_refusing_route_end_the_wait() {
     let rig = Rig::with(|limits| limits.max_held = 1);
     let mut held = rig.client(STARTUP);

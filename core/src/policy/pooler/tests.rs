@@ -5,7 +5,8 @@ const RUNNING: Group = Group { is_marked: false, is_paused: false };
 const OURS: Group = Group { is_marked: true, is_paused: true };
 const OPERATORS: Group = Group { is_marked: false, is_paused: true };
 
-const STANDBY: Member = Member { primary_since: None, is_stopping: false, is_last: false, epoch: Epoch(1) };
+const STANDBY: Member =
+    Member { primary_since: None, is_stopping: false, is_last: false, is_held: false, epoch: Epoch(1) };
 const PRIMARY: Member = Member { primary_since: Some(Time(0)), ..STANDBY };
 const STOPPING: Member = Member { is_stopping: true, ..PRIMARY };
 
@@ -112,4 +113,14 @@ fn any_member_ends_a_pause_that_it_has_watched_for_the_timeout() {
 fn an_old_observation_causes_no_command() {
     let pooler = seen(0, Target::Other, &[OURS]);
     assert_eq!(Controller::default().step(at(1_001), &PRIMARY, &pooler), Step::Wait(Span::ZERO));
+}
+
+#[test]
+fn the_timeout_of_a_pause_begins_when_a_procedure_releases_the_member() {
+    let mut controller = Controller::default();
+    let expired = (0..200).find(|second| {
+        let member = Member { is_held: *second <= 100, ..STANDBY };
+        matches!(step(&mut controller, member, seen(second * 1_000, Target::Other, &[OURS])), Step::Expire(_))
+    });
+    assert_eq!(expired, Some(130));
 }

@@ -41,8 +41,12 @@ pub async fn match_leader(ctx: &Context, leader: &Name) -> Result<(), Failure> {
         .and_then(|key| Version::parse(key.text(POSTGRES_MAJOR_FIELD)?).ok());
     let (settings, present) = (ctx.settings(), ctx.postgres.current_settings());
     let found = blocking(move || {
+        // Programs that the user has named give way only to later ones.
+        let differs = |wanted: &Version, own: Version| {
+            own < *wanted || own > *wanted && settings.postgres.bin_dir.is_none()
+        };
         let Some(version) =
-            published.filter(|it| majors::of_programs(&present.bin_dir).is_some_and(|own| own < *it))
+            published.filter(|it| majors::of_programs(&present.bin_dir).is_some_and(|own| differs(it, own)))
         else {
             return Ok(None);
         };
@@ -51,7 +55,10 @@ pub async fn match_leader(ctx: &Context, leader: &Name) -> Result<(), Failure> {
     });
     let refusal = |why| {
         Failure::Other(
-            format!("the cluster has been upgraded, but {why}; install it, or set postgresql.bin_dir").into(),
+            format!(
+                "the primary runs another major version, but {why}; install it, or set postgresql.bin_dir"
+            )
+            .into(),
         )
     };
     found.await.map_err(refusal)?.inspect(|dir| use_programs(ctx, dir));

@@ -6,7 +6,7 @@ use anyhow::{Context, Result, ensure};
 use serde_json::Value;
 
 use super::fixture::{
-    NEW, UPGRADE_TIMEOUT, await_stage, check, is_linked, new_programs, spawn, start, upgrade,
+    NEW, UPGRADE_TIMEOUT, await_stage, check, is_linked, new_programs, remove, spawn, start, upgrade,
 };
 use crate::cases::harness::{Cluster, Node, Signal, TIMEOUT, Target, wait_for, wait_until};
 use crate::cases::procedures::deployment::refused;
@@ -162,7 +162,7 @@ pub fn killed(cluster: &Cluster, victim: usize) -> Result<()> {
             if is_linked(victim)? { ", with its own files" } else { "" }
         );
         if end == "complete" && stage != STAGES[7] {
-            cluster.wipe()?;
+            remove(cluster, &nodes)?;
             (ledger, nodes) = start::<3>(cluster)?;
         }
     }

@@ -39,6 +39,13 @@ pub fn start<const N: usize>(cluster: &Cluster) -> Result<(Ledger, [Node; N])> {
     Ok((ledger, nodes))
 }
 
+/// Deletes the cluster of these `nodes`, and keeps the client's files.
+pub fn remove(cluster: &Cluster, nodes: &[Node]) -> Result<()> {
+    nodes.iter().try_for_each(Node::stop)?;
+    nodes.iter().try_for_each(|node| node.sh("rm -rf data* /dev/shm/space*").map(drop))?;
+    cluster.etcdctl(&["del", "--prefix", "/service/"]).map(drop)
+}
+
 /// Starts the command on `node`. It uses the lab's new programs unless the `options` name others.
 pub fn spawn(node: &Node, options: &[&str]) -> Result<Job> {
     let (program, to, config, dir) = (node.program(), NEW.to_string(), node.config_file(), new_programs()?);

@@ -4,7 +4,7 @@ use anyhow::{Context, Result, ensure};
 use serde_json::json;
 
 use super::fixture::{
-    NEW, UPGRADE_TIMEOUT, await_stage, check, is_linked, new_programs, spawn, start, upgrade,
+    NEW, UPGRADE_TIMEOUT, await_stage, check, is_linked, new_programs, remove, spawn, start, upgrade,
 };
 use crate::cases::harness::{Cluster, Node, TIMEOUT, wait_for, wait_until};
 use crate::cases::pgbouncer::{Pooler, section};
@@ -32,11 +32,11 @@ const CONTENTS: &str = "SELECT (SELECT sum(hashtext(x::text)) FROM mixed x), (SE
 
 const TRANSACTIONS: &str = "SELECT count(*) FROM pgbench_history";
 
-/// Two members, whose clients wait in PgBouncer and in the proxy for longer than their usual timeouts.
+/// Two members, whose clients wait in PgBouncer, and in the proxy for longer than its `hold_timeout`.
 pub fn briefly(cluster: &Cluster) -> Result<()> {
     let pooler = Pooler::start(&cluster.client(), CLIENT, "")?;
     cluster.configure(section(&[&pooler]));
-    cluster.configure(json!({"primacy": {"pgbouncer": {"drain_timeout": 3, "pause_timeout": 5}}}));
+    cluster.configure(json!({"primacy": {"pgbouncer": {"drain_timeout": 30, "pause_timeout": 100}}}));
     cluster.configure(json!({"proxy": {"read_write": "127.0.0.1:5000", "hold_timeout": 2}}));
     let (ledger, nodes) = start::<2>(cluster)?;
     let [a, b] = &nodes;
@@ -122,7 +122,7 @@ pub fn completely(cluster: &Cluster) -> Result<()> {
     copy.discard()?;
 
     println!("  the way back");
-    cluster.wipe()?;
+    remove(cluster, &nodes)?;
     a.sh("mkdir /dev/shm/space")?;
     repository.init(a, &["--stanza", "lab"])?.checked()?;
     a.start()?;
