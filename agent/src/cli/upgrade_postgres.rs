@@ -4,7 +4,7 @@ use super::args::UpgradePostgresArgs;
 use super::backup::accept::{await_standbys, show_waits};
 use super::cluster::{read_cluster, settings, store_client};
 use super::failure::{Code, Failure};
-use super::terminal::{confirm, confirm_loss, notify, print_line};
+use super::terminal::{confirm, confirm_loss, notify, print, print_line};
 use crate::procedure::command::{begin, follow, require_none, result};
 use crate::store::StoreClient;
 use crate::store::directory::{Contents, POSTGRES_MAJOR_FIELD};
@@ -14,7 +14,7 @@ use primacy_postgres::Version;
 
 const CONSEQUENCES: &str = "Writes pause while pg_upgrade runs, and all sessions end, except those through PgBouncer in transaction mode.
 A failure before the switch returns to the old version with every commit. After the switch, the old data directories cannot be \
-started, and the only way back is to restore a backup, which loses all later commits";
+started, and the only way back is to restore a backup, which loses all later commits.";
 
 pub async fn run(args: &UpgradePostgresArgs) -> Result<(), Failure> {
     let settings = settings(&args.cluster)?;
@@ -32,21 +32,17 @@ pub async fn run(args: &UpgradePostgresArgs) -> Result<(), Failure> {
                         ". It needs --accept-loss or your confirmation, because it does not keep:{losses}"
                     )
                 });
-                return print_line(&format!(
+                return print(&format!(
                     "the cluster can be upgraded to PostgreSQL {to}{}",
                     losses.unwrap_or_default()
                 ));
             }
             let question = format!("Upgrade the cluster to PostgreSQL {to}?");
+            CONSEQUENCES.lines().for_each(notify);
             if losses.is_empty() {
-                notify(&format!("{CONSEQUENCES}."));
                 confirm(args.force || args.accept_loss, &question)?;
             } else {
-                confirm_loss(
-                    args.accept_loss,
-                    &format!("The upgrade does not keep:{losses}\n{CONSEQUENCES}"),
-                    &question,
-                )?;
+                confirm_loss(args.accept_loss, &format!("The upgrade does not keep:{losses}"), &question)?;
             }
             (goal.is_check, goal.rehearses, goal.accepts_loss) =
                 (false, false, args.accept_loss || !losses.is_empty());
@@ -63,7 +59,7 @@ pub async fn run(args: &UpgradePostgresArgs) -> Result<(), Failure> {
     outcome(&ended, "The upgrade was aborted; the cluster continues on the old version, with every commit")?;
     await_standbys(&settings).await?;
     print_line(&format!(
-        "upgraded the cluster to PostgreSQL {to}; you may delete each member's old DATA_DIR.aside-NUMBER"
+        "upgraded the cluster to PostgreSQL {to}; you may delete the old directories, *.aside-NUMBER, which each member's log names"
     ))
 }
 

@@ -12,7 +12,7 @@ pub use crate::rules::reservation::*;
 pub use acceptance::{Claim, Found, claim};
 pub use segments::Segments;
 
-use super::{lineage, rebuild, standby_cluster};
+use super::{lineage, rebuild, restore, standby_cluster};
 use crate::protocol::view::View;
 use crate::types::{Epoch, Lsn, Name, Nonce, Position};
 use alloc::collections::BTreeSet;
@@ -175,6 +175,7 @@ impl Ledger {
         merged.accepted = Some(timeline).filter(|timeline| *timeline == Epoch(1));
         // The ledgers usually name the same timeline.
         let (mut last, mut highest, promoted) = (None, None, history.last_promotion());
+        let replaced = restore::mark(view).map(|mark| mark.epoch).filter(|epoch| *epoch <= timeline);
         // A timeline that this history has left out proves nothing, because its leader has checked only the ancestors of that branch.
         let carried = |accepted: Epoch| {
             if accepted > timeline || history.begin(accepted).is_some() { accepted } else { Epoch(1) }
@@ -204,8 +205,9 @@ impl Ledger {
                 merged.segments.insert(range.start..range.end.min(shared));
             }
             merged.histories = merged.histories.max(ledger.histories.min(filled));
-            // The other site has archived the WAL between this cluster's demotion and its next promotion.
-            let since = ledger.since.filter(|_| Some(common) >= promoted);
+            // The other site has archived the WAL between this cluster's demotion and its next promotion. A major upgrade
+            // skips segment numbers.
+            let since = ledger.since.filter(|_| Some(common) >= promoted.max(replaced));
             merged.since = merged.since.into_iter().chain(since).min();
         }
         // A restored or rebuilt store may not know a ledger's timeline. That must neither raise doubts about it nor end those about

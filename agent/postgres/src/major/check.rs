@@ -5,13 +5,11 @@ use super::survey::Survey;
 use super::workspace::{MajorUpgrade, blocking, unlimited};
 use crate::datadir::external::{movable_dirs, tablespace_links};
 use crate::error::Error;
-use crate::handle::Postgres;
 use crate::settings::{Settings, Setup};
 use crate::util::bytes::Bytes;
 use crate::util::child_process::Program;
 use crate::util::dirs::entry_names;
 use crate::util::layout::client_socket_dir;
-use crate::util::quoting::quoted;
 use crate::util::{files, programs};
 use crate::version::{Feature, Version};
 use std::collections::BTreeSet;
@@ -52,7 +50,9 @@ impl MajorUpgrade {
             * if is_primary { 4 } else { 2 };
         self.reset().await?;
         blocking(move |_| check_directories(&old, &dir, bytes)).await?;
-        let ignored = self.check_parameters().await?;
+        let config = self.postgres.desired_config();
+        let ignored = &self.new_instance().binaries.unknown_parameters(&config).await
+            - &self.postgres.binaries.unknown_parameters(&config).await;
         let scratch = self.new_scratch(survey);
         scratch.create(survey).await?;
         scratch.start().await?;
@@ -62,41 +62,12 @@ impl MajorUpgrade {
 
     pub(super) fn new_scratch(&self, survey: &Survey) -> Scratch {
         Scratch::new(&self.postgres.setup(), &self.bin_dir, self.to, self.dir().join("new"), survey)
+            .for_new_version()
     }
 
     pub(super) fn old_scratch(&self, survey: &Survey) -> Result<Scratch, Error> {
         let old = self.postgres.setup();
         Ok(Scratch::new(&old, &old.bin_dir, Version::of_data(&old.data_dir)?, self.dir().join("old"), survey))
-    }
-
-    /// The agent omits unknown parameters from the file that it writes, but cannot do so in the user's files.
-    async fn check_parameters(&self) -> Result<BTreeSet<String>, Error> {
-        let (old, config) = (self.postgres.setup(), self.postgres.desired_config());
-        let new = Postgres::with_options(
-            self.new_version(self.dir().join("data")),
-            self.postgres.options().clone(),
-        );
-        let own = [old.base_conf(), old.data_dir.join("postgresql.auto.conf")];
-        let text = own.iter().fold(String::new(), |text, path| {
-            format!("{text}include_if_exists {}\n", quoted(&path.to_string_lossy()))
-        });
-        let output = new.binaries.try_config("port", text, unlimited()).await?;
-        let refusal = |reason: &str| {
-            Error::Unfit(format!(
-                "PostgreSQL {} rejects the configuration; correct it, or use ALTER SYSTEM RESET: {reason}",
-                self.to
-            ))
-        };
-        if !output.succeeded {
-            let problems = output
-                .err
-                .lines()
-                .filter_map(|line| Some(line.split_once("LOG:").or(line.split_once("FATAL:"))?.1.trim()));
-            return Err(refusal(&problems.collect::<Vec<_>>().join("; ")));
-        }
-        new.validate_parameters(&config, unlimited()).await.map_err(|error| refusal(&error.to_string()))?;
-        Ok(&new.binaries.unknown_parameters(&config).await
-            - &self.postgres.binaries.unknown_parameters(&config).await)
     }
 
     async fn check_extensions(&self, scratch: &Scratch, survey: &Survey) -> Result<(), Error> {
@@ -116,7 +87,7 @@ impl MajorUpgrade {
                 scratch.value("load it", &format!("LOAD '{}'; SELECT 1", library.replace('\'', "''"))).await
             {
                 return Err(Error::Unfit(format!(
-                    "PostgreSQL {to} lacks the library {library} ({error}); install it for that version, or update or drop what uses it"
+                    "PostgreSQL {to} lacks the library {library} ({error}); install it for that version, or update, drop or reset what uses it"
                 )));
             }
         }

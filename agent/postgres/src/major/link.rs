@@ -98,7 +98,7 @@ impl MajorUpgrade {
             Ok(Some(places.collect()))
         });
         let Some(tablespaces) = tablespaces.await? else { return Ok(false) };
-        let new = self.new_version(self.dir().join("data"));
+        let new = self.new_version();
         if syncfs_is_reliable() {
             volumes.sync(storage_dirs(&self.postgres.setup().data_dir)?).await?;
         } else {
@@ -117,11 +117,7 @@ impl MajorUpgrade {
     /// # Errors
     /// If it is missing or incomplete.
     pub async fn inspect(&self) -> Result<DataDirInfo, Error> {
-        let new = Postgres::with_options(
-            self.new_version(self.dir().join("data")),
-            self.postgres.options().clone(),
-        );
-        match new.inspect(unlimited()).await? {
+        match self.new_instance().inspect(unlimited()).await? {
             DataDirState::Present(found) if found.clean => Ok(found),
             _ => {
                 Err(Error::Unfit(format!("the new data directory in {} is incomplete", self.dir().display())))

@@ -38,6 +38,8 @@ dynamic_shared_memory_type = mmap
 pub(super) struct Scratch {
     pub settings: Settings,
     version: Version,
+    /// It loads the libraries of the configuration, rather than those of the running server.
+    is_new: bool,
 }
 
 impl Scratch {
@@ -54,7 +56,13 @@ impl Scratch {
         Scratch {
             settings: Settings { bin_dir, data_dir, run_dir, port: PORT, superuser, ..Settings::default() },
             version,
+            is_new: false,
         }
+    }
+
+    /// Marks the directory as the new version's.
+    pub fn for_new_version(self) -> Scratch {
+        Scratch { is_new: true, ..self }
     }
 
     pub fn dir(&self) -> &Path {
@@ -77,6 +85,7 @@ impl Scratch {
             }
             _ => {}
         }
+        options.extend((!survey.setting("rules").is_empty()).then(|| option("icu-rules", "rules")));
         match survey.setting("data_checksums") {
             "on" => options.push("--data-checksums".to_owned()),
             _ if self.version.has(Feature::ChecksumsByDefault) => {
@@ -109,7 +118,8 @@ impl Scratch {
             ("max_replication_slots", origins.to_string()),
         ];
         let kept = ["shared_preload_libraries", "dynamic_library_path", "max_prepared_transactions"];
-        own.extend(kept.map(|name| (name, survey.setting(name).to_owned())));
+        let wanted = |name| survey.wanted.get(name).filter(|_| self.is_new).cloned();
+        own.extend(kept.map(|name| (name, wanted(name).unwrap_or_else(|| survey.setting(name).to_owned()))));
         own.extend(
             self.version
                 .has(Feature::OriginLimit)
@@ -209,8 +219,10 @@ fn explain(output: &str, dir: &Path) -> String {
         !["Failure, exiting", "*failure*"].contains(&line.as_str()) && !line.starts_with("Consult the last")
     });
     for path in Tree::read(dir, &["pg_upgrade_output.d"]).unwrap_or_default().files {
-        let is_error =
-            |line: &str| ["error:", "FATAL:", "from TOC entry"].iter().any(|word| line.contains(word));
+        let is_error = |line: &str| {
+            ["error:", "FATAL:", "from TOC entry"].iter().any(|word| line.contains(word))
+                && !line.contains("terminating connection")
+        };
         let text = if path.ends_with(".txt") || path.ends_with(".log") {
             files::tail(&dir.join(&path), 1 << 16)
         } else {

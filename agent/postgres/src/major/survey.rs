@@ -1,14 +1,32 @@
 //! Asks the running server for everything that an upgrade depends on.
 
+use super::workspace::MajorUpgrade;
 use crate::error::Error;
 use crate::handle::Postgres;
+use crate::settings::DesiredConfig;
 use crate::sql::Sessions;
 use crate::sql::session::{Libraries, Repeat, session_config};
+use crate::util::child_process::ProgramOutput;
+use crate::util::quoting::quoted;
+use crate::version::Feature;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
+use std::path::PathBuf;
 use tokio::time::Instant;
 
 const WHAT: &str = "examine the databases";
+
+/// The parameters whose configured values matter, because a change that waits for a restart takes effect with the upgrade.
+const WANTED: [&str; 5] = [
+    "shared_preload_libraries",
+    "session_preload_libraries",
+    "local_preload_libraries",
+    "archive_library",
+    "dynamic_library_path",
+];
+
+/// Earlier versions take this limit from `max_replication_slots`. A server does not start with more origins.
+const ORIGIN_LIMIT: &str = "max_active_replication_origins";
 
 /// The columns of `pg_database` and the parameters depend on the version.
 const CLUSTER: &str = "\
@@ -17,27 +35,36 @@ SELECT json_build_object(
   'settings', (SELECT jsonb_object_agg(name, setting) FROM pg_settings WHERE name ~ '^max_' OR name IN
                  ('data_checksums', 'wal_segment_size', 'shared_preload_libraries', 'dynamic_library_path'))
     || (SELECT jsonb_strip_nulls(jsonb_build_object('encoding', pg_encoding_to_char(encoding), 'collate', datcollate, 'ctype', datctype,
-                 'provider', fields -> 'datlocprovider', 'locale', coalesce(fields ->> 'datlocale', fields ->> 'daticulocale')))
+                 'rules', fields -> 'daticurules', 'provider', fields -> 'datlocprovider', 'locale', coalesce(fields ->> 'datlocale', fields ->> 'daticulocale')))
           FROM pg_database, to_jsonb(pg_database) AS fields WHERE datname = 'template0'),
   'databases', (SELECT json_object_agg(datname, datallowconn AND datconnlimit <> -2) FROM pg_database WHERE datname <> 'template0'),
   'logical_slots', ARRAY(SELECT slot_name FROM pg_replication_slots WHERE slot_type = 'logical' AND NOT temporary),
   'followers', ARRAY(SELECT application_name FROM pg_stat_replication WHERE state <> 'backup'
                         AND pid NOT IN (SELECT active_pid FROM pg_replication_slots WHERE slot_type = 'logical' AND active)),
+  'problems', ARRAY(SELECT 'template0 accepts connections; use ALTER DATABASE template0 ALLOW_CONNECTIONS false'
+                      FROM pg_database WHERE datname = 'template0' AND datallowconn),
+  'preloaded', ARRAY(SELECT entry FROM pg_db_role_setting, unnest(setconfig) AS entry WHERE entry ~* '^[a-z]+_preload_libraries='),
+  'origins', ARRAY(SELECT roname FROM pg_replication_origin WHERE roname !~ '^pg_'),
   'subscriptions', ARRAY(SELECT subname FROM pg_subscription),
   'prepared', ARRAY(SELECT gid FROM pg_prepared_xacts))";
 
-/// The tables of extensions do not count as data, because an extension may read them while the schema is dumped.
+/// The small tables of extensions count as catalogs, because an extension may read them while the schema is dumped.
 const DATABASE: &str = "\
 WITH heaps AS (
-  SELECT oid, reltoastrelid FROM pg_class WHERE relkind IN ('r', 'm') AND relpersistence <> 't' AND (oid >= 16384 OR relname = 'pg_largeobject')
-     AND NOT EXISTS (SELECT FROM pg_depend WHERE classid = 'pg_class'::regclass AND objid = pg_class.oid AND deptype = 'e')),
-tables AS (SELECT oid FROM heaps UNION SELECT reltoastrelid FROM heaps),
-relations AS (SELECT oid FROM tables UNION SELECT indexrelid FROM pg_index JOIN tables ON oid = indrelid)
+  SELECT oid, reltoastrelid, oid IN (SELECT objid FROM pg_depend WHERE classid = 'pg_class'::regclass AND deptype = 'e') AS of_extension
+    FROM pg_class WHERE relkind IN ('r', 'm') AND relpersistence <> 't' AND (oid >= 16384 OR relname = 'pg_largeobject')),
+tables AS (SELECT oid, of_extension FROM heaps UNION SELECT reltoastrelid, of_extension FROM heaps),
+relations AS (SELECT * FROM tables UNION SELECT indexrelid, of_extension FROM pg_index JOIN tables ON oid = indrelid),
+files AS (SELECT path, CASE WHEN of_extension THEN (pg_stat_file(path, true)).size END AS size
+            FROM relations, pg_relation_filepath(oid) AS path WHERE path IS NOT NULL)
 SELECT json_build_object(
-  'data', ARRAY(SELECT path FROM relations, pg_relation_filepath(oid) AS path WHERE path IS NOT NULL),
+  'data', ARRAY(SELECT path FROM files WHERE size IS NULL OR size > 16 << 20),
   'tables', (SELECT count(*) FROM pg_class WHERE oid >= 16384 AND relkind IN ('r', 'p', 'S')),
-  'catalog_bytes', (SELECT sum(pg_total_relation_size(oid)) FROM pg_class WHERE oid < 16384 AND relkind = 'r' AND relname <> 'pg_largeobject'),
-  'unlogged', ARRAY(SELECT format('%s in database %s', oid::regclass, current_database()) FROM pg_class
+  'catalog_bytes', (SELECT coalesce(sum(size), 0) FROM files WHERE size <= 16 << 20)
+    + (SELECT sum(pg_total_relation_size(oid)) FROM pg_class WHERE oid < 16384 AND relkind = 'r' AND relname <> 'pg_largeobject'),
+  'synchronizing', ARRAY(SELECT format('%s in database %s', srrelid::regclass, current_database()) FROM pg_subscription_rel
+                          WHERE srsubstate NOT IN ('i', 'r')),
+'unlogged', ARRAY(SELECT format('%s in database %s', oid::regclass, current_database()) FROM pg_class
                      WHERE relpersistence = 'u' AND relkind IN ('r', 'S')),
   'extensions', ARRAY(SELECT extname FROM pg_extension),
   'libraries', ARRAY(SELECT DISTINCT probin FROM pg_proc WHERE oid >= 16384 AND probin <> ''))";
@@ -57,6 +84,16 @@ pub struct Survey {
     pub logical_slots: Vec<String>,
     /// The `application_name` of each client of physical replication.
     pub followers: Vec<String>,
+    /// What `pg_upgrade` would refuse, with the remedy.
+    problems: Vec<String>,
+    /// The settings of roles and databases that load libraries, as `name=value`.
+    preloaded: Vec<String>,
+    /// The parameters that the new version will start with, where they may differ from `settings`.
+    pub(super) wanted: BTreeMap<String, String>,
+    /// The replication origins that do not belong to subscriptions.
+    pub origins: Vec<String>,
+    /// The tables that a subscription has begun to copy, and not finished.
+    synchronizing: Vec<String>,
     /// The subscriptions.
     pub subscriptions: Vec<String>,
     /// The prepared transactions.
@@ -87,12 +124,88 @@ impl Survey {
     }
 }
 
-impl Postgres {
-    /// Examines the running server and each of its databases.
+impl MajorUpgrade {
+    /// Examines the running server, each of its databases, and the configuration as the new version reads it.
     ///
     /// # Errors
-    /// If the server does not answer, or a database refuses connections.
-    pub async fn survey_for_upgrade(&self, deadline: Instant) -> Result<Survey, Error> {
+    /// If the server does not answer, or has something with which the upgrade would fail.
+    pub async fn survey(&self, deadline: Instant) -> Result<Survey, Error> {
+        let mut survey = self.postgres.survey_databases(deadline).await?;
+        let mut preloaded = std::mem::take(&mut survey.preloaded);
+        let (new, desired) = (self.new_instance(), self.postgres.desired_config());
+        for config in [Some(&desired), desired.primary.as_deref()].into_iter().flatten() {
+            let text = self.configuration(&new.binaries.without_unknown(config).await);
+            for name in WANTED.into_iter().chain(self.to.has(Feature::OriginLimit).then_some(ORIGIN_LIMIT)) {
+                let value = self.value_of(new.binaries.try_config(name, text.clone(), deadline).await?)?;
+                preloaded.extend(name.contains("_librar").then(|| format!("{name}={value}")));
+                survey.wanted.insert(name.to_owned(), value);
+            }
+        }
+        survey.libraries.extend(preloaded.iter().flat_map(|setting| libraries(setting)));
+        let (needed, limit) =
+            (survey.subscriptions.len(), survey.wanted.get(ORIGIN_LIMIT).and_then(|it| it.parse().ok()));
+        if limit.is_some_and(|limit| needed > limit) {
+            let value = survey.number("max_replication_slots").max(needed as u64);
+            survey.problems.push(format!(
+                "PostgreSQL {} needs a higher {ORIGIN_LIMIT} for {needed} subscriptions; run `primacy edit-config -p {ORIGIN_LIMIT}={value}`",
+                self.to
+            ));
+        }
+        if let Some(table) =
+            survey.synchronizing.first().filter(|_| self.postgres.setup().has(Feature::KeptSubscriptions))
+        {
+            survey.problems.push(format!("a subscription is still copying {table}; wait for that"));
+        }
+        if survey.problems.is_empty() {
+            Ok(survey)
+        } else {
+            Err(Error::Unfit(survey.problems.join(". Also, ")))
+        }
+    }
+
+    /// The user's configuration, in the order in which the server reads it.
+    fn configuration(&self, config: &DesiredConfig) -> String {
+        let live = self.postgres.setup();
+        let include = |path: PathBuf| format!("include_if_exists {}\n", quoted(&path.to_string_lossy()));
+        let parameters =
+            config.parameters.iter().map(|(name, value)| format!("{name} = {}\n", quoted(value)));
+        [include(live.base_conf())]
+            .into_iter()
+            .chain(parameters)
+            .chain([include(live.data_dir.join("postgresql.auto.conf"))])
+            .collect()
+    }
+
+    /// The value that `postgres -C` has printed. The agent omits unknown parameters from its own file, but cannot do so in the user's.
+    fn value_of(&self, output: ProgramOutput) -> Result<String, Error> {
+        let problems = output
+            .err
+            .lines()
+            .filter_map(|line| Some(line.split_once("LOG:").or(line.split_once("FATAL:"))?.1.trim()));
+        output.succeeded.then(|| output.out.trim_end().to_owned()).ok_or_else(|| {
+            let problems = problems.collect::<Vec<_>>().join("; ");
+            Error::Unfit(format!(
+                "PostgreSQL {} rejects the configuration; correct it, or use ALTER SYSTEM RESET: {problems}",
+                self.to
+            ))
+        })
+    }
+}
+
+/// The libraries in a `name=value`, as `LOAD` names them.
+fn libraries(setting: &str) -> impl Iterator<Item = String> {
+    let (name, value) =
+        setting.split_once('=').filter(|(name, _)| *name != "dynamic_library_path").unwrap_or_default();
+    let entries =
+        value.split(',').map(|entry| entry.trim().trim_matches('"')).filter(|entry| !entry.is_empty());
+    entries.map(move |entry| match name.starts_with("local_") && !entry.contains('/') {
+        true => format!("$libdir/plugins/{entry}"),
+        false => entry.to_owned(),
+    })
+}
+
+impl Postgres {
+    async fn survey_databases(&self, deadline: Instant) -> Result<Survey, Error> {
         let ask = async |database: &str, query| {
             let config = session_config(&self.setup(), database, Libraries::Skip);
             let json = Sessions::value_in(&config, WHAT, query, Repeat::Harmless, deadline).await?;
@@ -108,6 +221,7 @@ impl Postgres {
             }
             let found = ask(&database, DATABASE).await?;
             survey.data.extend(found.data);
+            survey.synchronizing.extend(found.synchronizing);
             survey.unlogged.extend(found.unlogged);
             survey.extensions.extend(found.extensions);
             survey.libraries.extend(found.libraries);

@@ -37,9 +37,18 @@ impl MajorUpgrade {
         self.postgres.setup().upgrade_dir()
     }
 
-    /// The instance's settings, with the new programs and this data directory.
-    pub(super) fn new_version(&self, data_dir: PathBuf) -> Settings {
-        Settings { bin_dir: self.bin_dir.clone(), data_dir, ..Settings::clone(&self.postgres.setup()) }
+    /// The instance's settings, with the new programs and the new data directory.
+    pub(super) fn new_version(&self) -> Settings {
+        Settings {
+            bin_dir: self.bin_dir.clone(),
+            data_dir: self.dir().join("data"),
+            ..Settings::clone(&self.postgres.setup())
+        }
+    }
+
+    /// A handle to the new data directory.
+    pub(super) fn new_instance(&self) -> Postgres {
+        Postgres::with_options(self.new_version(), self.postgres.options().clone())
     }
 
     /// The file that the primary writes, and that a standby must fetch from it.

@@ -1,6 +1,6 @@
 use super::*;
-use crate::Revision;
-use crate::store::{EpochRecord, Record};
+use crate::store::{EpochRecord, Record, WalSeal};
+use crate::{DataDirId, Revision};
 
 const SIZE: u64 = 10;
 
@@ -109,6 +109,22 @@ fn a_gap_is_a_segment_that_no_member_holds() {
     ledger.record(&history, SIZE, Epoch(60), 11, &BTreeSet::from([9, 12]));
     assert_eq!(ledger.segments, Segments::from_iter([11, 5, 10, 8]));
     assert_eq!(ledger.gaps(&Segments::from_iter([1, 7, 14])), Segments::from_iter([6, 9]));
+}
+
+#[test]
+fn segments_that_an_upgrade_has_skipped_are_no_gap() {
+    let (mut view, history) = cluster();
+    let before = History::of(&view, Epoch(1)).unwrap();
+    let mut old = Ledger::merged(&view, &before, SIZE, []);
+    old.record(&before, SIZE, Epoch(1), 4, &BTreeSet::new());
+    let (member, position) = (restore::RESTORED.into(), at(4, 80));
+    view.put(
+        Record::Pledge(WalSeal { member, epoch: Epoch(4), held: false, position, copy: DataDirId(1) }),
+        Revision(2),
+    );
+    let mut ledger = Ledger::merged(&view, &history, SIZE, [&old]);
+    ledger.record(&history, SIZE, Epoch(60), 11, &BTreeSet::from([9]));
+    assert_eq!(ledger.gaps(&Segments::default()), Segments::from_iter([9]));
 }
 
 #[test]

@@ -4,7 +4,7 @@ use super::transfer;
 use crate::backup::pgbackrest::PgBackRest;
 use crate::control::Handles;
 use crate::instance::environment;
-use anyhow::{Context as _, anyhow, bail, ensure};
+use anyhow::{Context as _, bail, ensure};
 use primacy_core::policy::procedure::{Procedure, Upgrade};
 use primacy_core::policy::standby_cluster::is_standby_cluster;
 use primacy_postgres::{Feature, Instant, MajorUpgrade, Postgres, Survey, Version, slot_name};
@@ -40,9 +40,10 @@ impl Member<'_> {
             !is_standby_cluster(&agent.status.view()),
             "a standby cluster has the version of its upstream; upgrade that, and create this cluster again"
         );
-        let survey = self.survey().await?;
-        let from = Version::of_data(&settings.postgres.data_dir)?;
+        let from = Version::of_data(&settings.postgres.data_dir)
+            .context("it has no data yet; see `primacy list`")?;
         ensure!(from < to, "it runs PostgreSQL {from}, and can be upgraded only to a later major version");
+        let survey = self.survey().await?;
         if let Some(backup) = settings.backup() {
             PgBackRest::of_member(&settings, backup).check_version(Some(to)).await?;
         }
@@ -82,7 +83,7 @@ impl Member<'_> {
     async fn survey(&self) -> anyhow::Result<Survey> {
         let has_server = self.agent.status.node_is(|node| node.instance().is_running());
         ensure!(has_server, "its PostgreSQL is not running; see `primacy list`");
-        Ok(self.postgres.survey_for_upgrade(Instant::now() + SURVEY_TIMEOUT).await?)
+        Ok(self.upgrade.survey(Instant::now() + SURVEY_TIMEOUT).await?)
     }
 
     fn losses(&self, survey: &Survey, from: Version, is_source: bool) -> Vec<String> {
@@ -102,6 +103,8 @@ impl Member<'_> {
             "the contents of unlogged tables and sequences, even if it is aborted",
             &survey.unlogged,
         )));
+        losses
+            .extend(is_source.then_some(("the replication origins that you have created", &survey.origins)));
         let forgets = is_source && !from.has(Feature::KeptSubscriptions);
         losses.extend(forgets.then_some((
             "the state of subscriptions, which stay disabled until you resynchronize them",
@@ -113,13 +116,12 @@ impl Member<'_> {
     /// The old version's WAL cannot be archived after the switch, and a restore is the only way back.
     async fn check_archive(&self) -> anyhow::Result<Option<String>> {
         let (settings, contents) = (self.agent.settings.get(), self.agent.directory.get());
-        let error = contents
-            .members
-            .get(settings.name.as_str())
-            .and_then(|key| key.more.get("archive")?["error"].as_str());
-        error.map_or(Ok(()), |error| {
-            Err(anyhow!("archiving fails: {error}. Repair that first; see `primacy doctor`"))
-        })?;
+        let status = contents.members.get(settings.name.as_str()).and_then(|key| key.more.get("archive"));
+        // An error without pending files is about an earlier gap, which nothing can repair.
+        if let Some(error) = status.filter(|it| it["pending_files"] != 0).and_then(|it| it["error"].as_str())
+        {
+            bail!("archiving fails: {error}. Repair that first; see `primacy doctor`");
+        }
         let archive = self.postgres.archive(environment(), Instant::now() + SURVEY_TIMEOUT).await?;
         let has_backup =
             Option::as_ref(&self.agent.status.backup.get()).is_some_and(|report| report.newest.is_some());

@@ -69,9 +69,7 @@ pub(in crate::procedure) async fn work(
             (findings.notes, findings.losses) =
                 Member { agent, postgres, upgrade: &upgrade, goal }.check(procedure, to).await?
         }
-        Stage::Prepare => {
-            upgrade.prepare(&postgres.survey_for_upgrade(Instant::now() + SURVEY_TIMEOUT).await?).await?
-        }
+        Stage::Prepare => upgrade.prepare(&upgrade.survey(Instant::now() + SURVEY_TIMEOUT).await?).await?,
         Stage::Convert { end, .. } if me == goal.source => {
             findings.notes.extend(convert(agent, postgres, &upgrade, *end).await?)
         }

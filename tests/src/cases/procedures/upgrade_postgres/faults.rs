@@ -31,6 +31,11 @@ const FAILS_CHECK: &str = "CREATE TABLE obstacle (p regproc)";
 /// A view on a column that PostgreSQL 18 lacks, which `pg_upgrade --check` does not notice.
 const FAILS_RESTORE: &str = "CREATE VIEW obstacle AS SELECT attcacheoff FROM pg_attribute";
 
+const SUBSCRIPTIONS: &str = "DO $$ BEGIN FOR n IN 1..11 LOOP \
+    EXECUTE format('CREATE SUBSCRIPTION s%s CONNECTION %L PUBLICATION p WITH (connect = false, slot_name = NONE)', n, 'port=1'); END LOOP; END $$";
+const NO_SUBSCRIPTIONS: &str =
+    "DO $$ BEGIN FOR n IN 1..11 LOOP EXECUTE 'DROP SUBSCRIPTION s' || n; END LOOP; END $$";
+
 /// Each mistake gets an error that names it, while the primary keeps running.
 pub fn mistakes(cluster: &Cluster) -> Result<()> {
     let (ledger, nodes) = start::<2>(cluster)?;
@@ -57,13 +62,34 @@ pub fn mistakes(cluster: &Cluster) -> Result<()> {
         ),
         ("CREATE UNLOGGED TABLE cache ()", "public.cache in database postgres", "DROP TABLE cache"),
         (
+            "ALTER DATABASE template0 ALLOW_CONNECTIONS true",
+            "template0 accepts connections",
+            "ALTER DATABASE template0 ALLOW_CONNECTIONS false",
+        ),
+        (
+            "ALTER ROLE app SET session_preload_libraries = absent",
+            "lacks the library absent",
+            "ALTER ROLE app RESET ALL",
+        ),
+        (
+            "ALTER SYSTEM SET shared_preload_libraries = absent",
+            "PostgreSQL 18 does not start",
+            "ALTER SYSTEM RESET shared_preload_libraries",
+        ),
+        (SUBSCRIPTIONS, "edit-config -p max_active_replication_origins=11", NO_SUBSCRIPTIONS),
+        (
+            "SELECT pg_replication_origin_create('mine')",
+            "origins that you have created (mine)",
+            "SELECT pg_replication_origin_drop('mine')",
+        ),
+        (
             "ALTER SYSTEM SET db_user_namespace = off",
             "db_user_namespace",
             "ALTER SYSTEM RESET db_user_namespace",
         ),
     ];
     // PostgreSQL 17 has removed that parameter.
-    for (statement, error, remedy) in &attempts[..if old < 17 { 5 } else { 4 }] {
+    for (statement, error, remedy) in &attempts[..attempts.len() - usize::from(old >= 17)] {
         a.sql(statement)?;
         refused(upgrade(b, &["--force"])?, error)?;
         a.sql(remedy)?;
@@ -78,6 +104,8 @@ pub fn mistakes(cluster: &Cluster) -> Result<()> {
     refused(upgrade(a, &["--force"])?, "h2: PostgreSQL 18 lacks the extension pg_trgm")?;
     as_root(b, &format!("umount {control}"))?;
 
+    a.cli(&["edit-config", "--force", "-p", "max_active_replication_origins=11"])?.checked()?;
+    a.sql(SUBSCRIPTIONS)?;
     b.stop()?;
     refused(upgrade(a, &["--force"])?, "h2 is not running")?;
     b.start()?;
@@ -108,7 +136,8 @@ pub fn late_failures(cluster: &Cluster) -> Result<()> {
     println!("  the only synchronous standby does not replay");
     standby.sql("SELECT pg_wal_replay_pause()")?;
     refused(upgrade(&primary, &options)?, "0 of the 1 synchronous standbys")?;
-    standby.sql("SELECT pg_wal_replay_resume() WHERE pg_is_in_recovery()")?;
+    // This fails if the standby has been promoted, which ends the pause too.
+    drop(standby.sql("SELECT pg_wal_replay_resume()"));
 
     println!("  the manifest has a path outside the data directory");
     let (primary, standby) = roles()?;
@@ -134,7 +163,15 @@ pub fn late_failures(cluster: &Cluster) -> Result<()> {
     check(cluster, &ledger, &nodes, old)?;
     ensure!(primary.sh("pgrep -fc 'data[.]upgrade' || true")? == "0", "a temporary server is left");
 
-    upgrade(&roles()?.0, &options)?.checked()?;
+    println!("  a large table of an extension is not copied");
+    let (primary, _) = roles()?;
+    primary.sql("CREATE EXTENSION hstore; CREATE TABLE big AS SELECT generate_series(1, 600000); ALTER EXTENSION hstore ADD TABLE big")?;
+    let (path, offset) = (primary.sql("SELECT pg_relation_filepath('big')")?, primary.log().len());
+    let command = spawn(&primary, &options)?;
+    await_stage(&primary, offset, "linking")?;
+    ensure!(primary.sh(&format!("stat -c %s data.upgrade/old/{path}"))? == "0", "the table was copied");
+    command.wait(UPGRADE_TIMEOUT)?.checked()?;
+    ensure!(primary.sql("SELECT count(*) FROM big")? == "600000", "the table has lost rows");
     check(cluster, &ledger, &nodes, NEW).map(drop)
 }
 

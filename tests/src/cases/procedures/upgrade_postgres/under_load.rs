@@ -45,7 +45,7 @@ pub fn briefly(cluster: &Cluster) -> Result<()> {
     let (load, command) = (pooler.pgbench("-c 2 -R 20")?, spawn(b, &["--force", "--no-rehearsal"])?);
     await_stage(b, 0, "running pg_upgrade")?;
     let query = "SELECT current_setting('server_version_num')::int / 10000, current_setting('synchronous_standby_names')";
-    let held = b.spawn_sql("host=127.0.0.1 port=5000 user=postgres", &[query])?;
+    let held = b.spawn_sql("host=127.0.0.1 port=5000 user=postgres connect_timeout=300", &[query])?;
     println!("{}", command.wait(UPGRADE_TIMEOUT)?.checked()?);
     let first = held.wait(TIMEOUT)?.checked()?;
     ensure!(
@@ -108,6 +108,13 @@ pub fn completely(cluster: &Cluster) -> Result<()> {
         is_linked(node)?.then_some(()).with_context(|| format!("{node:?} was cloned"))
     })?;
     compare(a, &nodes)?;
+    if has_backups {
+        // The new version has skipped segment numbers.
+        a.cli(&["backup", "run"])?.checked()?;
+        std::thread::sleep(std::time::Duration::from_secs(20));
+        let archive = a.get("/patroni")?.body["archive"].take();
+        ensure!(archive["error"].is_null(), "{archive}");
+    }
     let primary = fail_over(cluster, &ledger, &nodes)?;
     if !has_backups {
         println!("  no restore: PostgreSQL {NEW} needs pgBackRest 2.55");
