@@ -4,7 +4,7 @@ use super::{lease, procedure, rollback, standby_cluster, startup};
 use crate::protocol::instance::{Data, Instance};
 use crate::protocol::operation::Operation;
 use crate::protocol::status::KeptWal;
-use crate::rules::{lineage, rebuild};
+use crate::rules::{copied, lineage, rebuild};
 use crate::state::State;
 use crate::types::{DataDirId, Epoch, Name, Position, Time};
 
@@ -105,6 +105,11 @@ pub(crate) fn may_quarantine(state: &State, operation: &Operation, now: Time) ->
         return is_replacement_due(state, now);
     }
     let Some(data) = state.local.data() else { return true };
-    let still_needed = is_reclone_due(state, now) || needs_repair(state, now, data);
+    // A backup that has got no ID may be part of the history of a leader that was elected since.
+    let is_standby = matches!(state.instance(), Instance::Stopped { signal: true, .. });
+    let joins = startup::is_unidentified_copy(state)
+        && copied::identify(state.store.view(), state.local.persistent(), data, is_standby, DataDirId(1))
+            .is_some();
+    let still_needed = is_reclone_due(state, now) || needs_repair(state, now, data) && !joins;
     startup::lost_bootstrap(state) || (still_needed && divergence(state) == operation.left)
 }

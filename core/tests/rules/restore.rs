@@ -127,6 +127,22 @@ fn copy_follows_the_leader_under_an_id_of_its_own() {
 }
 
 #[test]
+fn copy_is_not_quarantined_once_a_leader_has_all_its_wal() {
+    let mut b =
+        Host::started(config("b"), PersistentState::default(), store_led_by_a(2), stopped(at(1, 101)));
+    let operation = b.take_operation().operation;
+    assert!(operation.op == Op::SetAside && b.node.may_quarantine(&operation, b.now));
+    let (epoch, quorum) = (epoch_record(3, "c", Some(at(1, 101))), quorum_record(3, "c", &[]));
+    b.write_watched([
+        Record::Epoch(epoch),
+        Record::Rule(quorum),
+        Record::Reign(lease_record(3, "c")),
+        heartbeat(3, 101),
+    ]);
+    assert!(!b.node.may_quarantine(&operation, b.now));
+}
+
+#[test]
 fn copy_without_a_lineage_is_quarantined_unless_it_is_a_standby_of_this_history() {
     let former_primary = Instance::Stopped { data: data(at(2, 150)), clean: true, signal: false };
     for postgres in [stopped(at(1, 101)), former_primary] {
