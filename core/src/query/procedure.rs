@@ -4,7 +4,7 @@ use super::{lease, startup};
 use crate::protocol::instance::PersistentState;
 use crate::rules::{lineage, restore};
 use crate::state::State;
-use crate::types::{Epoch, Nonce, Time};
+use crate::types::Time;
 
 /// Whether this member must neither lead nor keep another one leading. In maintenance mode the operator is in charge.
 pub(crate) fn is_held(state: &State) -> bool {
@@ -30,14 +30,6 @@ pub(crate) fn is_replaced(state: &State) -> bool {
     restore::has_replaced(state.store.view(), state.local.persistent())
         && state.local.data().is_some()
         && !startup::is_unidentified_copy(state)
-}
-
-/// Whether the local data is this cluster's from before an upgrade, which has changed the system identifier.
-pub(crate) fn predates_upgrade(state: &State) -> bool {
-    let is_recorded = |(epoch, nonce): &(Epoch, Nonce)| {
-        state.store.view().epochs.get(epoch).is_some_and(|record| record.nonce == *nonce)
-    };
-    is_replaced(state) && state.local.persistent().lineage.iter().any(is_recorded)
 }
 
 /// Whether a stopped server must not be started as a standby. The data that the cluster is waiting for may start during a hold.

@@ -1,11 +1,11 @@
 //! Decides what a restarted agent may resume, and whether its data directory belongs to this cluster.
 
-use super::{lease, maintenance, procedure};
+use super::{lease, maintenance};
 use crate::protocol::event::NeedsOperator;
 use crate::protocol::instance::Instance;
-use crate::rules::copied;
+use crate::rules::{copied, restore};
 use crate::state::State;
-use crate::types::{DataDirId, Epoch, Span, SystemId, Time};
+use crate::types::{DataDirId, Epoch, Nonce, Span, SystemId, Time};
 
 /// Whether this agent may resume the current epoch: the store still names this member as leader, and the primary runs on that
 /// epoch's timeline or its bootstrap was interrupted.
@@ -79,7 +79,7 @@ pub(crate) fn lost_bootstrap(state: &State) -> bool {
 /// A reason to halt because the data directory or the scope belongs to another cluster or manager.
 pub(crate) fn ownership_conflict(state: &State) -> Option<NeedsOperator> {
     if let Some((ours, clusters)) =
-        system_mismatch(state).filter(|_| !is_unused(state) && !procedure::predates_upgrade(state))
+        system_mismatch(state).filter(|_| !is_unused(state) && !predates_upgrade(state))
     {
         return Some(NeedsOperator::OtherSystem { ours, clusters });
     }
@@ -94,6 +94,16 @@ pub(crate) fn ownership_conflict(state: &State) -> Option<NeedsOperator> {
     } else {
         None
     }
+}
+
+/// Whether the local data is this cluster's from before an upgrade, which has changed the system identifier.
+fn predates_upgrade(state: &State) -> bool {
+    let (view, saved) = (state.store.view(), state.local.persistent());
+    let is_recorded =
+        |(epoch, nonce): &(Epoch, Nonce)| view.epochs.get(epoch).is_some_and(|record| record.nonce == *nonce);
+    restore::has_replaced(view, saved)
+        && !is_unidentified_copy(state)
+        && saved.lineage.iter().any(is_recorded)
 }
 
 /// Whether the data directory predates Primacy, and the store has no cluster of which it could be a replica.
