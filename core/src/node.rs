@@ -236,6 +236,11 @@ impl Node {
         procedure::has_stood_down(&self.state, now)
     }
 
+    /// The time since this node has seen the lease begin, renewed or released.
+    pub(crate) fn lease_age(&self, now: Time) -> crate::types::Span {
+        now.since(self.state.store.changed_at())
+    }
+
     /// Whether a [restore](crate::policy::restore) has replaced the local data, which is still in place.
     pub fn is_replaced(&self) -> bool {
         procedure::is_replaced(&self.state)

@@ -67,7 +67,15 @@ fn stop(procedure: &Procedure, goal: &Restore, facts: &Facts<'_>) -> Step {
     {
         return Step::Wait;
     }
-    match possible_writer(node.view(), |name| has_stood_down(name) || goal.excluded.contains(name)) {
+    let is_off = |name: &Name| has_stood_down(name) || goal.excluded.contains(name);
+    // After an early failover, the lease of an earlier leader can outlast the last one.
+    let has_led = |name: &&Name| node.view().epochs.values().any(|record| record.holder == **name);
+    if !node.view().members.keys().filter(has_led).all(is_off)
+        && node.lease_age(facts.now) <= node.config().ttl
+    {
+        return Step::Wait;
+    }
+    match possible_writer(node.view(), is_off) {
         None => Step::Switch,
         // Its agent is about to renew the lease, or to lose its registration.
         Some(leader) if facts.running.contains(leader) => Step::Wait,

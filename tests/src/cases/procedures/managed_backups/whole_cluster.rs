@@ -75,6 +75,8 @@ fn start_configured<const N: usize>(cluster: &Cluster) -> Result<(Ledger, [Node;
     let nodes = cluster.start::<N>()?;
     let ledger = Ledger::create(cluster.client(), &nodes[0])?;
     wait_until("there is a backup", TIMEOUT, || Ok(types(&nodes[0])?.starts_with("full")))?;
+    // The repository has the end of a backup in whole seconds, and a target must be later.
+    std::thread::sleep(Duration::from_secs(1));
     Ok((ledger, nodes))
 }
 
