@@ -65,13 +65,15 @@ fn running_members(members: &BTreeMap<String, Member>) -> Message {
 }
 
 /// Waits until the agent of one of `members` has exited. The key of a member that is merely cut off expires too, but its host
-/// refuses no connection.
+/// refuses no connection, and it has not reported a stop. A pod's address refuses none either, because it ends with the pod.
 async fn first_exit(members: &BTreeMap<String, Member>, directory: &Directory) -> String {
     while !members.is_empty() {
         tokio::time::sleep(Duration::from_millis(100)).await;
         for (name, member) in members {
+            let has_stopped =
+                || directory.get().last_seen.get(name).is_some_and(|last| last.state == "stopped");
             if let Some(agent) = member.api_endpoint().filter(|_| !directory.get().members.contains_key(name))
-                && Port::probe(&agent.address).await == Port::Closed
+                && (has_stopped() || Port::probe(&agent.address).await == Port::Closed)
             {
                 return name.clone();
             }

@@ -6,7 +6,7 @@ use super::paths::Paths;
 use super::slot_status::SlotStatus;
 use crate::status::Notes;
 use primacy_core::store::{Key, QuorumRecord, Versioned};
-use primacy_core::{Lsn, Name, Node, Revision, Span, SystemId};
+use primacy_core::{Epoch, Lsn, Name, Node, Revision, Role, Span, SystemId};
 use serde_json::{Value, json};
 
 /// The reason that Patroni's `history` gives for a timeline that began with a promotion.
@@ -29,6 +29,10 @@ pub struct Published {
     pub notes: Notes,
     /// The node's TTL, which exceeds the configured one during a live upgrade. The keys must not expire then either.
     pub ttl: Span,
+    /// The epoch of this member's lease, until it accepts clients.
+    pub promoting: Option<Epoch>,
+    /// Whether a leader has released the lease, or has taken it but has not been activated.
+    pub is_changing_leader: bool,
 }
 
 impl Published {
@@ -42,6 +46,16 @@ impl Published {
             quorum: view.and_then(|view| view.rule.clone()),
             notes,
             ttl: node.config().ttl,
+            promoting: node
+                .lease()
+                .filter(|_| matches!(node.role(), Role::Promoting))
+                .map(|lease| lease.epoch),
+            is_changing_leader: node
+                .view()
+                .reign
+                .as_ref()
+                .zip(node.view().rule.as_ref())
+                .is_some_and(|(lease, quorum)| lease.released.is_some() || quorum.epoch < lease.epoch),
         }
     }
 }

@@ -10,7 +10,7 @@ use super::patroni_keys::{self, Published};
 use super::transaction::unchanged;
 use super::{dynamic_config, hosts};
 use crate::config::live::LiveSettings;
-use crate::config::{Endpoint, pause};
+use crate::config::{Endpoint, StoreKind, pause};
 use crate::host::clock::{duration, sleep, span};
 use crate::status::Notes;
 use primacy_core::store::{Key, QuorumRecord, Versioned};
@@ -18,7 +18,7 @@ use primacy_core::{Name, Revision, Span};
 use rustix::process::{Signal, getpid, kill_process};
 use std::time::Duration;
 use tokio::sync::watch;
-use tokio::time::Instant;
+use tokio::time::{Instant, timeout};
 
 /// The name under which `log.loggers` selects these messages.
 const LOG: &str = "primacy::store::etcd::publisher";
@@ -29,6 +29,9 @@ const RETRY_DELAY: Duration = Duration::from_millis(250);
 
 /// The minimum interval between writes of the member key while only WAL positions or progress counters change.
 const POSITION_INTERVAL: Duration = Duration::from_secs(3);
+
+/// How long writes wait for a change of the leader. On Kubernetes all keys are in one object, so they would delay the new leader's.
+const YIELD_TIME: Duration = Duration::from_millis(1_500);
 
 /// The fields of the member key that change continuously.
 const POSITION_FIELDS: [&str; 4] = ["xlog_location", "receive_lsn", "replay_lsn", "archive"];
@@ -101,7 +104,13 @@ impl<B: Backend> Publisher<B> {
     /// Runs until the sender of `state` is dropped.
     pub(super) async fn run(mut self, mut state: watch::Receiver<Published>) {
         let mut settings = self.settings.subscribe();
+        let (yields, mut has_waited) =
+            (matches!(self.settings.get().store.kind, StoreKind::Kubernetes(_)), true);
         loop {
+            if yields && !has_waited {
+                let _ = timeout(YIELD_TIME, state.wait_for(|it| !it.is_changing_leader)).await;
+            }
+            has_waited = state.borrow().is_changing_leader;
             let desired = state.borrow_and_update().clone();
             self.node_ttl = desired.ttl;
             if self.last_write.is_some() {

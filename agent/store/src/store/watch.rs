@@ -37,7 +37,7 @@ impl Watcher {
         // Sending fails only while the agent shuts down.
         let send = |event| drop(self.events.send(event));
         while !self.events.is_closed() {
-            let (starts_fresh, mut is_open) = (position.is_none(), false);
+            let (starts_fresh, mut is_open, began) = (position.is_none(), false, tokio::time::Instant::now());
             let report = |news| match news {
                 News::Opened => {
                     is_open = true;
@@ -53,6 +53,8 @@ impl Watcher {
             if is_open {
                 tracing::debug!(target: "primacy::store::etcd::watch", reason, "{} watch interrupted; reopening it", self.client.name());
                 send(WatchEvent::Interrupted);
+                // A server with a stale cache ends each watch at once.
+                tokio::time::sleep_until(began + RETRY_DELAY).await;
             } else {
                 tokio::time::sleep(RETRY_DELAY).await;
             }

@@ -15,6 +15,12 @@ const LEASE: &str = "_lease.";
 /// The entry that tells a cluster that `primacy remove` has deleted from one that was deleted by mistake.
 const REMOVED: &str = "_removed";
 
+/// The annotations that keep Argo CD from deleting an object that has a release's labels but is not in its manifests.
+pub(super) const KEEP: [(&str, &str); 2] = [
+    ("argocd.argoproj.io/sync-options", "Prune=false,Delete=false"),
+    ("argocd.argoproj.io/compare-options", "IgnoreExtraneous"),
+];
+
 /// The number of epochs whose notes about elections and losses are kept. Every write transfers the whole object.
 const NOTED_EPOCHS: usize = 64;
 
@@ -24,6 +30,7 @@ pub(super) struct Entries {
     /// The `resourceVersion`; 0 if the object does not exist.
     pub version: i64,
     data: Map<String, Value>,
+    has_annotations: bool,
 }
 
 /// The name of the entry for a key, which is relative to the cluster's prefix.
@@ -66,7 +73,11 @@ impl Entries {
         let Some(mut object) = object else { return Entries::default() };
         let version = object["metadata"]["resourceVersion"].as_str().and_then(|text| text.parse().ok());
         let data = object["data"].as_object_mut().map(std::mem::take).unwrap_or_default();
-        Entries { version: version.unwrap_or(1), data }
+        Entries {
+            version: version.unwrap_or(1),
+            data,
+            has_annotations: object["metadata"]["annotations"].is_object(),
+        }
     }
 
     pub fn is_removed(&self) -> bool {
@@ -105,6 +116,14 @@ impl Entries {
     pub fn initialization(&self) -> Option<Vec<Value>> {
         let create = json!({"op": "add", "path": "/data", "value": {}});
         self.data.is_empty().then(|| vec![has_version(self.version), create])
+    }
+
+    /// The operations that add the annotations in [`KEEP`].
+    pub fn protection(&self) -> Vec<Value> {
+        let add = |path: &str, value: Value| json!({"op": "add", "path": path, "value": value});
+        let parent = "/metadata/annotations";
+        let entries = KEEP.map(|(name, value)| add(&pointer(parent, name), json!(value)));
+        (!self.has_annotations).then(|| add(parent, json!({}))).into_iter().chain(entries).collect()
     }
 
     /// The operations that delete the leases that have expired at `now`, and the keys without a lease that have had one.
@@ -222,7 +241,7 @@ mod tests {
             ["_meta.primacy.elections.1", "primacy.losses.1-a-0", "primacy.elections.1.archive", "config"];
         let names =
             (1..=65).map(|epoch| format!("primacy.elections.{epoch}")).chain(others.map(str::to_owned));
-        let entries = Entries { version: 1, data: names.map(|name| (name, json!(""))).collect() };
+        let entries = Entries { data: names.map(|name| (name, json!(""))).collect(), ..Entries::default() };
         let removed =
             entries.pruning().into_iter().filter(|it| it["op"] == "remove").map(|it| it["path"].clone());
         assert_eq!(

@@ -209,9 +209,14 @@ impl Native for KubernetesKeys {
             let (entries, now) = (self.get().await?, self.api.now());
             // The API server then stops recording an owner for each entry, which would slow down every write.
             let untrack = json!({"op": "add", "path": "/metadata/managedFields", "value": [{}]});
-            let operations =
-                [entries.expiration(now), entries.pruning(), entries.renewal(lease, now, ttl), vec![untrack]]
-                    .concat();
+            let operations = [
+                entries.expiration(now),
+                entries.pruning(),
+                entries.protection(),
+                entries.renewal(lease, now, ttl),
+                vec![untrack],
+            ]
+            .concat();
             let is_granted = match entries.initialization() {
                 Some(_) => self.patch_empty(operations).await?,
                 None => self.patch(operations).await?,

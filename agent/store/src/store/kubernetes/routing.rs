@@ -1,9 +1,10 @@
 //! Labels this member's pod with its role, and keeps the leader's address in the EndpointSlice of the Service `SCOPE`.
 //!
 //! A Service that selects by label would keep an isolated primary beside its successor until Kubernetes notices that the node is
-//! gone. The EndpointSlice has one address, which each new leader overwrites.
+//! gone. The EndpointSlice has one address, which each new leader overwrites as soon as it has the lease.
 
 use super::api::{Object, Patch, pointer};
+use super::entries::KEEP;
 use super::keys::{EPOCH_ANNOTATION, KubernetesKeys};
 use crate::config::{RoleLabels, ServiceEndpoint};
 use crate::host::clock::now;
@@ -40,7 +41,7 @@ const BOOTSTRAP_STATES: [&str; 4] = [
 /// What the objects should say about this member.
 #[derive(PartialEq)]
 struct Wanted {
-    /// Null removes a label.
+    /// Null removes a label. If it is empty, the labels stay as they are.
     labels: Map<String, Value>,
     /// Its epoch and the revision of its lease record, while it leads.
     lease: Option<(Epoch, Revision)>,
@@ -49,6 +50,10 @@ struct Wanted {
 impl Wanted {
     /// `None` leaves the objects as they are. The agent is then starting or exiting, and its PostgreSQL may still be the primary.
     fn new(roles: &RoleLabels, published: &Published) -> Option<Wanted> {
+        // kube-proxy applies the EndpointSlice during the promotion. Until then, the Service has no better address.
+        if let Some(lease) = published.promoting.zip(published.lease_revision) {
+            return Some(Wanted { labels: Map::new(), lease: Some(lease) });
+        }
         let (state, role) = (published.member.state.as_str(), published.member.role.as_str());
         let lease = published.quorum.as_ref().map(|record| record.epoch).zip(published.lease_revision);
         let lease = lease.filter(|_| ["primary", "standby_leader"].contains(&role));
@@ -84,6 +89,8 @@ fn includes(found: &Value, wanted: &Value) -> bool {
 struct Router {
     client: DocumentClient<KubernetesKeys>,
     me: Name,
+    /// The name of the pod's node, once that is known. Some load balancers need it.
+    node: Option<Value>,
     /// Whether the EndpointSlice may name this member.
     may_be_listed: bool,
     /// The lease for which the labels of the former leaders have been removed.
@@ -99,9 +106,16 @@ impl Router {
         let pod = json!({"kind": "Pod", "namespace": keys.api.namespace, "name": self.me});
         let ports =
             own.ports.iter().map(|port| json!({"name": port.name, "port": port.number, "protocol": "TCP"}));
+        let mut annotations = Value::from_iter(KEEP);
+        annotations[EPOCH_ANNOTATION] = json!(epoch.0.to_string());
+        let mut endpoint =
+            json!({"addresses": [own.address], "conditions": {"ready": true}, "targetRef": pod});
+        if let Some(node) = &self.node {
+            endpoint["nodeName"] = node.clone();
+        }
         json!({
-            "metadata": {"labels": labels, "annotations": {EPOCH_ANNOTATION: epoch.0.to_string()}},
-            "endpoints": [{"addresses": [own.address], "conditions": {"ready": true}, "targetRef": pod}],
+            "metadata": {"labels": labels, "annotations": annotations},
+            "endpoints": [endpoint],
             "ports": Vec::from_iter(ports),
         })
     }
@@ -159,6 +173,9 @@ impl Router {
     }
 
     async fn update_labels(&mut self, wanted: &Wanted) -> Result<(), StoreError> {
+        if wanted.labels.is_empty() {
+            return Ok(());
+        }
         let (api, pod) = (&self.client.native.api, Object("pods", self.me.as_str()));
         let patch = json!({"metadata": {"labels": wanted.labels}});
         let found = api.get(pod).await?.ok_or_else(|| {
@@ -167,6 +184,7 @@ impl Router {
                 self.me, api.namespace
             ))
         })?;
+        self.node = found["spec"].get("nodeName").cloned();
         if !includes(&found, &patch) {
             api.patch(pod, Patch::Merge(patch)).await?;
         }
@@ -220,7 +238,7 @@ pub async fn run(
     mut state: watch::Receiver<Published>,
 ) {
     let settings = client.native.settings.clone();
-    let mut router = Router { client, me, may_be_listed: true, unlabelled_for: None };
+    let mut router = Router { client, me, node: None, may_be_listed: true, unlabelled_for: None };
     let (mut applied, mut due, errors) = (None, Instant::now(), LogRateLimiter::default());
     loop {
         let wanted = Wanted::new(&settings.roles, &state.borrow_and_update());
