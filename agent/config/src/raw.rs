@@ -146,13 +146,13 @@ sections! {
     } without fields {
         Text: restore_stall_timeout = "10min";
         Count: disk_reserve_mb = 0;
-        Flag: require_proxy_source = false;
+        Flag: require_proxy_source = false, forward_postgres_log = false;
         BackupSecrets: backup_secrets;
     }
 
     #[non_exhaustive]
     struct BackupSecrets {
-        pub Text: encryption_key, s3_key, s3_secret;
+        pub Text: encryption_key, s3_key, s3_secret, dir;
     }
 
     struct ManagedEtcd {

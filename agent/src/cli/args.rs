@@ -135,6 +135,10 @@ pub enum Command {
     ///
     /// It checks every member and rehearses the upgrade first. Writes then pause while pg_upgrade runs. No table is copied.
     UpgradePostgres(UpgradePostgresArgs),
+    /// Delete the outdated pods of a StatefulSet with the update strategy OnDelete: the standbys first, and none while a member is down
+    ///
+    /// The Helm chart runs this in a Job, because the command would end with a member's pod.
+    ReplacePods(Cluster),
     /// Re-clone a standby and quarantine its old data directory [default: this configuration's member]
     Reinit(ReinitArgs),
     /// Set up, take, list and verify backups with pgBackRest

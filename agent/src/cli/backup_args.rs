@@ -42,6 +42,22 @@ pub enum BackupCommand {
         #[arg(long)]
         dir: Option<PathBuf>,
     },
+    /// Restore another cluster's backups into this member's empty data directory; the command for bootstrap.method
+    ///
+    /// The repository is that of bootstrap.dcs.primacy.backup, whose own stanza must not exist yet.
+    Bootstrap {
+        #[command(flatten)]
+        config: Config,
+        /// The name of the backups in the repository
+        #[arg(long, value_name = "NAME")]
+        stanza: String,
+        /// A time with its zone, an LSN, or latest [default: latest]
+        #[arg(long, value_name = "TIME|LSN")]
+        to: Option<Target>,
+        /// Follow this timeline [default: the one that the cluster had at the target]
+        #[arg(long, value_name = "NUMBER")]
+        timeline: Option<u32>,
+    },
 }
 
 /// The arguments of `backup setup`.
@@ -69,6 +85,9 @@ pub struct SetupArgs {
     /// How many days back a restore must be possible [default: 14d]
     #[arg(long, value_name = "DAYS")]
     retention: Option<String>,
+    /// Take all settings from bootstrap.dcs.primacy.backup in this member's file, as the Helm chart writes it
+    #[arg(long, conflicts_with_all = ["repository", "repository_access", "full_every", "incremental_every", "verify_every", "start", "retention"])]
+    pub from_config: bool,
     /// Do not ask before the rolling restart
     #[arg(long)]
     pub force: bool,

@@ -31,6 +31,7 @@ mod proxy;
 mod query;
 mod reinit;
 mod reload;
+mod replace_pods;
 mod restart;
 mod rotate;
 mod setup_proxy;
@@ -99,6 +100,7 @@ pub async fn run(command: Command) -> Code {
         Command::Restart(args) => restart::run(&args).await,
         Command::Upgrade(args) => upgrade::run(&args).await,
         Command::UpgradePostgres(args) => upgrade_postgres::run(&args).await,
+        Command::ReplacePods(args) => replace_pods::run(&args).await,
         Command::Reinit(args) => reinit::run(&args).await,
         Command::Backup(command) => backup::run(&command).await,
         Command::Restore(args) => backup::restore::run(&args).await,

@@ -112,6 +112,14 @@ pub fn is_stanza(name: &str) -> bool {
     !name.is_empty() && name.chars().all(is_allowed) && !name.starts_with(['.', '-']) && name != "global"
 }
 
+/// `name` without the suffix that a major upgrade adds, such as `-pg18` or `-pg18-2`.
+pub fn original_stanza(name: &str) -> &str {
+    let is_suffix = |rest: &str| {
+        rest.starts_with(|c: char| c.is_ascii_digit()) && rest.chars().all(|c| c.is_ascii_digit() || c == '-')
+    };
+    name.rsplit_once("-pg").filter(|(_, rest)| is_suffix(rest)).map_or(name, |(base, _)| base)
+}
+
 fn time_of_day(text: &str) -> Option<u32> {
     let (hours, minutes) = text.split_once(':')?;
     let (hours, minutes) = (hours.parse::<u32>().ok()?, minutes.parse::<u32>().ok()?);

@@ -218,20 +218,39 @@ pub fn find_bin_dir(
 ) -> anyhow::Result<PathBuf> {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let on_path = || std::env::split_paths(&path).find(|dir| has_program(dir, "initdb", names));
-    let bin_dir = configured.map(Path::to_owned).or_else(on_path).or_else(|| packaged(data_dir)).context(
-        "postgresql.bin_dir is not set, and there is no initdb on the PATH; set it to the directory of PostgreSQL's programs",
-    )?;
+    let bin_dir = match configured.map(Path::to_owned).or_else(on_path) {
+        Some(dir) => dir,
+        None => choose_packaged(Version::of_data(data_dir).ok(), packaged())?,
+    };
     check_programs(&bin_dir, names)?;
     Ok(bin_dir)
 }
 
-/// The programs from Debian or RPM packages for the version of the data; without data, those of the only installed version.
-fn packaged(data_dir: &Path) -> Option<PathBuf> {
-    let wanted = std::fs::read_to_string(data_dir.join("PG_VERSION")).ok();
-    let versions = Version::all()
-        .filter(|version| wanted.as_ref().is_none_or(|text| text.trim() == version.to_string()));
-    let mut installed = versions.flat_map(super::majors::packaged).filter(|dir| dir.join("initdb").is_file());
-    installed.next().filter(|_| installed.next().is_none())
+/// The programs from Debian or RPM packages.
+fn packaged() -> BTreeMap<Version, PathBuf> {
+    let find =
+        |version| super::majors::packaged(version).into_iter().find(|dir| dir.join("initdb").is_file());
+    Version::all().filter_map(|version| Some((version, find(version)?))).collect()
+}
+
+/// The programs for the version of the `data`; without data, the newest.
+fn choose_packaged(
+    data: Option<Version>,
+    mut installed: BTreeMap<Version, PathBuf>,
+) -> anyhow::Result<PathBuf> {
+    let versions = Vec::from_iter(installed.keys().map(Version::to_string)).join(" and ");
+    match data.filter(|_| !installed.is_empty()) {
+        Some(data) => installed.remove(&data).with_context(|| {
+            format!(
+                "the data directory is PostgreSQL {data}, but the installed packages are of {versions}; install version {data}{}, or set \
+                 postgresql.bin_dir to its programs",
+                super::machine::or_value("change image.tag")
+            )
+        }),
+        None => installed.into_values().next_back().context(
+            "postgresql.bin_dir is not set, and there is no initdb on the PATH; set it to the directory of PostgreSQL's programs",
+        ),
+    }
 }
 
 fn has_program(dir: &Path, program: &str, names: &BTreeMap<String, String>) -> bool {
@@ -288,6 +307,16 @@ pub fn lock_holder(run_dir: &Path) -> Option<u32> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn packaged_programs_match_the_data() {
+        let version = |text| Version::parse(text).expect("supported");
+        let installed = || ["17", "18"].map(|major| (version(major), PathBuf::from(major))).into();
+        assert_eq!(choose_packaged(None, installed()).expect("found"), Path::new("18"));
+        assert_eq!(choose_packaged(Some(version("17")), installed()).expect("found"), Path::new("17"));
+        let error = choose_packaged(Some(version("16")), installed()).expect_err("absent").to_string();
+        assert!(error.contains("PostgreSQL 16, but the installed packages are of 17 and 18"), "{error}");
+    }
     use std::os::unix::fs::{PermissionsExt, symlink};
 
     fn scratch(name: &str) -> PathBuf {

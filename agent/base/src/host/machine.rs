@@ -1,4 +1,4 @@
-//! Identifies the machine on which the agent runs.
+//! Identifies the machine or the pod in which the agent runs.
 
 use anyhow::Context;
 use primacy_core::MachineId;
@@ -47,6 +47,13 @@ fn is_local(endpoint: &str, name: &str) -> bool {
 fn fnv1a(text: &str) -> u64 {
     text.bytes()
         .fold(0xcbf2_9ce4_8422_2325, |hash, byte| (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3))
+}
+
+/// Names a value of the Helm chart after an option or a key in a message. It is empty outside a pod.
+pub fn or_value(name: &str) -> String {
+    std::env::var_os("KUBERNETES_SERVICE_HOST")
+        .map(|_| format!(" (in the Helm chart, {name})"))
+        .unwrap_or_default()
 }
 
 #[cfg(test)]

@@ -69,8 +69,9 @@ pub fn wait_reason(node: &Node, now: Time, prefix: &str) -> Option<String> {
         }
         Blocked::NoCloneSource { electable, .. } if !electable.is_empty() => format!(
             "this member has no data directory and no primary to clone from; waiting for one of these members to become \
-             leader: {}",
-            list(&electable)
+             leader: {}{}",
+            list(&electable),
+            kept_objects(prefix)
         ),
         Blocked::NoCloneSource { with_data, .. } if !with_data.is_empty() => format!(
             "needs an operator: this member has no data directory, and no member with data ({}) can be elected \
@@ -78,12 +79,25 @@ pub fn wait_reason(node: &Node, now: Time, prefix: &str) -> Option<String> {
              promotes one of them, after showing what that loses",
             list(&with_data)
         ),
-        Blocked::NoCloneSource { .. } =>
+        Blocked::NoCloneSource { .. } => format!(
             "needs an operator: no member has a data directory of this cluster. Check that the volume is mounted, and put \
              the data directory back or restore a backup. To start with an empty cluster instead, stop all agents, run \
-             `primacy remove` and start them again"
-            .to_owned(),
+             `primacy remove` and start them again{}",
+            kept_objects(prefix)
+        ),
     })
+}
+
+/// The remedy for a cluster on Kubernetes whose volumes were deleted, but whose store was kept.
+fn kept_objects(prefix: &str) -> String {
+    let scope = prefix.trim_end_matches('/').rsplit('/').next().filter(|_| STORE.get() == "Kubernetes");
+    let remedy = |scope| {
+        format!(
+            ". If all volumes were deleted in order to start afresh, uninstall, run `kubectl delete configmap/{scope}-primacy \
+         endpointslice/{scope}-primary`, and install again"
+        )
+    };
+    scope.map(remedy).unwrap_or_default()
 }
 
 /// Whether the local WAL continues beyond the last leader's history.

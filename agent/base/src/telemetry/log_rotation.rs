@@ -1,4 +1,4 @@
-//! Limits the size of the log of PostgreSQL or etcd while it runs.
+//! Limits the size of the log of PostgreSQL or etcd while it runs, and can copy it to standard output.
 //!
 //! The server has the file open for appending, so it cannot be renamed. Its contents are copied and then removed in place.
 
@@ -6,7 +6,7 @@ use crate::host::clock::{now, tick};
 use crate::telemetry::rate_limit::LogRateLimiter;
 use rustix::fs::{FallocateFlags, fallocate};
 use std::fs::{self, File};
-use std::io::{self, Read};
+use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -14,23 +14,45 @@ use std::time::Duration;
 const SIZE_MAX: u64 = 64 << 20;
 const INTERVAL: Duration = Duration::from_secs(5);
 
-/// Rotates `log` whenever it exceeds [`SIZE_MAX`] bytes, for as long as the runtime runs.
-pub async fn run(log: PathBuf) {
-    let warnings = LogRateLimiter::default();
+const FORWARD_INTERVAL: Duration = Duration::from_millis(200);
+
+/// Rotates `log` whenever it exceeds [`SIZE_MAX`] bytes, for as long as the runtime runs. While `forwards` holds, new lines are also
+/// written to standard output.
+pub async fn run(log: PathBuf, forwards: impl Fn() -> bool) {
+    let (warnings, mut position) = (LogRateLimiter::default(), None);
     loop {
-        tick(INTERVAL).await;
-        let path = log.clone();
-        if let Ok(Err(error)) = tokio::task::spawn_blocking(move || rotate(&path, SIZE_MAX)).await
+        let (path, is_forwarded) = (log.clone(), forwards());
+        let work = move || {
+            let position = is_forwarded.then(|| forward(&path, position, &mut io::stdout()).ok()).flatten();
+            let rotated = rotate(&path, SIZE_MAX);
+            let removed = rotated.as_ref().copied().unwrap_or(0);
+            (position.map(|at: u64| at.saturating_sub(removed)), rotated)
+        };
+        let Ok((next, rotated)) = tokio::task::spawn_blocking(work).await else { continue };
+        position = next;
+        if let Err(error) = rotated
             && warnings.is_due(now(), &error.to_string()).is_some()
         {
             tracing::warn!(%error, "could not rotate {}; check free space and permissions", log.display());
         }
+        tick(if is_forwarded { FORWARD_INTERVAL } else { INTERVAL }).await;
     }
 }
 
-fn rotate(path: &Path, size_max: u64) -> io::Result<()> {
+/// Copies what follows `position`, and returns the new position. Without one, it begins at the end.
+fn forward(path: &Path, position: Option<u64>, output: &mut impl Write) -> io::Result<u64> {
+    let Some(mut log) = crate::host::files::if_exists(File::open(path))? else { return Ok(0) };
+    let length = log.metadata()?.len();
+    // Somebody may have emptied the file.
+    let start = position.map_or(length, |at| if at > length { 0 } else { at });
+    log.seek(SeekFrom::Start(start))?;
+    Ok(start + io::copy(&mut log.take(length - start), output)?)
+}
+
+/// Returns the number of bytes that were removed from the start of the file.
+fn rotate(path: &Path, size_max: u64) -> io::Result<u64> {
     if !fs::metadata(path).is_ok_and(|file| file.len() > size_max) {
-        return Ok(());
+        return Ok(0);
     }
     let mut log = File::options().read(true).write(true).open(path)?;
     let metadata = log.metadata()?;
@@ -43,16 +65,15 @@ fn rotate(path: &Path, size_max: u64) -> io::Result<()> {
     // `COLLAPSE_RANGE` blocks writers while it flushes the file, so flush the file beforehand.
     log.sync_data()?;
     if fallocate(&log, FallocateFlags::COLLAPSE_RANGE, 0, head).is_err() {
-        io::copy(&mut log, &mut old)?;
-        log.set_len(0)?;
+        let rest = io::copy(&mut log, &mut old)?;
+        return log.set_len(0).map(|()| head + rest);
     }
-    Ok(())
+    Ok(head)
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use std::io::Write;
 
     #[test]
     fn a_log_that_is_open_for_appending_is_rotated_without_loss() {
@@ -65,8 +86,11 @@ mod tests {
             server.write_all(lines.as_bytes()).unwrap();
             rotate(&path, SIZE_MAX).unwrap();
             assert!(!old.exists());
-            rotate(&path, 200_000).unwrap();
+            let mut output = Vec::new();
+            let position = forward(&path, None, &mut output).unwrap() - rotate(&path, 200_000).unwrap();
             server.write_all(b"later\n").unwrap();
+            forward(&path, Some(position), &mut output).unwrap();
+            assert_eq!(output, b"later\n");
             let [first, second] = [&old, &path].map(|file| fs::read_to_string(file).unwrap());
             assert!(second.len() < 200_000);
             assert!(first + &second == lines + "later\n");

@@ -74,7 +74,10 @@ impl InstanceManager {
         spawn_permanent(reconnection::release_slots(ctx.clone()));
         spawn_permanent(reconnection::end_conflicts(ctx.clone()));
         spawn_permanent(retention::run(ctx.clone()));
-        spawn_permanent(crate::telemetry::log_rotation::run(ctx.postgres.log_path()));
+        let live = ctx.live.clone();
+        spawn_permanent(crate::telemetry::log_rotation::run(ctx.postgres.log_path(), move || {
+            live.get().postgres.forwards_log
+        }));
         let unmanaged = fencing::take_over(&ctx, &guard).await;
 
         let follower = Rc::new(Follower::new(ctx.clone()));

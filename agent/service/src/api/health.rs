@@ -155,11 +155,13 @@ impl Facts {
     }
 
     /// Whether `/readiness` passes. The lag is measured in replayed WAL, or in received WAL with
-    /// `mode=write`.
+    /// `mode=write`. `known_lag` replaces the default limit.
     fn ready(&self, query: &[(String, String)]) -> bool {
         let written = query.iter().any(|(name, value)| name == "mode" && value == "write");
         let lag = if written { self.lag_bytes } else { self.replay_lag_bytes };
-        let close = is_within(lag, lag_max(query), Some(self.lag_bytes_max));
+        let limit =
+            parameter(query, "known_lag").map_or(self.lag_bytes_max, |it| parse_bytes(it).unwrap_or(0));
+        let close = is_within(lag, lag_max(query), Some(limit));
         self.primary
             || (self.standby_leader && self.running)
             || (self.running && self.streaming && close && !self.rejects_clients)
@@ -214,6 +216,13 @@ mod tests {
     fn query(text: &str) -> Vec<(String, String)> {
         let pairs = text.split('&').filter_map(|pair| pair.split_once('='));
         pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()
+    }
+
+    #[test]
+    fn known_lag_limits_only_a_lag_that_is_known() {
+        let is_ready =
+            |replay_lag_bytes| Facts { replay_lag_bytes, ..replica() }.ready(&query("known_lag=1GB"));
+        assert_eq!([Some(1 << 30), Some(2 << 30), None].map(is_ready), [true, false, true]);
     }
 
     fn primary() -> Facts {

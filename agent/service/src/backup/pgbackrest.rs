@@ -45,6 +45,10 @@ impl PgBackRest {
             writeln!(text, "{name}={value}")?;
         }
         writeln!(text, "lock-path={}", config.with_file_name("pgbackrest.locks").display())?;
+        // A restore lists this directory, and the package's default is closed to all users but postgres.
+        if !backup.options.contains_key("spool-path") {
+            writeln!(text, "spool-path={}", config.with_file_name("pgbackrest.spool").display())?;
+        }
         if let Some(postgres) = member.map(|settings| &settings.postgres) {
             let data_dir = crate::host::directories::resolve(&postgres.data_dir)?;
             writeln!(text, "\n[{}]\npg1-path={}", backup.stanza, data_dir.display())?;
@@ -66,7 +70,7 @@ impl PgBackRest {
     }
 
     /// A command for the stanza.
-    pub(super) fn command(&self, arguments: &[&str]) -> Command {
+    pub(crate) fn command(&self, arguments: &[&str]) -> Command {
         let mut command = self.for_all_stanzas(arguments);
         command.arg(format!("--stanza={}", self.backup.stanza));
         command
@@ -80,7 +84,7 @@ impl PgBackRest {
     }
 
     /// Runs a backup or a restore, and reports its steps. `copying` describes the main one.
-    pub(super) async fn transfer(
+    pub(crate) async fn transfer(
         &self,
         mut command: Command,
         copying: &str,
@@ -117,10 +121,10 @@ impl PgBackRest {
             };
         }
         let remedy = if has(&["requires option: repo1-cipher-pass"]) {
-            "this member has no encryption key; pass --encryption-key-file to `primacy backup setup`"
+            "this member has no encryption key; pass --encryption-key-file to `primacy backup setup`, or set primacy.backup_secrets"
                 .to_owned()
         } else if has(&["requires option: repo1-s3-key"]) {
-            "this member has no S3 credentials; pass --s3-credentials-file to `primacy backup setup`"
+            "this member has no S3 credentials; pass --s3-credentials-file to `primacy backup setup`, or set primacy.backup_secrets"
                 .to_owned()
         } else if is_full(error) {
             format!("a volume is full or failing; enlarge {repository}, or lower primacy.backup.retention")

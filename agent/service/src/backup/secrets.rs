@@ -8,7 +8,7 @@ use primacy_postgres::format;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::BTreeMap;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 /// The file in `primacy.tls.dir` with the secrets from `primacy backup setup`. The agent cannot write its configuration file.
 const FILE: &str = "backup-secrets.json";
@@ -44,7 +44,7 @@ fn saved(settings: &Settings) -> anyhow::Result<Saved> {
 }
 
 impl Secrets {
-    /// This member's secrets for `backup`: the saved ones, or else those in its configuration `document`.
+    /// This member's secrets for `backup`: the saved ones, or else those that its configuration `document` has or refers to.
     ///
     /// # Errors
     /// If they cannot be read.
@@ -52,7 +52,32 @@ impl Secrets {
         let section = document["primacy"]["backup_secrets"].as_object().cloned().unwrap_or_default();
         let configured = Secrets::deserialize(Value::Object(section))
             .map_err(|_| anyhow!("primacy.backup_secrets: put the values in quotes"))?;
-        Ok(saved(settings)?.locations.remove(&backup.location()).unwrap_or_default().or(configured))
+        let dir = document["primacy"]["backup_secrets"]["dir"].as_str();
+        let in_files = dir.map(|dir| Secrets::read_dir(dir.as_ref())).transpose()?.unwrap_or_default();
+        Ok(saved(settings)?
+            .locations
+            .remove(&backup.location())
+            .unwrap_or_default()
+            .or(configured)
+            .or(in_files))
+    }
+
+    /// Reads a directory with one file for each secret, such as a Secret of Kubernetes.
+    fn read_dir(dir: &Path) -> anyhow::Result<Secrets> {
+        ensure!(dir.is_dir(), "primacy.backup_secrets.dir: {} is not a directory", dir.display());
+        let read = |name: &str| {
+            let path = dir.join(name);
+            let text = files::if_exists(std::fs::read_to_string(&path));
+            let text = text.with_context(|| format!("could not read {}", path.display()))?;
+            anyhow::Ok(
+                text.map(|it| it.trim_start_matches('\u{feff}').trim_end_matches(['\r', '\n']).to_owned()),
+            )
+        };
+        Ok(Secrets {
+            encryption_key: read("encryption_key")?,
+            s3_key: read("s3_key")?,
+            s3_secret: read("s3_secret")?,
+        })
     }
 
     /// Saves these secrets for `backup`.
@@ -125,6 +150,17 @@ impl Secrets {
 #[cfg(test)]
 mod tests {
     use super::Secrets;
+
+    #[test]
+    fn reads_a_directory_of_files() {
+        let dir = tempfile::tempdir().expect("a directory");
+        std::fs::write(dir.path().join("s3_key"), "\u{feff}k\r\n").expect("written");
+        std::fs::write(dir.path().join("encryption_key"), "a b=\n").expect("written");
+        let read = Secrets::read_dir(dir.path()).expect("readable");
+        let secrets = [&read.encryption_key, &read.s3_key, &read.s3_secret].map(Option::as_deref);
+        assert_eq!(secrets, [Some("a b="), Some("k"), None]);
+        assert!(Secrets::read_dir(&dir.path().join("absent")).is_err());
+    }
 
     #[test]
     fn reads_credentials_as_people_save_them() {

@@ -31,6 +31,8 @@ use tokio::time::{Instant, sleep, timeout};
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// How often a member reads a working repository.
 const REFRESH_INTERVAL: Duration = Duration::from_secs(300);
+/// How often a member reads `primacy.backup_secrets.dir`.
+const SECRETS_INTERVAL: Duration = Duration::from_secs(60);
 /// The pause after a failed attempt to read or to prepare the repository.
 const RETRY_DELAY: Duration = Duration::from_secs(15);
 /// A backup that fails this shortly before its primary is demoted was interrupted, and has not failed.
@@ -67,13 +69,17 @@ impl Backups {
 
     /// Runs until the agent exits.
     pub async fn run(mut self, postgres: Postgres) {
-        let mut postgres = Some(postgres);
+        // The files in that directory change without a reload.
+        let has_dir =
+            self.source.document().is_some_and(|it| it["primacy"]["backup_secrets"]["dir"].is_string());
+        let (mut postgres, interval) =
+            (Some(postgres), if has_dir { SECRETS_INTERVAL } else { Duration::MAX });
         loop {
             if let Some(postgres) = postgres.take_if(|_| self.agent.settings.get().backup().is_some()) {
                 spawn_thread(self.agent.clone(), postgres);
             }
             // The agent holds the sender, so the channel stays open.
-            let _ = self.changes.changed().await;
+            let _ = timeout(interval, self.changes.changed()).await;
             self.write().await;
         }
     }

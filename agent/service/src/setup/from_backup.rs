@@ -5,11 +5,12 @@
 use super::document::section;
 use crate::backup::catalog::Stanza;
 use crate::backup::pgbackrest::PgBackRest;
-use crate::backup::plan::Lineage;
+use crate::backup::plan::{Lineage, Plan};
 use crate::backup::secrets::Secrets;
 use crate::backup::target::{Target, time_text};
 use crate::config::backup::Backup;
 use crate::config::{Section, patch};
+use crate::host::machine::or_value;
 use anyhow::{Context as _, anyhow, bail, ensure};
 use primacy_postgres::Version;
 use serde_json::{Value, json};
@@ -46,36 +47,7 @@ impl Source {
         let config = scratch.path().join("pgbackrest.conf");
         let tool =
             PgBackRest::configure(&config, backup.context("no repository is named")?, &self.secrets, None)?;
-        tool.check_version(None).await?;
-        let stanza = self.stanza(&tool, scope).await?;
-        ensure!(
-            !stanza.backups.is_empty(),
-            "stanza {} has no backup, so its WAL cannot be restored; choose an earlier stanza",
-            stanza.name
-        );
-        let version = Version::parse(&stanza.version)?;
-        tool.check_version(Some(version)).await?;
-        let archive = tool.archive(&stanza).await?;
-        let lineage = match self.timeline {
-            Some(timeline) => Lineage::of(&archive, &stanza.backups, timeline),
-            None => Lineage::choose(&archive, &stanza.backups, None, &self.target),
-        };
-        let plan = lineage.plan(&self.target)?;
-        if let Target::Time(time) = &self.target {
-            ensure!(
-                time.as_second() <= plan.range.to + 60,
-                "the archive ends at about {}; choose an earlier time, or omit --to",
-                time_text(plan.range.to)
-            );
-        }
-        note!(
-            "restoring backup {} of stanza {} along timeline {} up to {}; its WAL was last archived at {}",
-            plan.backup.label,
-            stanza.name,
-            plan.timeline,
-            self.target,
-            time_text(plan.range.to)
-        );
+        let (stanza, version, plan) = self.plan(&tool, scope).await?;
         let origin = stanza.backups.iter().rev().find_map(|backup| backup.origin.clone());
         if origin.is_none() {
             note!(
@@ -106,6 +78,45 @@ impl Source {
         Ok(Choice { version, dynamic: origin.map(|origin| origin.dynamic), keys })
     }
 
+    /// Chooses the stanza, the backup and the timeline.
+    pub(super) async fn plan(
+        &self,
+        tool: &PgBackRest,
+        scope: &str,
+    ) -> anyhow::Result<(Stanza, Version, Plan)> {
+        tool.check_version(None).await?;
+        let stanza = self.stanza(tool, scope).await?;
+        ensure!(
+            !stanza.backups.is_empty(),
+            "stanza {} has no backup, so its WAL cannot be restored; choose an earlier stanza",
+            stanza.name
+        );
+        let version = Version::parse(&stanza.version)?;
+        tool.check_version(Some(version)).await?;
+        let archive = tool.archive(&stanza).await?;
+        let lineage = match self.timeline {
+            Some(timeline) => Lineage::of(&archive, &stanza.backups, timeline),
+            None => Lineage::choose(&archive, &stanza.backups, None, &self.target),
+        };
+        let plan = lineage.plan(&self.target)?;
+        if let Target::Time(time) = &self.target {
+            ensure!(
+                time.as_second() <= plan.range.to + 60,
+                "the archive ends at about {}; choose an earlier time, or omit --to",
+                time_text(plan.range.to)
+            );
+        }
+        note!(
+            "restoring backup {} of stanza {} along timeline {} up to {}; its WAL was last archived at {}",
+            plan.backup.label,
+            stanza.name,
+            plan.timeline,
+            self.target,
+            time_text(plan.range.to)
+        );
+        Ok((stanza, version, plan))
+    }
+
     /// The named stanza, or else the only one that can belong to `scope`. One without backups counts, because its WAL may be the newest.
     async fn stanza(&self, tool: &PgBackRest, scope: &str) -> anyhow::Result<Stanza> {
         let (mut stanzas, repository) = (tool.stanzas().await?, &tool.backup.repository);
@@ -134,7 +145,10 @@ impl Source {
         stanzas.retain(|stanza| named.is_none_or(|name| stanza.name == name));
         match <[Stanza; 1]>::try_from(stanzas) {
             Ok([stanza]) => Ok(stanza),
-            Err(_) => bail!("choose one of the stanzas in {repository} with --stanza:{all}"),
+            Err(_) => bail!(
+                "choose one of the stanzas in {repository} with --stanza{}:{all}",
+                or_value("recovery.stanza")
+            ),
         }
     }
 

@@ -13,6 +13,7 @@ macro_rules! note {
 
 mod address;
 pub mod admission;
+pub mod bootstrap_method;
 mod client;
 pub mod connection_string;
 mod document;

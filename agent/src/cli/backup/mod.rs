@@ -7,7 +7,7 @@ mod setup;
 
 use super::args::Cluster;
 use super::backup_args::BackupCommand;
-use super::cluster::{read_cluster, settings, store_client};
+use super::cluster::{read_cluster, settings, source, store_client};
 use super::etcd_args::Config;
 use super::failure::{Code, Failure};
 use super::provision::Format;
@@ -18,6 +18,7 @@ use crate::backup::target::time_text;
 use crate::config::backup::Backup;
 use crate::config::{Section, Settings, patch};
 use crate::http;
+use crate::setup::bootstrap_method;
 use crate::store::StoreClient;
 use crate::store::directory::Contents;
 use crate::store::jobs::Queue;
@@ -44,6 +45,14 @@ pub async fn run(command: &BackupCommand) -> Result<(), Failure> {
         }
         BackupCommand::List { config, output } => list(&cluster(config), *output).await,
         BackupCommand::Verify { config, dir } => restore::verify(&cluster(config), dir.as_deref()).await,
+        BackupCommand::Bootstrap { config, stanza, to, timeline } => {
+            let request =
+                bootstrap_method::Request { stanza: stanza.clone(), target: to.clone(), timeline: *timeline };
+            let steps = Steps::default();
+            let restored =
+                bootstrap_method::run(&source(&cluster(config)), request, &|step| steps.show(step)).await;
+            restored.map_err(|error| Failure::not_done(format!("{error:#}")))
+        }
     }
 }
 

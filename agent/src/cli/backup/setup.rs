@@ -7,8 +7,9 @@ use crate::cli::cluster::{read_cluster, settings, source, store_client};
 use crate::cli::failure::Failure;
 use crate::cli::provision::quoted;
 use crate::cli::terminal::{confirm, notify, print};
-use crate::config::backup::Backup;
+use crate::config::backup::{Backup, original_stanza};
 use crate::config::{Section, Settings};
+use crate::host::machine::or_value;
 use crate::procedure::rolling;
 use crate::store::StoreClient;
 use primacy_core::policy::procedure::Restart;
@@ -20,7 +21,9 @@ const RESTART_TIMEOUT: u32 = 300;
 pub(super) async fn run(args: &SetupArgs) -> Result<(), Failure> {
     let (settings, secrets) = (settings(&super::cluster(&args.config))?, args.access.secrets()?);
     let snapshot = read_cluster(&settings).await?;
-    let (wanted, backup) = super::changed(section(&snapshot.contents), args.section(), &settings.scope)?;
+    let current = section(&snapshot.contents);
+    let given = if args.from_config { configured(&settings, current)? } else { args.section() };
+    let (wanted, backup) = super::changed(current, given.clone(), &settings.scope)?;
     let prepared = prepare(&settings, &snapshot, (wanted.clone(), secrets), &notify).await;
     prepared
         .map_err(|error| Failure::not_done(format!("{error:#}\nThe cluster's settings are unchanged.")))?;
@@ -31,7 +34,7 @@ pub(super) async fn run(args: &SetupArgs) -> Result<(), Failure> {
         };
         confirm(args.force, &format!("Enabling archiving needs a {effect}. Proceed?"))?;
     }
-    let changes = if section(&snapshot.contents).is_null() { wanted.clone() } else { json!(args.section()) };
+    let changes = if current.is_null() { wanted.clone() } else { json!(given) };
     let changes = Section::from_iter([("primacy".to_owned(), json!({"backup": changes}))]);
     crate::cli::dynamic::store(&super::cluster(&args.config), &settings, changes).await?;
     let finish = async {
@@ -43,16 +46,42 @@ pub(super) async fn run(args: &SetupArgs) -> Result<(), Failure> {
     finish.await.map_err(|Failure(code, why)| {
         Failure(code, format!("{why}\nThe settings are stored. Repeat the command to continue."))
     })?;
-    let before = Backup::parse(section(&snapshot.contents), &settings.scope)
-        .ok()
-        .flatten()
-        .map(|before| before.location());
+    let before = Backup::parse(current, &settings.scope).ok().flatten().map(|before| before.location());
     if let Some(before) = before.filter(|before| *before != backup.location()) {
         notify(&format!(
             "The earlier backups stay in {before}; to restore one, pass its options to `primacy restore`."
         ));
     }
+    if args.from_config {
+        return print(&format!("The backups go to {}.", backup.location()));
+    }
     print(&summary(&backup, &wanted, &settings.scope))
+}
+
+/// The patch that turns the `current` settings into those in the member's file. The stanza from a major upgrade stays.
+fn configured(settings: &Settings, current: &Value) -> Result<Section, Failure> {
+    let in_file = settings.backup().ok_or_else(|| {
+        Failure::not_done(format!(
+            "this member's file has no bootstrap.dcs.primacy.backup{}",
+            or_value("backup.repository")
+        ))
+    })?;
+    let mut wanted = settings.dynamic["primacy"]["backup"].clone();
+    if current["stanza"].as_str().is_some_and(|stanza| original_stanza(stanza) == in_file.stanza) {
+        wanted["stanza"] = current["stanza"].clone();
+    }
+    Ok(replacing(current, wanted).as_object().cloned().unwrap_or_default())
+}
+
+/// The merge patch that replaces `current` by `wanted`.
+fn replacing(current: &Value, mut wanted: Value) -> Value {
+    if let (Some(current), Some(wanted)) = (current.as_object(), wanted.as_object_mut()) {
+        for (key, old) in current {
+            let new = wanted.entry(key).or_insert(Value::Null);
+            *new = replacing(old, new.take());
+        }
+    }
+    wanted
 }
 
 /// Restarts the members on which `archive_mode` is not in effect yet.

@@ -1,16 +1,21 @@
 //! Gives a member without data the cluster's major version, after an upgrade.
 
-use crate::host::clock::instant;
+use crate::host::clock::{instant, now, sleep};
+use crate::host::machine::or_value;
 use crate::host::tasks::blocking;
 use crate::host::{majors, program_names};
 use crate::instance::context::Context;
 use crate::instance::convert::{failure, state_failure};
 use crate::instance::datadir::{state_file, volume};
 use crate::store::directory::POSTGRES_MAJOR_FIELD;
+use crate::store::procedure::too_old;
 use primacy_core::instance::{Failure, Operation};
-use primacy_core::{Name, SystemId};
+use primacy_core::{Name, Span, SystemId};
 use primacy_postgres::{Upgraded, Version, programs};
 use std::path::Path;
+
+/// How long a clone waits for a new leader to publish its version. Its member key can arrive after its records.
+const VERSION_WAIT: Span = Span::secs(5);
 
 /// The data directory that this member has linked, if the cluster has switched to that upgrade. It replaces a clone, even if the
 /// member was down until another one had been elected.
@@ -33,12 +38,28 @@ pub async fn install(ctx: &Context, operation: &Operation) -> Result<bool, Failu
 
 /// Chooses the programs with which `leader` can be cloned.
 pub async fn match_leader(ctx: &Context, leader: &Name) -> Result<(), Failure> {
-    let published = ctx
-        .directory
-        .get()
-        .members
-        .get(leader.as_str())
-        .and_then(|key| Version::parse(key.text(POSTGRES_MAJOR_FIELD)?).ok());
+    let until = now() + VERSION_WAIT;
+    let published = loop {
+        let contents = ctx.directory.get();
+        let key = contents.members.get(leader.as_str());
+        let version = key.and_then(|key| Version::parse(key.text(POSTGRES_MAJOR_FIELD)?).ok());
+        if version.is_some()
+            || key.is_none()
+            || too_old(&contents).contains(&leader.as_str())
+            || now() >= until
+        {
+            break version;
+        }
+        sleep(Span::millis(50)).await;
+    };
+    match_version(ctx, published).await.map_err(|why| {
+        let remedy = format!("install it{}, or set postgresql.bin_dir", or_value("change image.tag"));
+        Failure::Other(format!("the primary runs another major version, but {why}; {remedy}").into())
+    })
+}
+
+/// Chooses the programs of the `wanted` version.
+pub async fn match_version(ctx: &Context, wanted: Option<Version>) -> Result<(), String> {
     let (settings, present) = (ctx.settings(), ctx.postgres.current_settings());
     let found = blocking(move || {
         // Programs that the user has named give way only to later ones.
@@ -46,22 +67,14 @@ pub async fn match_leader(ctx: &Context, leader: &Name) -> Result<(), Failure> {
             own < *wanted || own > *wanted && settings.postgres.bin_dir.is_none()
         };
         let Some(version) =
-            published.filter(|it| majors::of_programs(&present.bin_dir).is_some_and(|own| differs(it, own)))
+            wanted.filter(|it| majors::of_programs(&present.bin_dir).is_some_and(|own| differs(it, own)))
         else {
             return Ok(None);
         };
         let dir = settings.postgres.find_programs(version, None)?;
         majors::record(&present.run_dir, version, &dir).map(|()| Some(dir))
     });
-    let refusal = |why| {
-        Failure::Other(
-            format!(
-                "the primary runs another major version, but {why}; install it, or set postgresql.bin_dir"
-            )
-            .into(),
-        )
-    };
-    found.await.map_err(refusal)?.inspect(|dir| use_programs(ctx, dir));
+    found.await?.inspect(|dir| use_programs(ctx, dir));
     Ok(())
 }
 

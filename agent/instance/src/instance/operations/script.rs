@@ -147,6 +147,12 @@ async fn complete(
     let (postgres, text) = (&ctx.postgres, |error: Error| error.to_string());
     let unusable =
         |why: &dyn std::fmt::Display| format!("the command did not restore a usable data directory: {why}");
+    if ctx.with_node(|node| matches!(node.role(), primacy_core::Role::Bootstrap)) == Some(true) {
+        let restored = primacy_postgres::Version::of_data(&ctx.data_dir).ok();
+        super::major::match_version(ctx, restored)
+            .await
+            .map_err(|why| unusable(&format!("it is of another major version, and {why}")))?;
+    }
     let found = match postgres.inspect(by).await.map_err(text)? {
         DataDirState::Absent => return Ok(false),
         DataDirState::Present(found) => found,

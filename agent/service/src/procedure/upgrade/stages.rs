@@ -154,11 +154,7 @@ async fn begin_backups(agent: &Handles, to: Version) -> Option<String> {
 
 /// The name of the stanza after `present`. A repeated call chooses the same one.
 fn stanza_name(present: &str, to: Version, is_taken: impl Fn(&str) -> bool) -> String {
-    let is_suffix = |rest: &str| {
-        rest.starts_with(|c: char| c.is_ascii_digit()) && rest.chars().all(|c| c.is_ascii_digit() || c == '-')
-    };
-    let base =
-        present.rsplit_once("-pg").filter(|(_, rest)| is_suffix(rest)).map_or(present, |(base, _)| base);
+    let base = crate::config::backup::original_stanza(present);
     let names = (1..u32::MAX)
         .map(|number| if number == 1 { format!("{base}-pg{to}") } else { format!("{base}-pg{to}-{number}") });
     names.into_iter().find(|name| !is_taken(name)).unwrap_or_default()

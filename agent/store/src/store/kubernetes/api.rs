@@ -8,7 +8,7 @@ use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
 use hyper::header::{AUTHORIZATION, CONTENT_TYPE, DATE, USER_AGENT};
 use hyper::{Method, Request};
-use serde_json::Value;
+use serde_json::{Value, json};
 use std::fmt;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -25,6 +25,8 @@ pub(super) enum Patch {
     Merge(Value),
     /// A JSON patch, whose `test` operations are conditions.
     Operations(Vec<Value>),
+    /// Deletes the object if it has this UID.
+    Delete(String),
 }
 
 /// A client for the API server. Clones share the connections.
@@ -87,7 +89,11 @@ impl Api {
     }
 
     fn collection(&self, resource: &str) -> String {
-        let group = if resource == "endpointslices" { "apis/discovery.k8s.io/v1" } else { "api/v1" };
+        let group = match resource {
+            "endpointslices" => "apis/discovery.k8s.io/v1",
+            "statefulsets" => "apis/apps/v1",
+            _ => "api/v1",
+        };
         format!("/{group}/namespaces/{}/{resource}", self.namespace)
     }
 
@@ -112,17 +118,25 @@ impl Api {
     async fn send(&self, object: Object<'_>, patch: Option<Patch>) -> Result<Option<Value>, StoreError> {
         let (rights, kind, options, body) = match patch {
             None => ("get", None, "", None),
-            Some(Patch::Apply(body)) => {
-                ("create and patch", Some("apply-patch+yaml"), "?fieldManager=primacy&force=true", Some(body))
+            Some(Patch::Apply(body)) => (
+                "create and patch",
+                Some((Method::PATCH, "apply-patch+yaml")),
+                "?fieldManager=primacy&force=true",
+                Some(body),
+            ),
+            Some(Patch::Merge(body)) => ("patch", Some((Method::PATCH, "merge-patch+json")), "", Some(body)),
+            Some(Patch::Operations(body)) => {
+                ("patch", Some((Method::PATCH, "json-patch+json")), "", Some(body.into()))
             }
-            Some(Patch::Merge(body)) => ("patch", Some("merge-patch+json"), "", Some(body)),
-            Some(Patch::Operations(body)) => ("patch", Some("json-patch+json"), "", Some(body.into())),
+            Some(Patch::Delete(uid)) => {
+                ("delete", Some((Method::DELETE, "json")), "", Some(json!({"preconditions": {"uid": uid}})))
+            }
         };
         let uri = format!("{}/{}{options}", self.collection(object.0), object.1);
         let mut request =
             Request::get(uri).header(USER_AGENT, concat!("primacy/", env!("CARGO_PKG_VERSION")));
-        if let Some(kind) = kind {
-            request = request.method(Method::PATCH).header(CONTENT_TYPE, format!("application/{kind}"));
+        if let Some((method, kind)) = kind {
+            request = request.method(method).header(CONTENT_TYPE, format!("application/{kind}"));
         }
         if let Some(authorization) = self.authorization()? {
             request = request.header(AUTHORIZATION, authorization);

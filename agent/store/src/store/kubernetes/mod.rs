@@ -5,5 +5,6 @@ mod api;
 mod entries;
 mod keys;
 pub(super) mod routing;
+pub mod stateful_set;
 
 pub(super) use keys::KubernetesKeys;

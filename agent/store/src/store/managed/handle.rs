@@ -157,7 +157,7 @@ async fn supervise(local: &LocalEtcd, mut outputs: Outputs) {
     };
     spawn_permanent(super::restart::end_short_log(local.clone()));
     spawn_permanent(super::versions::watch_program(local.clone()));
-    spawn_permanent(log_rotation::run(local.path(LOG_FILE)));
+    spawn_permanent(log_rotation::run(local.path(LOG_FILE), || false));
     outputs.roster.send_replace(load_roster(local));
     let timeouts =
         Options::load(&local.config.data_dir).map_or(Timeouts::DEFAULT, |options| options.timeouts());
