@@ -31,7 +31,7 @@ impl Stage {
         let data = ["debian", "monitoring", "rpm", "systemd", "primacy.yml.example", "units.sh"]
             .map(|name| sources().join(name));
         let documents = ["CHANGELOG.md", "LICENSE"].map(|name| repository().join(name));
-        run(Command::new("cp").arg("-R").args(data).args(documents).arg(&stage.directory))?;
+        run(Command::new("cp").arg("-RL").args(data).args(documents).arg(&stage.directory))?;
         run(stage.command("strip").args(["--remove-section=.comment", "-o", "primacy"]).arg(binary))?;
         for name in SIMULATORS {
             let program = std::path::absolute(simulators.join(name))?;

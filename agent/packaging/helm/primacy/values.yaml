@@ -6,7 +6,10 @@ replicas: 3
 # Runs the pods without their agents, for commands such as `primacy rebuild-store`.
 stopAgents: false
 
-# An image from agent/packaging/Containerfile. None is published.
+# RollingUpdate, StandbysFirst or OnDelete. With StandbysFirst, a Job replaces the pods, and stops none while another is down.
+updateStrategy: RollingUpdate
+
+# An image from agent/packaging/Containerfile. The chart of a release has that release's image here.
 image:
   repository: ""
   # The default is the chart's appVersion.
@@ -43,11 +46,55 @@ configuration:
           - local all all peer
           - hostssl all all all scram-sha-256
     initdb: [data-checksums, {encoding: UTF8}, {locale: C.UTF-8}]
+  kubernetes:
+    # With false, the Service selects the primary by its label, and a namespace's admin can install the chart.
+    use_endpoints: true
   primacy:
     disk_reserve_mb: 256
 
+# The database and its owner in a new cluster. The Secret RELEASE-connection has the connection strings.
+application:
+  enabled: true
+  # The default is the release's name.
+  database: ""
+  # The default is the name of the database.
+  owner: ""
+
+# Managed backups. All keys of primacy.backup are accepted, such as s3_region, encrypted, stanza and retention.
+backup:
+  # s3://BUCKET/PATH, or a directory on a shared volume.
+  repository: ""
+  s3_endpoint: ""
+  # A Secret with the keys s3_key, s3_secret and optionally encryption_key. It is mounted at /etc/primacy-backup.
+  existingSecret: ""
+
+# Creates a new cluster from the backups in backup.repository.
+recovery:
+  stanza: ""
+  # A time with its zone, an LSN, or latest.
+  to: ""
+  timeline: 0
+
+readiness:
+  # The replay lag above which a standby leaves the Service RELEASE-replicas.
+  maxLag: 1GB
+
+# A PodMonitor and a PrometheusRule, for the Prometheus Operator.
+monitoring:
+  enabled: false
+  # The labels by which your Prometheus selects such objects.
+  labels: {}
+  # A name in the pods' certificate. The default is RELEASE.NAMESPACE.svc.
+  serverName: ""
+
+# Lets OpenShift assign the user and group IDs, and grants the right that it requires for the EndpointSlice.
+openshift: false
+
+serviceAccount:
+  annotations: {}
+
 passwords:
-  # A Secret with the keys superuser, replication, rewind and restapi. By default the chart generates one.
+  # A Secret with the keys superuser, replication, rewind, restapi and optionally application. By default the chart generates one.
   existingSecret: ""
 
 tls:
@@ -77,6 +124,8 @@ podSecurityContext:
   seccompProfile:
     type: RuntimeDefault
 podAnnotations: {}
+podLabels: {}
+nodeAffinity: {}
 nodeSelector: {}
 tolerations: []
 priorityClassName: ""

@@ -1,3 +1,5 @@
+{{/* `helm upgrade --reuse-values` keeps the defaults of the earlier chart, so values added after 0.2.0 may be absent. */}}
+
 {{/* The labels of the pods, and of the objects that the agent creates. */}}
 {{- define "primacy.selector" -}}
 app.kubernetes.io/name: primacy
@@ -12,6 +14,37 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | quote }}
 
 {{- define "primacy.passwordSecret" -}}
 {{ .Values.passwords.existingSecret | default (printf "%s-passwords" .Release.Name) | quote }}
+{{- end }}
+
+{{- define "primacy.tlsSecret" -}}
+{{ .Values.tls.existingSecret | default (printf "%s-tls" .Release.Name) | quote }}
+{{- end }}
+
+{{/* The entries of the store. It is empty for a new cluster, and without access to Kubernetes. */}}
+{{- define "primacy.store" -}}
+{{ (lookup "v1" "ConfigMap" .Release.Namespace (printf "%s-primacy" .Release.Name)).data | default dict | toJson }}
+{{- end }}
+
+{{/* The names of the application's database and owner, or nothing. A cluster can have only one post_bootstrap script. */}}
+{{- define "primacy.application" -}}
+{{- $given := .Values.application | default dict }}
+{{- $bootstrap := .Values.configuration.bootstrap | default dict }}
+{{- if and (dig "enabled" true $given) (not (or $bootstrap.post_bootstrap $bootstrap.post_init ($bootstrap.dcs).standby_cluster)) }}
+{{- $isReserved := has .Release.Name (list "postgres" "replicator" "rewinder" "public" "none" "template0" "template1") }}
+{{- $database := $given.database | default (ternary "app" .Release.Name $isReserved) }}
+{{- dict "database" $database "owner" ($given.owner | default $database) | toYaml }}
+{{- end }}
+{{- end }}
+
+{{/* The value of primacy.backup, or nothing. */}}
+{{- define "primacy.backup" -}}
+{{- $section := dict }}
+{{- range $key, $value := omit (.Values.backup | default dict) "existingSecret" }}
+{{- if not (has (toString $value) (list "" "<nil>" "map[]")) }}
+{{- $_ := set $section $key $value }}
+{{- end }}
+{{- end }}
+{{- if $section }}{{ toYaml $section }}{{ end }}
 {{- end }}
 
 {{/* The agent's file. Pods have no stable address, so the members verify each other's CA but not the name. */}}
@@ -39,7 +72,36 @@ postgresql:
     superuser: {username: postgres, sslmode: verify-ca, sslrootcert: /etc/primacy-tls/ca.crt}
     replication: {username: replicator}
     rewind: {username: rewinder}
+primacy:
+  forward_postgres_log: true
 ` | fromYaml }}
+{{- with include "primacy.application" . | fromYaml }}
+{{- $script := printf "psql -Xq -v ON_ERROR_STOP=1 -v database=%s -v owner=%s -f /etc/primacy/application.sql" .database .owner }}
+{{- $_ := merge $defaults (dict "bootstrap" (dict "post_bootstrap" $script)) }}
+{{- end }}
+{{- with include "primacy.backup" . | fromYaml }}
+{{- $_ := merge $defaults (dict "bootstrap" (dict "dcs" (dict "primacy" (dict "backup" .)))) }}
+{{- end }}
+{{- if (.Values.backup).existingSecret }}
+{{- $_ := set $defaults.primacy "backup_secrets" (dict "dir" "/etc/primacy-backup") }}
+{{- end }}
+{{- if (.Values.recovery).stanza }}
+{{- $method := dict "command" "primacy backup bootstrap" "no_params" true "keep_existing_recovery_conf" true }}
+{{- range $key, $value := .Values.recovery }}
+{{- if $value }}{{ $_ := set $method $key (toString $value) }}{{ end }}
+{{- end }}
+{{- $_ := merge $defaults (dict "bootstrap" (dict "method" "recovery" "recovery" $method)) }}
+{{- end }}
 {{- $store := dict "namespace" .Release.Namespace "labels" (include "primacy.selector" . | fromYaml) }}
 {{- mergeOverwrite $defaults (deepCopy .Values.configuration) (dict "scope" .Release.Name "kubernetes" $store) | toYaml }}
+{{- end }}
+
+{{/* The `kubernetes` section of that file. */}}
+{{- define "primacy.routing" -}}
+{{ (include "primacy.configuration" . | fromYaml).kubernetes | toYaml }}
+{{- end }}
+
+{{/* The names beyond `replicas` serve the pods that are being removed, or that `kubectl scale` adds. */}}
+{{- define "primacy.podNames" -}}
+[{{ range until (int (add .Values.replicas 6)) }}{{ if . }}, {{ end }}{{ $.Release.Name }}-{{ . }}{{ end }}]
 {{- end }}

@@ -3,6 +3,7 @@ kind: ServiceAccount
 metadata:
   name: {{ .Release.Name | quote }}
   labels: {{- include "primacy.labels" . | nindent 4 }}
+  annotations: {{- (.Values.serviceAccount).annotations | default dict | toYaml | nindent 4 }}
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: Role
@@ -14,17 +15,21 @@ rules:
     resources: [configmaps]
     resourceNames: [{{ .Release.Name }}-primacy]
     verbs: [get, watch, create, patch]
+  {{- if (include "primacy.routing" . | fromYaml).use_endpoints }}
   - apiGroups: [discovery.k8s.io]
     resources: [endpointslices]
     resourceNames: [{{ .Release.Name }}-primary]
     verbs: [get, create, patch]
-  # The names beyond `replicas` serve the pods that are being removed, or that `kubectl scale` adds.
+  {{- if .Values.openshift }}
+  # OpenShift requires this for the address of a pod in an EndpointSlice.
+  - apiGroups: [discovery.k8s.io]
+    resources: [endpointslices/restricted]
+    verbs: [create]
+  {{- end }}
+  {{- end }}
   - apiGroups: [""]
     resources: [pods]
-    resourceNames:
-      {{- range until (int (add .Values.replicas 6)) }}
-      - {{ $.Release.Name }}-{{ . }}
-      {{- end }}
+    resourceNames: {{ include "primacy.podNames" . }}
     verbs: [get, patch]
 ---
 apiVersion: rbac.authorization.k8s.io/v1

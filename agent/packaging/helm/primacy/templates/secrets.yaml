@@ -1,8 +1,12 @@
 {{- $name := .Release.Name }}
 {{- $namespace := .Release.Namespace }}
+{{- $exists := (include "primacy.store" . | fromJson).initialize }}
+{{- $application := include "primacy.application" . | fromYaml }}
+{{- $password := "" }}
+{{- $authority := "" }}
 {{- if not .Values.passwords.existingSecret }}
 {{- $kept := (lookup "v1" "Secret" $namespace (printf "%s-passwords" $name)).data }}
-{{- if and (not $kept) (dig "data" "initialize" "" (lookup "v1" "ConfigMap" $namespace (printf "%s-primacy" $name))) }}
+{{- if and (not $kept) $exists }}
 {{- fail (printf "the cluster %s exists, but the Secret %s-passwords does not, and new passwords would lock its members out. Restore the Secret, or set passwords.existingSecret; `env` in a running pod shows the passwords" $name $name) }}
 {{- end }}
 apiVersion: v1
@@ -16,6 +20,14 @@ data:
   {{- range list "superuser" "replication" "rewind" "restapi" }}
   {{ . }}: {{ get ($kept | default dict) . | default (randAlphaNum 32 | b64enc) | quote }}
   {{- end }}
+  {{- /* A cluster that was created without the application's owner does not get one later. */}}
+  {{- $password = get ($kept | default dict) "application" | b64dec | default (and $application (not $exists) (randAlphaNum 32)) }}
+  {{- with $password }}
+  application: {{ b64enc . | quote }}
+  {{- end }}
+{{- else if $application }}
+{{- $own := (lookup "v1" "Secret" $namespace .Values.passwords.existingSecret).data }}
+{{- $application = and (or (not $own) (hasKey $own "application")) $application }}
 {{- end }}
 {{- if not .Values.tls.existingSecret }}
 {{- $data := (lookup "v1" "Secret" $namespace (printf "%s-tls" $name)).data }}
@@ -39,4 +51,28 @@ metadata:
   annotations:
     helm.sh/resource-policy: keep
 data: {{- toYaml $data | nindent 2 }}
+{{- $authority = get $data "ca.crt" | b64dec }}
+{{- end }}
+{{- if and $application (or $password .Values.passwords.existingSecret) }}
+{{- $host := printf "%s.%s.svc" $name $namespace }}
+{{- $escaped := $password | default "" | urlquery | replace "+" "%20" }}
+{{- $login := $escaped | empty | ternary $application.owner (printf "%s:%s" $application.owner $escaped) }}
+{{- $options := "sslmode=require&connect_timeout=2&tcp_user_timeout=3000&keepalives_idle=1&keepalives_interval=1&keepalives_count=2" }}
+{{- $entries := dict "host" $host "port" "5432" "dbname" $application.database "user" $application.owner "password" $password "ca.crt" $authority }}
+{{- $_ := set $entries "uri" (printf "postgresql://%s@%s:5432/%s?target_session_attrs=read-write&%s" $login $host $application.database $options) }}
+{{- $_ := set $entries "replicas-uri" (printf "postgresql://%s@%s-replicas.%s.svc:5432/%s?%s" $login $name $namespace $application.database $options) }}
+{{- $jdbc := printf "jdbc:postgresql://%s:5432/%s?targetServerType=primary&sslmode=require&connectTimeout=2&tcpKeepAlive=true&user=%s" $host $application.database $application.owner }}
+{{- $_ := set $entries "jdbc-uri" ($escaped | empty | ternary $jdbc (printf "%s&password=%s" $jdbc $escaped)) }}
+---
+apiVersion: v1
+kind: Secret
+metadata:
+  name: {{ $name }}-connection
+  labels: {{- include "primacy.labels" . | nindent 4 }}
+data:
+  {{- range $key, $value := $entries }}
+  {{- with $value }}
+  {{ $key }}: {{ b64enc . | quote }}
+  {{- end }}
+  {{- end }}
 {{- end }}

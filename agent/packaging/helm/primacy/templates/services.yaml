@@ -1,4 +1,6 @@
-# This Service has no selector. The leader writes its address into the EndpointSlice RELEASE-primary.
+{{- $routing := include "primacy.routing" . | fromYaml -}}
+{{- $role := $routing.role_label | default "role" | quote -}}
+# With use_endpoints, this Service has no selector. The leader writes its address into the EndpointSlice RELEASE-primary.
 apiVersion: v1
 kind: Service
 metadata:
@@ -7,6 +9,11 @@ metadata:
   annotations: {{- toYaml .Values.service.annotations | nindent 4 }}
 spec:
   type: {{ .Values.service.type }}
+  {{- if not $routing.use_endpoints }}
+  selector:
+    {{- include "primacy.selector" . | nindent 4 }}
+    {{ $role }}: {{ $routing.leader_label_value | default "primary" | quote }}
+  {{- end }}
   ports:
     - {name: postgresql, port: 5432}
 ---
@@ -20,7 +27,7 @@ spec:
   type: {{ .Values.service.type }}
   selector:
     {{- include "primacy.selector" . | nindent 4 }}
-    {{ dig "kubernetes" "role_label" "role" .Values.configuration | quote }}: {{ dig "kubernetes" "follower_label_value" "replica" .Values.configuration | quote }}
+    {{ $role }}: {{ $routing.follower_label_value | default "replica" | quote }}
   ports:
     - {name: postgresql, port: 5432}
 ---

@@ -1,0 +1,1 @@
+../helm/primacy/files/alerts.yml
