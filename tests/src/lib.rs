@@ -40,6 +40,7 @@ pub mod kubernetes;
 pub mod lab;
 pub mod network;
 pub mod patroni;
+mod s3;
 pub mod supervisor;
 pub mod tally;
 pub mod tools;

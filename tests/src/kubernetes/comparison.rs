@@ -1,4 +1,7 @@
-//! Compares the outage after the isolation of the primary's node with Patroni's, in the same Kubernetes.
+//! Compares the outages of a switchover and after the isolation of the primary's node with Patroni's, in the same Kubernetes.
+
+use std::thread::sleep;
+use std::time::Duration;
 
 use anyhow::{Result, ensure};
 use serde_json::{Value, json};
@@ -11,7 +14,48 @@ use crate::lab::shell::{retry, wait_until};
 use crate::network::Host;
 use crate::patroni::install::python_tools;
 
-const RUNS: usize = 3;
+const ISOLATIONS: usize = 3;
+
+const SWITCHOVERS: usize = 5;
+
+/// The time for the cluster to become idle before a switchover, and for the switchover before the API is polled.
+const PAUSE: Duration = Duration::from_secs(6);
+
+/// The outages of several runs, in seconds.
+pub(super) struct Times(Vec<f64>);
+
+impl Times {
+    fn of(runs: usize, run: impl Fn() -> Result<f64>) -> Result<Times> {
+        let mut seconds = (0..runs).map(|_| run()).collect::<Result<Vec<_>>>()?;
+        seconds.sort_by(f64::total_cmp);
+        Ok(Times(seconds))
+    }
+
+    fn median(&self) -> f64 {
+        self.0[self.0.len() / 2]
+    }
+}
+
+impl std::fmt::Display for Times {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(f, "{:.2} s ({:.2} to {:.2})", self.median(), self.0[0], self.0[self.0.len() - 1])
+    }
+}
+
+/// The outage of the switchover that the script `request` starts.
+fn switch_over(hosts: &Hosts, workload: Workload, request: &str) -> Result<f64> {
+    sleep(PAUSE);
+    hosts.sh(request)?;
+    sleep(PAUSE);
+    Ok(workload.finish()?.outage)
+}
+
+pub(super) fn switchovers(release: &Release) -> Result<Times> {
+    Times::of(SWITCHOVERS, || {
+        release.wait_healthy(3)?;
+        switch_over(release.0, release.workload()?, "kubectl exec shop-0 -- primacy switchover --force")
+    })
+}
 
 const KUBECTL: &str = "kubectl -n patroni";
 
@@ -87,7 +131,8 @@ fn wait_for_patroni(hosts: &Hosts) -> Result<String> {
     })
 }
 
-fn patroni_outages(hosts: &Hosts) -> Result<Vec<f64>> {
+/// The times of the switchovers and of the isolations.
+fn patroni_outages(hosts: &Hosts) -> Result<[Times; 2]> {
     let python = hosts.sh("realpath /usr/bin/python3")?;
     let library = python.replace("/bin/", "/lib/");
     let tools = format!("{}=/tools", python_tools()?.display());
@@ -95,7 +140,14 @@ fn patroni_outages(hosts: &Hosts) -> Result<Vec<f64>> {
     hosts.apply(&patroni_objects())?;
     hosts.sh(&format!("{KUBECTL} exec {} -- psql {SETUP}", wait_for_patroni(hosts)?))?;
     let service = hosts.sh(&format!("{KUBECTL} get service patroni -o 'jsonpath={{.spec.clusterIP}}'"))?;
-    let run = |_| {
+    let switchover = || {
+        let leader = wait_for_patroni(hosts)?;
+        let address = hosts.sh(&format!("{KUBECTL} get pod {leader} -o 'jsonpath={{.status.podIP}}'"))?;
+        let request =
+            format!("curl -sS --fail http://{address}:8008/switchover -d '{}'", json!({"leader": leader}));
+        switch_over(hosts, Workload::start(hosts, &service)?, &request)
+    };
+    let isolation = || {
         let (leader, workload) = (wait_for_patroni(hosts)?, Workload::start(hosts, &service)?);
         let node = hosts.sh(&format!("{KUBECTL} get pod {leader} -o 'jsonpath={{.spec.nodeName}}'"))?;
         let node = Host(node.trim_start_matches("node").parse()?);
@@ -105,24 +157,20 @@ fn patroni_outages(hosts: &Hosts) -> Result<Vec<f64>> {
         hosts.heal(node)?;
         Ok(workload.finish()?.outage)
     };
-    (0..RUNS).map(run).collect()
-}
-
-/// The median, and a description with the range.
-fn summary(mut seconds: Vec<f64>) -> (f64, String) {
-    seconds.sort_by(f64::total_cmp);
-    let median = seconds[RUNS / 2];
-    (median, format!("{median:.2} s ({:.2} to {:.2})", seconds[0], seconds[RUNS - 1]))
+    Ok([Times::of(SWITCHOVERS, switchover)?, Times::of(ISOLATIONS, isolation)?])
 }
 
 /// Only one of the two clusters runs at a time.
 pub(super) fn run(release: &Release) -> Result<String> {
-    let ours = summary((0..RUNS).map(|_| Ok(faults::isolation(release)?.outage)).collect::<Result<_>>()?);
+    let ours = [switchovers(release)?, Times::of(ISOLATIONS, || Ok(faults::isolation(release)?.outage))?];
     release.helm("upgrade", "--set replicas=0")?;
     release.0.sh("kubectl wait --for=delete --timeout=120s pods --all")?;
     let theirs = patroni_outages(release.0)?;
     release.0.sh("kubectl delete namespace patroni")?;
     release.helm("upgrade", "")?;
-    let theirs = summary(theirs);
-    Ok(format!("Primacy {}, Patroni {}: {:.1} times as fast", ours.1, theirs.1, theirs.0 / ours.0))
+    let [switchover, isolation] = [0, 1].map(|index| {
+        let (ours, theirs) = (&ours[index], &theirs[index]);
+        format!("Primacy {ours}, Patroni {theirs}: {:.1} times as fast", theirs.median() / ours.median())
+    });
+    Ok(format!("switchover: {switchover}; isolation: {isolation}"))
 }

@@ -17,9 +17,6 @@ openssl req -x509 $key -subj /CN=ca -addext keyUsage=keyCertSign -keyout ca.key 
 openssl req -x509 $key -subj /O=system:masters/CN=admin -CA ca.crt -CAkey ca.key -keyout admin.key -out admin.crt \
     -addext basicConstraints=CA:FALSE -addext subjectAltName=IP:$0,IP:198.19.0.1";
 
-/// The volumes of each node.
-const VOLUMES: u8 = 4;
-
 /// Writes the files that all hosts share. `api` is the address of the API server.
 pub(super) fn write_shared(lab: &Path, api: &str) -> Result<()> {
     let mut openssl = Command::new("sh");
@@ -49,9 +46,6 @@ pub(super) fn write_shared(lab: &Path, api: &str) -> Result<()> {
 
 /// Writes the files of a node into `home`. Its cgroups have no controllers, so no limit of a pod is enforced.
 pub(super) fn write_node(home: &Path, pod_network: &str) -> Result<()> {
-    for volume in 1..=VOLUMES {
-        fs::create_dir_all(home.join(format!("lib/volumes/{volume}")))?;
-    }
     let containerd = format!(
         "version = 2\ndisabled_plugins = ['io.containerd.internal.v1.opt', 'io.containerd.snapshotter.v1.aufs']\n\
          [plugins.'io.containerd.grpc.v1.cri']\nsandbox_image = 'localhost/pause:1'\n\
@@ -91,8 +85,8 @@ pub(super) fn write_node(home: &Path, pod_network: &str) -> Result<()> {
     Ok(fs::write(home.join("kubelet.json"), kubelet.to_string())?)
 }
 
-/// The default storage class with local volumes on the `nodes`, and the Node object that kube-proxy needs on the control plane.
-pub(super) fn objects(nodes: &[String], api: &str) -> Vec<Value> {
+/// The default storage class, and the Node object that kube-proxy needs on the control plane.
+pub(super) fn objects(api: &str) -> Vec<Value> {
     let class = json!({
         "apiVersion": "storage.k8s.io/v1",
         "kind": "StorageClass",
@@ -107,21 +101,23 @@ pub(super) fn objects(nodes: &[String], api: &str) -> Vec<Value> {
         "spec": {"unschedulable": true},
         "status": {"addresses": [{"type": "InternalIP", "address": api}]},
     });
-    let volume = |node: &String, number: u8| {
-        let term = json!({"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "In", "values": [node]}]});
-        json!({
-            "apiVersion": "v1",
-            "kind": "PersistentVolume",
-            "metadata": {"name": format!("{node}-{number}")},
-            "spec": {
-                "storageClassName": "local",
-                "accessModes": ["ReadWriteOnce"],
-                "capacity": {"storage": "10Gi"},
-                "local": {"path": format!("/var/lib/volumes/{number}")},
-                "nodeAffinity": {"required": {"nodeSelectorTerms": [term]}},
-            },
-        })
-    };
-    let volumes = nodes.iter().flat_map(|node| (1..=VOLUMES).map(move |number| volume(node, number)));
-    volumes.chain([class, control]).collect()
+    vec![class, control]
+}
+
+/// A volume of that class, in the directory `/var/lib/volumes/NAME` of `node`.
+pub(super) fn volume(node: &str, name: &str) -> Value {
+    let term =
+        json!({"matchExpressions": [{"key": "kubernetes.io/hostname", "operator": "In", "values": [node]}]});
+    json!({
+        "apiVersion": "v1",
+        "kind": "PersistentVolume",
+        "metadata": {"name": format!("{node}-{name}")},
+        "spec": {
+            "storageClassName": "local",
+            "accessModes": ["ReadWriteOnce"],
+            "capacity": {"storage": "10Gi"},
+            "local": {"path": format!("/var/lib/volumes/{name}")},
+            "nodeAffinity": {"required": {"nodeSelectorTerms": [term]}},
+        },
+    })
 }

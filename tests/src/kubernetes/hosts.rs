@@ -24,9 +24,15 @@ const REQUIRED: &[Requirement] = &[
     Requirement { package: "containernetworking-plugins", program: "/usr/lib/cni/ptp" },
     Requirement { package: "catatonit", program: "catatonit" },
     Requirement { package: "busybox-static", program: "busybox" },
+    Requirement { package: "buildah", program: "buildah" },
+    Requirement { package: "debootstrap", program: "debootstrap" },
+    Requirement { package: "binutils", program: "strip" },
     Requirement { package: "nftables", program: "nft" },
     Requirement { package: "conntrack", program: "conntrack" },
 ];
+
+/// The layers of the images from the Containerfile.
+const IMAGE_CACHE: &str = "/var/cache/primacy/images";
 
 /// The seconds that any one step may take.
 pub(super) const TIMEOUT: u64 = 120;
@@ -101,8 +107,20 @@ impl Hosts {
         let catatonit = paths::program("catatonit").context("catatonit is missing")?;
         self.load_image("pause:1", &[format!("{}=/usr/bin/catatonit", catatonit.display())])?;
         retry("the API server is ready", TIMEOUT, || self.sh("kubectl get serviceaccount default"))?;
-        self.apply(&files::objects(&NODES.map(name), &CONTROL.address()))?;
+        self.apply(&files::objects(&CONTROL.address()))?;
         self.wait_for_nodes()
+    }
+
+    /// Gives each node two more volumes. None is used twice.
+    pub(super) fn add_volumes(&self) -> Result<()> {
+        let mut volumes = Vec::new();
+        for node in [NODES, NODES].concat() {
+            let directory = self.home(node).join("lib/volumes");
+            let number = fs::read_dir(&directory).map_or(0, Iterator::count).to_string();
+            fs::create_dir_all(directory.join(&number))?;
+            volumes.push(files::volume(&name(node), &number));
+        }
+        self.apply(&volumes)
     }
 
     pub(super) fn wait_for_nodes(&self) -> Result<()> {
@@ -255,6 +273,24 @@ impl Hosts {
             .arg(format!("localhost/{tag}"));
         build.arg(format!("{}:/usr/bin", postgres::packaged_bin_dir()?.display())).args(files);
         capture(build).with_context(|| format!("build the image {tag}"))?;
+        self.import(&archive)
+    }
+
+    /// Gives the nodes the image `localhost/primacy:TAG` from the Containerfile, with these build arguments.
+    pub(super) fn load_product_image(&self, tag: &str, agent: &Path, arguments: &[&str]) -> Result<()> {
+        let (archive, mut build) = (self.directory.join("image.tar"), Command::new("sh"));
+        build
+            .args(["-c", include_str!("containerfile.sh"), "containerfile.sh", IMAGE_CACHE])
+            .args([agent, &archive]);
+        build
+            .arg(format!("localhost/primacy:{tag}"))
+            .args(arguments.iter().map(|it| format!("--build-arg={it}")));
+        build.current_dir(paths::repository());
+        capture(build).with_context(|| format!("build the image primacy:{tag}"))?;
+        self.import(&archive)
+    }
+
+    fn import(&self, archive: &Path) -> Result<()> {
         for node in NODES {
             retry("containerd loads the image", TIMEOUT, || {
                 self.ctr(node, &format!("images import '{}'", archive.display()))

@@ -4,9 +4,12 @@ mod comparison;
 mod faults;
 mod files;
 mod hosts;
+mod lifecycle;
 mod mistakes;
+mod platforms;
 mod release;
 mod restore;
+mod updates;
 mod workload;
 
 use anyhow::{Result, ensure};
@@ -23,10 +26,17 @@ use crate::tally::Tally;
 /// A check returns a description of its result.
 type Check = (&'static str, fn(&Release) -> Result<String>);
 
+/// The number of [`CHECKS`] that install a release of their own, in a namespace of their name. The others share one in `default`.
+const SEPARATE: usize = 3;
+
 /// The checks in their order. They end at the first failure, because each needs a healthy cluster.
-const CHECKS: [Check; 20] = [
+const CHECKS: [Check; 26] = [
+    ("lifecycle", lifecycle::run),
+    ("restricted-platform", platforms::restricted),
+    ("released-chart", updates::released_chart),
     ("commands", faults::commands),
     ("isolation", |release| faults::isolation(release).map(|report| report.to_string())),
+    ("switchover", |release| comparison::switchovers(release).map(|times| times.to_string())),
     ("comparison", comparison::run),
     ("node-crash", |release| faults::crash(release).map(|report| report.to_string())),
     ("drain", |release| faults::drain(release).map(|report| report.to_string())),
@@ -39,6 +49,8 @@ const CHECKS: [Check; 20] = [
     ("rejected-token", mistakes::rejected_token),
     ("invalid-configuration", mistakes::invalid_configuration),
     ("upgrade", |release| faults::upgrade(release).map(|report| report.to_string())),
+    ("degraded-update", updates::while_degraded),
+    ("replay-lag", platforms::replay_lag),
     ("scaling", |release| faults::scaling(release).map(|report| report.to_string())),
     ("reinstallation", faults::reinstallation),
     ("api-outage", faults::api_outage),
@@ -59,7 +71,7 @@ pub struct Arguments {
 
 #[derive(Subcommand)]
 enum Action {
-    /// Starts Kubernetes unless it runs, and loads the agent as the image localhost/primacy:1. Checks then use it and leave it running.
+    /// Starts Kubernetes unless it runs, and loads the images localhost/primacy:1 and, with PostgreSQL 15 and 17, :both. Checks then use it and leave it running.
     Up,
     /// Runs a program such as kubectl, helm or psql where it reaches the API server and the Services.
     Exec {
@@ -128,19 +140,23 @@ fn up(hosts: &Hosts, options: &Options) -> Result<()> {
         hosts.create()?;
     }
     let agent = std::path::absolute(&options.agent)?;
-    hosts.load_postgres_image(
-        "primacy:1",
-        &[format!("{}=/usr/bin/primacy", agent.display()), "/usr/bin/pgbackrest".to_owned()],
+    hosts.load_product_image("1", &agent, &[])?;
+    hosts.load_product_image(
+        "both",
+        &agent,
+        &["POSTGRESQL=postgresql-15 postgresql-17", "EXTENSIONS=postgresql-17-pgvector"],
     )
 }
 
 fn check(hosts: &Hosts, arguments: &Arguments, lab: &str) -> bool {
-    let (release, mut tally) = (Release(hosts), Tally::default());
-    if hosts.sh("helm status shop").is_err() {
-        tally.log("install", release.install().map(|()| "three members with quorum commit".to_owned()));
-    }
-    for (name, check) in CHECKS {
-        if tally.failed == 0 && (arguments.only.is_empty() || arguments.only.iter().any(|it| it == name)) {
+    let mut tally = Tally::default();
+    let is_selected = |name: &str| arguments.only.is_empty() || arguments.only.iter().any(|it| it == name);
+    for (index, (name, check)) in CHECKS.into_iter().enumerate().filter(|(_, (name, _))| is_selected(name)) {
+        let release = Release(hosts, if index < SEPARATE { name } else { "default" });
+        if tally.failed == 0 && index >= SEPARATE && hosts.sh("helm status shop").is_err() {
+            tally.log("install", release.install().map(|()| "three members with quorum commit".to_owned()));
+        }
+        if tally.failed == 0 {
             tally.log(name, check(&release));
         }
     }

@@ -5,45 +5,101 @@ use serde_json::{Value, json};
 
 use super::hosts::{Hosts, TIMEOUT};
 use super::workload::{HBA_LINE, SETUP, Workload};
-use crate::lab::shell::retry;
+use crate::lab::shell::{retry, wait_until};
 use crate::network::Host;
 
-/// Operates the release. All its objects are in the namespace `default`.
-pub(super) struct Release<'a>(pub &'a Hosts);
+/// The chart, relative to the repository.
+pub(super) const CHART: &str = "agent/packaging/helm/primacy";
+
+/// Operates the release in one namespace.
+pub(super) struct Release<'a>(pub &'a Hosts, pub &'a str);
 
 impl<'a> Release<'a> {
+    /// Like [`Hosts::sh`], with kubectl and Helm in this namespace.
+    pub(super) fn sh(&self, script: &str) -> Result<String> {
+        self.0.sh(&format!(
+            "export HELM_NAMESPACE={}; kubectl() {{ command kubectl -n $HELM_NAMESPACE \"$@\"; }}\n{script}",
+            self.1
+        ))
+    }
+
+    /// Creates the namespace, and volumes for it.
+    pub(super) fn create_namespace(&self) -> Result<()> {
+        self.0.add_volumes()?;
+        self.sh(&format!(
+            "kubectl get namespace {0} || kubectl create namespace {0}
+             kubectl label --overwrite namespace {0} pod-security.kubernetes.io/enforce=restricted",
+            self.1
+        ))
+        .map(drop)
+    }
+
+    /// Returns when the pods and the claims are gone. The empty namespace stays for half of the pods' grace period.
+    pub(super) fn delete_namespace(&self) -> Result<()> {
+        self.sh(&format!("kubectl delete --wait=false namespace {}", self.1))?;
+        wait_until("the namespace is empty", TIMEOUT, || {
+            Ok(self.sh("kubectl get pods,pvc -o name")?.is_empty())
+        })
+    }
+
+    /// Fails unless Helm refuses the command with this text in its error.
+    pub(super) fn refuses(&self, command: &str, options: &str, text: &str) -> Result<()> {
+        let error = self.helm(command, options).err().with_context(|| format!("Helm accepts {options}"))?;
+        ensure!(error.to_string().split_once("Error: ").is_some_and(|(_, it)| it.contains(text)), "{error}");
+        Ok(())
+    }
+
+    /// Runs a statement as the application, with the URI in its Secret. The lab has no DNS, so it passes the Service's address.
+    pub(super) fn application_sql(&self, statement: &str) -> Result<String> {
+        self.sh(&format!(
+            "PGHOSTADDR={} '{}/psql' -XAtqc \"{statement}\" \"$(kubectl get secret shop-connection -o 'jsonpath={{.data.uri}}' | base64 -d)\"",
+            self.address("shop")?,
+            crate::system::postgres::packaged_bin_dir()?.display()
+        ))
+    }
+
+    /// Waits until the Job of `updateStrategy: StandbysFirst` has replaced all pods.
+    pub(super) fn wait_updated(&self) -> Result<()> {
+        self.sh(
+            "kubectl wait --for=condition=Complete --timeout=200s job -l app.kubernetes.io/instance=shop",
+        )?;
+        self.wait_healthy(3)
+    }
+
     /// Runs `helm install` or `helm upgrade` with the defaults, except for the image, the clients' access and further `options`.
     pub(super) fn helm(&self, command: &str, options: &str) -> Result<String> {
         let rules = json!(["local all all peer", HBA_LINE, "hostssl all all all scram-sha-256"]);
-        self.0.sh(&format!(
-            "helm {command} shop agent/packaging/helm/primacy --set image.repository=localhost/primacy,image.tag=1 \
+        self.sh(&format!(
+            "helm {command} shop {CHART} --set image.repository=localhost/primacy,image.tag=1 \
              --set-json 'configuration.bootstrap.dcs.postgresql.pg_hba={rules}' {options}"
         ))
     }
 
     pub(super) fn install(&self) -> Result<()> {
-        self.0.sh(
-            "kubectl label --overwrite namespace default pod-security.kubernetes.io/enforce=restricted",
-        )?;
+        self.create_namespace()?;
         self.helm("install", "")?;
+        self.prepare_workload()
+    }
+
+    /// Waits for a new cluster, and creates the database of the [`Workload`].
+    pub(super) fn prepare_workload(&self) -> Result<()> {
         self.wait_healthy(3)?;
         self.exec(&self.primary()?, &format!("psql {SETUP}")).map(drop)
     }
 
     /// Runs a command line in a pod.
     pub(super) fn exec(&self, pod: &str, line: &str) -> Result<String> {
-        self.0.sh(&format!("kubectl exec {pod} -- {line}"))
+        self.sh(&format!("kubectl exec {pod} -- {line}"))
     }
 
     pub(super) fn get(&self, object: &str) -> Result<Value> {
-        Ok(serde_json::from_str(&self.0.sh(&format!("kubectl get {object} -o json"))?)?)
+        Ok(serde_json::from_str(&self.sh(&format!("kubectl get {object} -o json"))?)?)
     }
 
     /// The names of the pods with this value of the role label.
     pub(super) fn labelled(&self, role: &str) -> Result<Vec<String>> {
-        let names = self
-            .0
-            .sh(&format!("kubectl get pods -l role={role} -o 'jsonpath={{.items[*].metadata.name}}'"))?;
+        let names =
+            self.sh(&format!("kubectl get pods -l role={role} -o 'jsonpath={{.items[*].metadata.name}}'"))?;
         Ok(names.split_whitespace().map(str::to_owned).collect())
     }
 
@@ -61,7 +117,7 @@ impl<'a> Release<'a> {
     }
 
     pub(super) fn node_of(&self, pod: &str) -> Result<Host> {
-        let node = self.0.sh(&format!("kubectl get pod {pod} -o 'jsonpath={{.spec.nodeName}}'"))?;
+        let node = self.sh(&format!("kubectl get pod {pod} -o 'jsonpath={{.spec.nodeName}}'"))?;
         Ok(Host(node.trim_start_matches("node").parse()?))
     }
 
@@ -69,7 +125,15 @@ impl<'a> Release<'a> {
     pub(super) fn wait_healthy(&self, members: usize) -> Result<()> {
         let query = "psql -XAtc \"select count(*) from pg_stat_replication where sync_state = 'quorum'\"";
         retry("the cluster is healthy", TIMEOUT, || {
-            self.0.sh("kubectl rollout status --timeout=5s statefulset/shop")?;
+            let set = self.get("statefulset shop")?;
+            let is_complete = ["replicas", "updatedReplicas", "availableReplicas"]
+                .iter()
+                .all(|key| set["status"][key] == members);
+            ensure!(
+                is_complete && set["status"]["observedGeneration"] == set["metadata"]["generation"],
+                "{}",
+                set["status"]
+            );
             ensure!(self.labelled("replica")?.len() == members - 1, "a standby has no label");
             ensure!(
                 self.exec(&self.primary()?, query)? == (members - 1).to_string(),
@@ -81,7 +145,7 @@ impl<'a> Release<'a> {
 
     /// The address of a Service.
     pub(super) fn address(&self, service: &str) -> Result<String> {
-        self.0.sh(&format!("kubectl get service {service} -o 'jsonpath={{.spec.clusterIP}}'"))
+        self.sh(&format!("kubectl get service {service} -o 'jsonpath={{.spec.clusterIP}}'"))
     }
 
     pub(super) fn workload(&self) -> Result<Workload<'a>> {
@@ -91,7 +155,7 @@ impl<'a> Release<'a> {
     /// Waits until the agent of `pod` has logged `text`.
     pub(super) fn wait_logged(&self, pod: &str, text: &str) -> Result<()> {
         retry(&format!("{pod} logs {text:?}"), TIMEOUT, || {
-            ensure!(self.0.sh(&format!("kubectl logs {pod}"))?.contains(text));
+            ensure!(self.sh(&format!("kubectl logs {pod}"))?.contains(text));
             Ok(())
         })
     }

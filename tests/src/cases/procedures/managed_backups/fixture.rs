@@ -9,11 +9,12 @@ use crate::cases::harness::{Cluster, Job, Node, Output, Shell, TIMEOUT, wait_unt
 use crate::cases::procedures::deployment;
 use crate::cases::procedures::ledger::Ledger;
 use crate::network::CLIENT;
-use crate::system::{postgres, stores};
+use crate::s3;
+use crate::system::postgres;
 
 /// The secrets, which no output may contain.
 pub const ENCRYPTION_KEY: &str = "key with #, = and 'quotes' 7f3a";
-pub const S3_SECRET: &str = "s3/secret+9c1e";
+pub const S3_SECRET: &str = s3::SECRET;
 
 /// A script that waits until pgBackRest copies files on this host, and stops it there.
 pub const FREEZE_BACKUP: &str = "until pkill -STOP -f '^[^ ]*pgbackrest .*backup:local'; do sleep 0.01; done";
@@ -61,17 +62,10 @@ impl Repository {
     /// A bucket of SeaweedFS, with TLS and credentials.
     pub fn s3(cluster: &Cluster) -> Result<Repository> {
         let (client, address) = (cluster.client(), CLIENT.address());
-        // pgBackRest 2.45 finds an IP address only in the common name of a certificate.
-        let identity = serde_json::json!({"identities": [{"name": "backups", "actions": ["Admin", "Read", "Write", "List"],
-            "credentials": [{"accessKey": "backups", "secretKey": S3_SECRET}]}]});
-        client.sh(&format!(
-            "openssl req -x509 -newkey rsa:2048 -nodes -days 1 -subj /CN={address} -keyout s3.key -out s3.crt
-             mkdir s3; echo '{identity}' > s3.json
-             printf '[default]\\naws_access_key_id = backups\\naws_secret_access_key = {S3_SECRET}\\n' > credentials"
-        ))?;
+        client.sh(&s3::prepare(&address))?;
+        client.sh(&format!("printf '[default]\\naws_access_key_id = backups\\naws_secret_access_key = {S3_SECRET}\\n' > credentials"))?;
         let file = |name: &str| client.home().join(name).display().to_string();
-        let (endpoint, ca, credentials) =
-            (format!("https://{address}:8333"), file("s3.crt"), file("credentials"));
+        let (endpoint, ca, credentials) = (s3::endpoint(&address), file("s3.crt"), file("credentials"));
         let access = ["--s3-endpoint", &endpoint, "--s3-ca-file", &ca, "--s3-credentials-file", &credentials];
         let mut repository = Repository {
             location: "s3://backups/db".to_owned(),
@@ -84,18 +78,9 @@ impl Repository {
 
     /// Starts the S3 server, and waits until it has the bucket.
     pub fn start_server(&mut self, cluster: &Cluster) -> Result<()> {
-        let (client, address, weed) = (cluster.client(), CLIENT.address(), stores::seaweedfs()?);
-        let command = format!(
-            "exec {} server -dir=s3 -ip={address} -volume.max=0 -master.volumeSizeLimitMB=500 -filer.localSocket=filer.sock -s3 \
-             -s3.config=s3.json -s3.key.file=s3.key -s3.cert.file=s3.crt -s3.localSocket=s3.sock -s3.port.iceberg=0",
-            weed.display()
-        );
-        self.server = Some(client.spawn(&["sh", "-c", &command])?);
-        let curl = format!(
-            "curl -sS --cacert s3.crt --aws-sigv4 aws:amz:us-east-1:s3 --user 'backups:{S3_SECRET}' -H x-amz-content-sha256:UNSIGNED-PAYLOAD"
-        );
-        let bucket = format!("https://{address}:8333/backups");
-        let script = format!("{curl} -X PUT {bucket}; {curl} --fail -X PUT --data ready {bucket}/ready");
+        let (client, address) = (cluster.client(), CLIENT.address());
+        self.server = Some(client.spawn(&["sh", "-c", &s3::serve(&address)?])?);
+        let script = s3::create_bucket(&address);
         wait_until("the bucket is writable", TIMEOUT, || client.sh(&script).map(|_| true))
     }
 
