@@ -34,12 +34,10 @@ impl<'a> Release<'a> {
         .map(drop)
     }
 
-    /// Returns when the pods and the claims are gone. The empty namespace stays for half of the pods' grace period.
+    /// Returns when the pods are gone. The other objects can stay for half of the pods' grace period.
     pub(super) fn delete_namespace(&self) -> Result<()> {
         self.sh(&format!("kubectl delete --wait=false namespace {}", self.1))?;
-        wait_until("the namespace is empty", TIMEOUT, || {
-            Ok(self.sh("kubectl get pods,pvc -o name")?.is_empty())
-        })
+        wait_until("the pods are gone", TIMEOUT, || Ok(self.sh("kubectl get pods -o name")?.is_empty()))
     }
 
     /// Fails unless Helm refuses the command with this text in its error.

@@ -14,9 +14,10 @@ const RELEASED: &str = "0cfd0059";
 
 const STANDBYS_FIRST: &str = "--set updateStrategy=StandbysFirst";
 
-fn leader_changes(release: &Release) -> Result<usize> {
-    Ok(serde_json::from_str::<Vec<serde_json::Value>>(&release.exec("shop-0", "primacy history -o json")?)?
-        .len())
+/// The leader's epoch, which each switchover increases by one.
+fn epoch(release: &Release) -> Result<u32> {
+    let slice = release.get("endpointslice shop-primary")?;
+    Ok(slice["metadata"]["annotations"]["primacy/epoch"].as_str().unwrap_or_default().parse()?)
 }
 
 /// Upgrades with `--reuse-values`, which gives the templates none of the later defaults.
@@ -47,8 +48,7 @@ pub(super) fn while_degraded(release: &Release) -> Result<String> {
         release.exec("shop-0", "primacy switchover --force --candidate shop-2")?;
     }
     release.wait_healthy(3)?;
-    let (workload, node, before) =
-        (release.workload()?, name(release.node_of("shop-0")?), leader_changes(release)?);
+    let (workload, node, before) = (release.workload()?, name(release.node_of("shop-0")?), epoch(release)?);
     let others = || {
         release
             .sh("kubectl get pod shop-1 shop-2 -o 'jsonpath={.items[*].metadata.uid} {..deletionTimestamp}'")
@@ -63,7 +63,7 @@ pub(super) fn while_degraded(release: &Release) -> Result<String> {
     }
     release.sh(&format!("kubectl uncordon {node}"))?;
     release.wait_updated()?;
-    let switchovers = leader_changes(release)? - before;
+    let switchovers = epoch(release)? - before;
     ensure!(switchovers == 1, "{switchovers} switchovers");
     let report = workload.finish()?;
     release.helm("upgrade", "--reset-values")?;
