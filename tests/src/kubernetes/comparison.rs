@@ -19,7 +19,7 @@ const ISOLATIONS: usize = 3;
 const SWITCHOVERS: usize = 5;
 
 /// The time for the cluster to become idle before a switchover, and for the switchover before the API is polled.
-const PAUSE: Duration = Duration::from_secs(6);
+const PAUSE: Duration = Duration::from_secs(4);
 
 /// The outages of several runs, in seconds.
 pub(super) struct Times(Vec<f64>);
@@ -42,8 +42,9 @@ impl std::fmt::Display for Times {
     }
 }
 
-/// The outage of the switchover that the script `request` starts.
-fn switch_over(hosts: &Hosts, workload: Workload, request: &str) -> Result<f64> {
+/// The outage of the switchover that the script `request` starts, on an otherwise idle machine.
+fn switch_over(hosts: &Hosts, service: &str, request: &str) -> Result<f64> {
+    let workload = Workload::probe(hosts, service)?;
     sleep(PAUSE);
     hosts.sh(request)?;
     sleep(PAUSE);
@@ -53,7 +54,7 @@ fn switch_over(hosts: &Hosts, workload: Workload, request: &str) -> Result<f64> 
 pub(super) fn switchovers(release: &Release) -> Result<Times> {
     Times::of(SWITCHOVERS, || {
         release.wait_healthy(3)?;
-        switch_over(release.0, release.workload()?, "kubectl exec shop-0 -- primacy switchover --force")
+        switch_over(release.0, &release.address("shop")?, "kubectl exec shop-0 -- primacy switchover --force")
     })
 }
 
@@ -145,7 +146,7 @@ fn patroni_outages(hosts: &Hosts) -> Result<[Times; 2]> {
         let address = hosts.sh(&format!("{KUBECTL} get pod {leader} -o 'jsonpath={{.status.podIP}}'"))?;
         let request =
             format!("curl -sS --fail http://{address}:8008/switchover -d '{}'", json!({"leader": leader}));
-        switch_over(hosts, Workload::start(hosts, &service)?, &request)
+        switch_over(hosts, &service, &request)
     };
     let isolation = || {
         let (leader, workload) = (wait_for_patroni(hosts)?, Workload::start(hosts, &service)?);

@@ -128,8 +128,8 @@ fn keep_running(mut pgbench: Command, shared: &Shared) {
 }
 
 impl<'a> Workload<'a> {
-    /// Starts the clients of the Service at the address `service`, and waits until they commit.
-    pub(super) fn start(hosts: &'a Hosts, service: &str) -> Result<Workload<'a>> {
+    /// Starts only the client that writes through the Service at the address `service`, and waits until it commits.
+    pub(super) fn probe(hosts: &'a Hosts, service: &str) -> Result<Workload<'a>> {
         let (started, pgbench) = (Timestamp::now(), postgres::packaged_bin_dir()?.join("pgbench"));
         let shared = Arc::new(Shared { next_id: started.0.into(), ..Shared::default() });
         let mut workload =
@@ -143,6 +143,15 @@ impl<'a> Workload<'a> {
         let through_service =
             move || keep_writing(move || vec![address.clone()], INTERVAL, Writer::MultiHost, shared);
         workload.threads.push(in_namespace(hosts.namespace(CONTROL), through_service)?);
+        workload.wait_for_commits()?;
+        workload.started = Timestamp::now();
+        Ok(workload)
+    }
+
+    /// Like [`probe`](Self::probe), with all clients.
+    pub(super) fn start(hosts: &'a Hosts, service: &str) -> Result<Workload<'a>> {
+        let (mut workload, pgbench) =
+            (Workload::probe(hosts, service)?, postgres::packaged_bin_dir()?.join("pgbench"));
         for node in NODES {
             let (directory, shared) = (hosts.home(node).join("addresses/pods"), workload.shared.clone());
             let direct =
