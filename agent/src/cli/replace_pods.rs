@@ -9,6 +9,7 @@ use crate::http;
 use crate::store::procedure;
 use crate::store::stateful_set::{Pod, StatefulSet};
 use std::time::Duration;
+use tokio::signal::unix::{SignalKind, signal};
 use tokio::time::{Instant, sleep, timeout};
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -67,10 +68,10 @@ fn next(facts: &Facts) -> Step {
     }
 }
 
-async fn observe(settings: &Settings, set: &StatefulSet) -> Result<Facts, String> {
-    let pods = set.pods().await.map_err(|error| error.to_string())?;
+/// `None` if the template has changed. The pods are read last, so that a deletion follows that check closely.
+async fn observe(settings: &Settings, set: &StatefulSet) -> Result<Option<Facts>, String> {
     let contents = read_cluster(settings).await.map_err(|Failure(_, why)| why)?.contents;
-    let mut facts = Facts { pods, leader: contents.leader_name().map(str::to_owned), ..Facts::default() };
+    let mut facts = Facts { leader: contents.leader_name().map(str::to_owned), ..Facts::default() };
     for (name, endpoint) in contents.members.iter().filter_map(|(name, it)| Some((name, it.api_endpoint()?)))
     {
         let answer = timeout(2 * POLL_INTERVAL, http::get(&settings.rest, &endpoint, HEALTH_CHECK)).await;
@@ -83,18 +84,33 @@ async fn observe(settings: &Settings, set: &StatefulSet) -> Result<Facts, String
     } else if procedure::find(&contents).is_some_and(|it| !it.has_ended()) {
         facts.obstacle = Some("a procedure; see `primacy procedure`");
     }
-    Ok(facts)
+    Ok(set.pods().await.map_err(|error| error.to_string())?.map(|pods| Facts { pods, ..facts }))
 }
 
 /// Runs until all pods are current and ready. It keeps no state, so it can be repeated.
 pub async fn run(cluster: &Cluster) -> Result<(), Failure> {
+    // As PID 1, the process would otherwise ignore the deletion of its Job.
+    let mut terminate = signal(SignalKind::terminate()).map_err(Failure::not_done)?;
+    tokio::select! {
+        result = replace(cluster) => result,
+        _ = terminate.recv() => Err(Failure::not_done("stopped by SIGTERM")),
+    }
+}
+
+async fn replace(cluster: &Cluster) -> Result<(), Failure> {
     let settings = settings(cluster)?;
     let set = StatefulSet::of(&settings).map_err(Failure::not_done)?;
     let (mut last, mut since) = (Step::Done, Instant::now());
     loop {
         let observed = timeout(REQUEST_TIMEOUT, observe(&settings, &set)).await;
         let step = match observed.unwrap_or_else(|_| Err("no answer in time".to_owned())) {
-            Ok(facts) => next(&facts),
+            Ok(Some(facts)) => next(&facts),
+            // This process has shown that the image and the configuration of the earlier template work, but not the new ones.
+            Ok(None) => {
+                return Err(Failure::not_done(
+                    "the StatefulSet's template has changed again; repeat the command",
+                ));
+            }
             Err(why) => Step::Wait(format!("for the Kubernetes API: {why}")),
         };
         if step != last {

@@ -105,6 +105,7 @@ fn wait_logged(release: &Release, text: &str) -> Result<()> {
 pub(super) fn run(release: &Release) -> Result<String> {
     let bucket = Bucket::start(release.0)?;
     lose_cluster(release, &bucket)?;
+    let too_late = release.sh("date -u +%FT%TZ")?;
 
     let release = &Release(release.0, "recovered");
     release.create_namespace()?;
@@ -114,6 +115,11 @@ pub(super) fn run(release: &Release) -> Result<String> {
     let values = format!("{values},backup.stanza=shop-2");
     release.helm("install", &values)?;
     wait_logged(release, "the backup is of PostgreSQL 15")?;
+    // This attempt fails in the replay, after it has stored a dynamic configuration that the next one must replace.
+    release
+        .helm("upgrade", &format!("{values},image.tag=both,backup.stanza=failed,recovery.to={too_late}"))?;
+    release.sh("kubectl delete pods -l app.kubernetes.io/instance=shop")?;
+    wait_logged(release, "The files are kept in")?;
     release.helm("upgrade", &format!("{values},image.tag=both"))?;
     release.sh("kubectl delete pods -l app.kubernetes.io/instance=shop")?;
     release.wait_healthy(3)?;
@@ -124,6 +130,22 @@ pub(super) fn run(release: &Release) -> Result<String> {
     ensure!(state()? == "200000|7MB|PostgreSQL 15", "{}", state()?);
     wait_for_backup(release, "shop-2")?;
 
+    release.refuses(
+        "upgrade",
+        &format!("{values},image.tag=both,recovery.to=latest"),
+        "applies only to a new cluster",
+    )?;
+    release.refuses(
+        "upgrade",
+        &format!("{values},image.tag=both,application.owner=other"),
+        "keep shop and shop",
+    )?;
+    release.refuses(
+        "upgrade",
+        &format!("{values},image.tag=both,openshift=true"),
+        "podSecurityContext.runAsUser",
+    )?;
+
     // The image for the time after the upgrade comes too early.
     let values = format!("{values},updateStrategy=StandbysFirst");
     release.helm("upgrade", &values)?;
@@ -133,6 +155,8 @@ pub(super) fn run(release: &Release) -> Result<String> {
     release.exec("shop-0", "primacy upgrade-postgres --to 17 --force")?;
     wait_for_backup(release, "shop-2-pg17")?;
     release.exec(&release.primary()?, "psql -c 'CREATE EXTENSION vector' -c 'DROP EXTENSION vector'")?;
+    // These values have lost the new stanza, whose default is that of the original cluster.
+    let values = format!("{} --set updateStrategy=StandbysFirst", bucket.values());
     let notes = release.helm("upgrade", &format!("{values},backup.retention=30d"))?;
     ensure!(notes.contains("backup setup --from-config"), "{notes}");
     release.wait_updated()?;

@@ -61,6 +61,11 @@ pub(super) fn while_degraded(release: &Release) -> Result<String> {
         sleep(Duration::from_secs(15));
         ensure!(others()? == running, "{change} has stopped a second member");
     }
+    release.refuses(
+        "upgrade",
+        "--set podLabels.update=second",
+        "would stop shop-2 while shop-0 is not ready",
+    )?;
     release.sh(&format!("kubectl uncordon {node}"))?;
     release.wait_updated()?;
     let switchovers = epoch(release)? - before;

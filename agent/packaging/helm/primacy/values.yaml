@@ -6,7 +6,8 @@ replicas: 3
 # Runs the pods without their agents, for commands such as `primacy rebuild-store`.
 stopAgents: false
 
-# RollingUpdate, StandbysFirst or OnDelete. With StandbysFirst, a Job replaces the pods, and stops none while another is down.
+# RollingUpdate, StandbysFirst or OnDelete.
+# With StandbysFirst, a Job replaces the pods, and stops none while another is down.
 updateStrategy: RollingUpdate
 
 # An image from agent/packaging/Containerfile. The chart of a release has that release's image here.
@@ -94,7 +95,8 @@ serviceAccount:
   annotations: {}
 
 passwords:
-  # A Secret with the keys superuser, replication, rewind, restapi and optionally application. By default the chart generates one.
+  # A Secret with the keys superuser, replication, rewind, restapi and optionally application.
+  # By default the chart generates one.
   existingSecret: ""
 
 tls:

@@ -142,10 +142,16 @@ impl Member {
                 self.check_archiving().await?;
                 tool.check_version(Some(crate::instance::preflight::check_version(settings).await?.1))
                     .await?;
-                tool.stanza()
-                    .await?
-                    .iter()
-                    .try_for_each(|stanza| check_system(&self.status, &backup, stanza))?;
+                if let Some(stanza) = tool.stanza().await? {
+                    check_system(&self.status, &backup, &stanza)?;
+                    ensure!(
+                        !(is_new && proposal.is_new_stanza) || stanza.backups.is_empty(),
+                        "{} has backups, which may be another cluster's; choose a new stanza{}. If they are this cluster's own, run \
+                         `primacy backup setup` with options instead of --from-config",
+                        backup.location(),
+                        crate::host::machine::or_value("backup.stanza")
+                    );
+                }
                 tool.check_options().await?;
                 probe.iter().try_for_each(|path| check_directory(path, &proposal.probe, step == Step::Lead))
             }

@@ -116,7 +116,8 @@ impl PgBackRest {
                     "cannot decrypt {repository}: the encryption key is wrong, or the stanza is not encrypted and needs --no-encryption"
                 ),
                 false => anyhow!(
-                    "cannot read {repository}: it is encrypted or damaged; pass --encryption-key-file"
+                    "cannot read {repository}: it is encrypted or damaged; pass --encryption-key-file{}",
+                    crate::host::machine::or_value("set backup.encrypted")
                 ),
             };
         }

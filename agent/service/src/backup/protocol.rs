@@ -49,6 +49,9 @@ pub enum Step {
 #[derive(Clone, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Proposal {
+    /// Whether a new location must have no backups. A recovered cluster has the system identifier of the original.
+    #[serde(default)]
+    pub is_new_stanza: bool,
     /// The value for `primacy.backup`.
     pub section: Value,
     /// They replace the member's own.

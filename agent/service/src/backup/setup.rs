@@ -10,14 +10,15 @@ use anyhow::{Context as _, ensure};
 use futures_util::future::join_all;
 use serde_json::Value;
 
-/// Checks `section` on every member, creates the stanza, and gives the members the `secrets`. It can be repeated.
+/// Checks `section` on every member, creates the stanza, and gives the members the `secrets`. It can be repeated. With `is_new_stanza`, a
+/// change to a stanza that has backups is refused.
 ///
 /// # Errors
 /// Names each member that has a problem.
 pub async fn prepare(
     settings: &Settings,
     snapshot: &Snapshot,
-    (section, secrets): (Value, Secrets),
+    (section, secrets, is_new_stanza): (Value, Secrets, bool),
     progress: Progress<'_>,
 ) -> anyhow::Result<()> {
     let contents = &snapshot.contents;
@@ -42,7 +43,7 @@ pub async fn prepare(
     if !secrets.is_empty() {
         rest.check = primacy_tls::ServerVerification::Names;
     }
-    let proposal = Proposal { section, secrets, probe: crate::host::secret::generate()? };
+    let proposal = Proposal { is_new_stanza, section, secrets, probe: crate::host::secret::generate()? };
     let (primary, standbys): (Vec<_>, Vec<_>) = members.iter().cloned().partition(|(name, _)| name == leader);
     let ask = async |step, members: &[(String, Endpoint)]| {
         let request = Request::Setup(step, proposal.clone());

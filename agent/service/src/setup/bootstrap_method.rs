@@ -8,7 +8,7 @@ use crate::backup::catalog::{Origin, Stanza};
 use crate::backup::pgbackrest::PgBackRest;
 use crate::backup::secrets::Secrets;
 use crate::backup::target::{Target, time_text};
-use crate::config::backup::{config_path, original_stanza, strict_restore_command};
+use crate::config::backup::{original_stanza, strict_restore_command};
 use crate::config::{Section, Settings, Source, patch};
 use crate::host::machine::or_value;
 use crate::host::{directories, files};
@@ -21,7 +21,7 @@ use serde_json::json;
 /// What to restore.
 pub struct Request {
     pub stanza: String,
-    /// `None` means the end of the archive, unless a major upgrade has continued the stanza.
+    /// `None` means the end of the archive, unless another stanza has newer backups of the same database.
     pub target: Option<Target>,
     pub timeline: Option<u32>,
 }
@@ -31,7 +31,7 @@ pub struct Request {
 /// # Errors
 /// If the backups are unsuitable, or the new cluster would write to a stanza that exists.
 pub async fn run(source: &Source, request: Request, progress: Progress<'_>) -> anyhow::Result<()> {
-    let (settings, _) = source.read(None).map_err(|error| anyhow!(error))?;
+    let (settings, document) = source.read(None).map_err(|error| anyhow!(error))?;
     let data_dir = directories::resolve(&settings.postgres.data_dir)?;
     ensure!(
         !data_dir.join("PG_VERSION").exists(),
@@ -39,12 +39,17 @@ pub async fn run(source: &Source, request: Request, progress: Progress<'_>) -> a
         data_dir.display()
     );
     let store = StoreClient::for_command(&settings)?;
-    // An earlier attempt may have stored the dynamic configuration, which the agent then uses.
-    let stored = crate::store::snapshot::Snapshot::read(&store).await?.contents.section().cloned();
-    let (settings, _) = source.read(stored.as_ref()).map_err(|error| anyhow!(error))?;
+    let stored = crate::store::snapshot::Snapshot::read(&store).await?.view.initialize;
+    ensure!(
+        stored.is_none_or(|it| it.system.is_none()),
+        "the cluster exists, and is left unchanged; this command is for bootstrap.method"
+    );
     let own =
         settings.backup().context("set bootstrap.dcs.primacy.backup to the repository of the backups")?;
-    let mut tool = PgBackRest::of_member(&settings, own.clone());
+    // The agent's own file follows the dynamic configuration, which may be that of a failed attempt.
+    let config = settings.postgres.run_dir().join("pgbackrest.bootstrap.conf");
+    let mut tool =
+        PgBackRest::configure(&config, own.clone(), &Secrets::load(&settings, &document, &own)?, None)?;
     check_stanzas(&tool.stanzas().await?, &own.stanza, &request)?;
     tool.backup.stanza.clone_from(&request.stanza);
     let section = Section::from_iter([("stanza".to_owned(), json!(request.stanza))]);
@@ -74,46 +79,47 @@ pub async fn run(source: &Source, request: Request, progress: Progress<'_>) -> a
     restore.arg(format!("--target-timeline={}", plan.parameters["recovery_target_timeline"]));
     tool.transfer(restore, &format!("restoring {}", Bytes(plan.backup.bytes)), progress).await?;
     let mut parameters = plan.parameters;
-    parameters.insert(
-        "restore_command",
-        strict_restore_command(&config_path(&settings.postgres), &stanza.name, &data_dir),
-    );
+    parameters.insert("restore_command", strict_restore_command(&config, &stanza.name, &data_dir));
     let path = data_dir.join("postgresql.auto.conf");
     let lines: String =
         parameters.iter().map(|(name, value)| format!("{name} = {}\n", quoted(value))).collect();
     files::replace(&path, &(files::read(&path)? + &lines), files::PRIVATE)?;
-    match origin.filter(|_| stored.is_none()) {
-        Some(origin) => restore_dynamic(source, &settings, &store, origin.dynamic).await,
-        None => Ok(()),
-    }
+    restore_dynamic(
+        source,
+        &settings,
+        &store,
+        origin.map_or_else(|| settings.dynamic.clone(), |it| it.dynamic),
+    )
+    .await
 }
 
-/// Fails if the new cluster would write into another cluster's stanza, or would silently lack the commits since a major upgrade.
+/// Fails if the new cluster would write into another cluster's stanza, or would silently lack the commits since an earlier recovery or a major upgrade.
 fn check_stanzas(stanzas: &[Stanza], own: &str, request: &Request) -> anyhow::Result<()> {
     ensure!(
         stanzas.iter().all(|stanza| stanza.name != own),
-        "the new cluster would write to the stanza {own}, which exists; set primacy.backup.stanza{} to a new name. If {own} has newer \
-         data, restore that",
+        "the new cluster would write to the stanza {own}, which exists. If that has the newest data, name it with --stanza{}, and remove any \
+         earlier target. In any case, set primacy.backup.stanza{} to a new name",
+        or_value("recovery.stanza"),
         or_value("backup.stanza")
     );
     let Some(named) = stanzas.iter().find(|stanza| stanza.name == request.stanza && request.target.is_none())
     else {
         return Ok(());
     };
-    let is_later = |stanza: &&Stanza| {
+    let newest = |stanza: &Stanza| stanza.backups.last().map(|backup| backup.ended);
+    let is_upgrade = |stanza: &Stanza| {
         original_stanza(&stanza.name) == original_stanza(&named.name) && stanza.version > named.version
     };
-    match stanzas
-        .iter()
-        .filter(is_later)
-        .filter_map(|stanza| Some((stanza.backups.last()?.ended, &stanza.name)))
-        .max()
-    {
+    let is_later = |stanza: &&Stanza| {
+        is_upgrade(stanza) || stanza.system == named.system && newest(stanza) > newest(named)
+    };
+    match stanzas.iter().filter(is_later).filter_map(|stanza| Some((newest(stanza)?, &stanza.name))).max() {
         Some((at, name)) => bail!(
-            "after a major upgrade, the backups have continued in the stanza {name}, whose newest is of {}; name that with --stanza{}. For \
-             the earlier data, also give a target such as latest with --to{}",
+            "a recovery or a major upgrade has continued this database in the stanza {name}, whose newest backup is of {}; name that with \
+             --stanza{}. To restore {} nevertheless, give a target such as latest with --to{}",
             time_text(at),
             or_value("recovery.stanza"),
+            named.name,
             or_value("recovery.to")
         ),
         None => Ok(()),
@@ -135,7 +141,7 @@ async fn restore_dynamic(
         note!(
             "warning: the cluster gets bootstrap.dcs, because the backup's dynamic configuration does not suit this member: {error}"
         );
-        return Ok(());
+        dynamic.clone_from(&settings.dynamic);
     }
     // A failure here would discard the restored files.
     while let Err(error) =
@@ -153,20 +159,24 @@ mod tests {
 
     #[test]
     fn refuses_a_used_stanza_and_an_outdated_one() {
-        let stanzas = [("shop", "17"), ("shop-pg18", "18"), ("shop-2", "17")].map(|(name, version)| {
-            let mut stanza = Stanza::default();
-            (stanza.name, stanza.version, stanza.backups) =
-                (name.to_owned(), version.to_owned(), vec![Default::default()]);
-            stanza
-        });
+        let stanzas = [("shop", 17, 1), ("shop-2", 17, 2), ("shop-2-pg18", 18, 3), ("other", 16, 4)].map(
+            |(name, version, ended)| {
+                let (mut stanza, mut backup) =
+                    (Stanza::default(), crate::backup::catalog::BackupSet::default());
+                backup.ended = ended;
+                (stanza.name, stanza.version, stanza.system, stanza.backups) =
+                    (name.to_owned(), version.to_string(), version, vec![backup]);
+                stanza
+            },
+        );
         let check = |own, stanza: &str, target| {
             let result =
                 check_stanzas(&stanzas, own, &Request { stanza: stanza.to_owned(), target, timeline: None });
             result.err().map(|error| error.to_string()).unwrap_or_default()
         };
-        assert!(check("shop-2", "shop-pg18", None).contains("the stanza shop-2, which exists"));
-        assert!(check("new", "shop", None).contains("continued in the stanza shop-pg18"));
-        assert_eq!(check("new", "shop", Some(Target::Latest)), "");
-        assert_eq!([check("new", "shop-pg18", None), check("new", "shop-2", None)], ["", ""]);
+        assert!(check("shop-2", "shop", None).contains("the stanza shop-2, which exists"));
+        assert!(check("new", "shop", None).contains("in the stanza shop-2,"));
+        assert!(check("new", "shop-2", None).contains("in the stanza shop-2-pg18,"));
+        assert_eq!([check("new", "shop", Some(Target::Latest)), check("new", "shop-2-pg18", None)], ["", ""]);
     }
 }

@@ -24,7 +24,7 @@ pub(super) async fn run(args: &SetupArgs) -> Result<(), Failure> {
     let current = section(&snapshot.contents);
     let given = if args.from_config { configured(&settings, current)? } else { args.section() };
     let (wanted, backup) = super::changed(current, given.clone(), &settings.scope)?;
-    let prepared = prepare(&settings, &snapshot, (wanted.clone(), secrets), &notify).await;
+    let prepared = prepare(&settings, &snapshot, (wanted.clone(), secrets, args.from_config), &notify).await;
     prepared
         .map_err(|error| Failure::not_done(format!("{error:#}\nThe cluster's settings are unchanged.")))?;
     if snapshot.contents.members.values().any(|member| !member.more.contains_key("archive")) {
@@ -58,7 +58,8 @@ pub(super) async fn run(args: &SetupArgs) -> Result<(), Failure> {
     print(&summary(&backup, &wanted, &settings.scope))
 }
 
-/// The patch that turns the `current` settings into those in the member's file. The stanza from a major upgrade stays.
+/// The patch that turns the `current` settings into those in the member's file. The stanza stays unless the file names another; a
+/// major upgrade may have added a suffix.
 fn configured(settings: &Settings, current: &Value) -> Result<Section, Failure> {
     let in_file = settings.backup().ok_or_else(|| {
         Failure::not_done(format!(
@@ -67,7 +68,10 @@ fn configured(settings: &Settings, current: &Value) -> Result<Section, Failure> 
         ))
     })?;
     let mut wanted = settings.dynamic["primacy"]["backup"].clone();
-    if current["stanza"].as_str().is_some_and(|stanza| original_stanza(stanza) == in_file.stanza) {
+    if current["stanza"]
+        .as_str()
+        .is_some_and(|stanza| wanted["stanza"].is_null() || original_stanza(stanza) == in_file.stanza)
+    {
         wanted["stanza"] = current["stanza"].clone();
     }
     Ok(replacing(current, wanted).as_object().cloned().unwrap_or_default())

@@ -98,6 +98,8 @@ spec:
   containers:
     - name: primacy
       {{- include "primacy.container" . | nindent 6 }}
+      # Commands such as pg_dump write here.
+      workingDir: /tmp
       {{- if .Values.stopAgents }}
       command: [sh, -c, "trap exit TERM; while sleep 1; do :; done"]
       {{- else }}

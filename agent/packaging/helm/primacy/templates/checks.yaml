@@ -6,6 +6,7 @@
 {{- $backup := include "primacy.backup" . | fromYaml }}
 {{- $backupSecret := (.Values.backup).existingSecret }}
 {{- $recovery := .Values.recovery | default dict }}
+{{- $store := include "primacy.store" . | fromJson }}
 
 {{- if not (regexMatch "^[a-z]([a-z0-9-]{0,50}[a-z0-9])?$" $name) }}
 {{- fail "the release's name must begin with a letter, and have at most 52 lowercase letters, digits and hyphens" }}
@@ -89,12 +90,30 @@
 {{- end }}
 {{- end }}
 
-{{- with and .Release.IsUpgrade (lookup "apps/v1" "StatefulSet" $namespace $name) }}
-{{- $stored := ((include "primacy.store" $ | fromJson).config | default "{}" | fromJson).primacy }}
-{{- range .spec.template.spec.volumes }}
-{{- if and (eq .name "primacy-backup") ($stored).backup (not $backupSecret) (not $backup) }}
-{{- fail "the cluster archives its WAL, which would accumulate without the credentials; keep backup.existingSecret, or first run `primacy edit-config --set primacy.backup=null` in a pod" }}
+{{- with and $application $store.initialize (lookup "v1" "Secret" $namespace (printf "%s-connection" $name)).data }}
+{{- if or (ne (b64dec .dbname) $application.database) (ne (b64dec .user) $application.owner) }}
+{{- fail (printf "application.database and application.owner apply only to a new cluster; keep %s and %s. If you have created or renamed them yourself, first delete the Secret %s-connection" (b64dec .dbname) (b64dec .user) $name) }}
 {{- end }}
+{{- end }}
+
+{{- with and .Release.IsUpgrade (lookup "apps/v1" "StatefulSet" $namespace $name) }}
+{{- $stored := (($store.config | default "{}" | fromJson).primacy).backup | default dict }}
+{{- range .spec.template.spec.volumes }}
+{{- if and (eq .name "primacy-backup") (or $stored.encrypted $stored.s3_endpoint) $store.initialize (not $backupSecret) }}
+{{- fail "the cluster archives its WAL, which would accumulate without the credentials; keep backup.existingSecret, or first run `primacy edit-config --force --set primacy.backup=null` in a pod" }}
+{{- end }}
+{{- end }}
+
+{{- $installed := (get .spec.template.metadata.annotations "primacy/configuration" | fromYaml).bootstrap }}
+{{- if and $recovery.stanza $store.initialize (not (deepEqual ($installed).recovery (include "primacy.configuration" $ | fromYaml).bootstrap.recovery)) }}
+{{- fail "recovery applies only to a new cluster, and this one has data; undo the change, or clear recovery. To recover again, delete the release with its data, or use another namespace, and choose a new backup.stanza" }}
+{{- end }}
+
+{{- /* A broken pod may be the result of such a change, which must then be possible to undo. */}}
+{{- $user := (include "primacy.podSettings" $ | fromYaml).securityContext.runAsUser | default 0 | int64 }}
+{{- $present := .spec.template.spec.securityContext.runAsUser | default 0 | int64 }}
+{{- if and (ne $user $present) .status.readyReplicas (eq (int .status.readyReplicas) (int .spec.replicas)) (not $.Values.stopAgents) (index .spec.template.spec.containers 0).readinessProbe }}
+{{- fail "the data belongs to the present user ID; keep podSecurityContext.runAsUser and openshift as they are" }}
 {{- end }}
 
 {{- $hash := dig "annotations" "primacy/template-hash" "" .metadata }}
@@ -104,7 +123,8 @@
 {{- end }}
 
 {{- /* A rolling update first stops the pod with the highest number, whatever the state of the others. */}}
-{{- if and $isRolling (not $.Values.stopAgents) (ne $hash (include "primacy.memberHash" $)) }}
+{{- $isUnfinished := and (eq .spec.updateStrategy.type "OnDelete") (lt (int .status.updatedReplicas) (int .spec.replicas)) }}
+{{- if and $isRolling (not $.Values.stopAgents) (or $isUnfinished (ne $hash (include "primacy.memberHash" $))) }}
 {{- $count := int (min .spec.replicas $.Values.replicas) }}
 {{- $down := list }}
 {{- range until $count }}

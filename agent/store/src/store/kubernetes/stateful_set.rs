@@ -4,11 +4,14 @@ use super::api::{Api, Object, Patch};
 use crate::config::{Settings, StoreKind};
 use crate::store::backend::StoreError;
 use serde_json::Value;
+use std::cell::OnceCell;
 
 /// A client for the StatefulSet.
 pub struct StatefulSet {
     api: Api,
     name: String,
+    /// The template that was read first.
+    revision: OnceCell<Value>,
 }
 
 /// One pod that the StatefulSet should have.
@@ -33,19 +36,30 @@ impl StatefulSet {
         let StoreKind::Kubernetes(kubernetes) = &settings.store.kind else {
             return Err(StoreError::lasting("this cluster's store is not Kubernetes".to_owned()));
         };
-        Ok(StatefulSet { api: Api::new(kubernetes)?, name: settings.scope.clone() })
+        Ok(StatefulSet {
+            api: Api::new(kubernetes)?,
+            name: settings.scope.clone(),
+            revision: OnceCell::new(),
+        })
     }
 
-    /// The pods, in the order of their numbers.
+    /// The pods, in the order of their numbers; `None` if the template has changed since the first call.
     ///
     /// # Errors
-    /// If a request fails, or the controller has not seen the present template yet.
-    pub async fn pods(&self) -> Result<Vec<Pod>, StoreError> {
+    /// If a request fails, the controller has not seen the present template yet, or it is removing pods.
+    pub async fn pods(&self) -> Result<Option<Vec<Pod>>, StoreError> {
         let set = self.api.get(Object("statefulsets", &self.name)).await?;
         let set = set.filter(|set| set["status"]["observedGeneration"] == set["metadata"]["generation"]);
         let set = set.ok_or_else(|| {
             StoreError::new(format!("statefulsets/{} is missing, or has just changed", self.name), false)
         })?;
+        let revision = &set["status"]["updateRevision"];
+        if self.revision.get_or_init(|| revision.clone()) != revision {
+            return Ok(None);
+        }
+        if set["status"]["replicas"].as_u64() > set["spec"]["replicas"].as_u64() {
+            return Err(StoreError::new(format!("statefulsets/{} is being scaled down", self.name), false));
+        }
         let mut pods = Vec::new();
         for number in 0..set["spec"]["replicas"].as_u64().unwrap_or_default() {
             let name = format!("{}-{number}", self.name);
@@ -60,15 +74,14 @@ impl StatefulSet {
             pods.push(Pod {
                 name,
                 uid: pod["metadata"]["uid"].as_str().unwrap_or_default().to_owned(),
-                is_outdated: pod["metadata"]["labels"]["controller-revision-hash"]
-                    != set["status"]["updateRevision"],
+                is_outdated: pod["metadata"]["labels"]["controller-revision-hash"] != *revision,
                 is_running: any("containerStatuses", |it| {
                     it["name"] == "primacy" && it["state"]["running"].is_object()
                 }),
                 is_ready: any("conditions", |it| it["type"] == "Ready" && it["status"] == "True"),
             });
         }
-        Ok(pods)
+        Ok(Some(pods))
     }
 
     /// Deletes `pod`, unless it has been replaced already.
