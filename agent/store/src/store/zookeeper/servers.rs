@@ -5,12 +5,12 @@ use crate::config::{Address, Endpoint, StoreSettings, ZooKeeper};
 use crate::store::backend::{Server, StoreError};
 use futures_util::future::join_all;
 use std::io;
-use std::net::{IpAddr, SocketAddr};
+use std::net::SocketAddr;
 use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
-use zookeeper_client::{Client, Error, TlsOptions};
+use zookeeper_client::{Client, Error};
 
 /// The time limit for opening a session. The first TLS handshake of a JVM is slow.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
@@ -48,15 +48,9 @@ impl Servers {
         let tunnel = timeout(CONNECT_TIMEOUT, self.tunnel(server, address)).await;
         let tunnel =
             tunnel.map_err(|_| failed("no answer".to_owned()))?.map_err(|it| failed(it.to_string()))?;
-        let (url, connector) = match &tunnel {
-            Some(tunnel) => (format!("tcp://{}", tunnel.entrance), connector),
-            None => match self.tls_options().await.map_err(StoreError::lasting)? {
-                Some(options) => (format!("tcp+tls://{address}"), connector.with_tls(options)),
-                None => (format!("tcp://{address}"), connector),
-            },
-        };
-        let reason = match timeout(CONNECT_TIMEOUT, connector.connect(&(url + &self.zookeeper.chroot))).await
-        {
+        let entrance = tunnel.as_ref().map_or(address, |tunnel| tunnel.entrance);
+        let url = format!("tcp://{entrance}{}", self.zookeeper.chroot);
+        let reason = match timeout(CONNECT_TIMEOUT, connector.connect(&url)).await {
             Ok(Ok(client)) => {
                 if let Some(tunnel) = tunnel {
                     tunnel.keep_for(&client);
@@ -82,34 +76,12 @@ impl Servers {
         Err(failed(reason))
     }
 
-    /// Opens a tunnel if `server` has a name and uses TLS.
+    /// Opens a tunnel if the servers use TLS.
     async fn tunnel(&self, server: &str, address: SocketAddr) -> io::Result<Option<Tunnel>> {
-        let host = parse(server).host;
-        let Some(tls) = self.store.tls.as_ref().filter(|_| host.parse::<IpAddr>().is_err()) else {
-            return Ok(None);
-        };
+        let Some(tls) = &self.store.tls else { return Ok(None) };
         let stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
-        Tunnel::open(tls.connect(&host, stream).await?).await.map(Some)
-    }
-
-    /// Reads the files for each connection, so that renewed certificates are used.
-    async fn tls_options(&self) -> Result<Option<TlsOptions>, String> {
-        let Some(files) = self.store.tls_files.clone() else { return Ok(None) };
-        let describe = |error: &dyn std::error::Error| {
-            format!("zookeeper: TLS: {error}; check zookeeper.cacert, cert and key")
-        };
-        let loaded = tokio::task::spawn_blocking(move || files.to_pem()).await.map_err(|it| describe(&it))?;
-        let (trusted, identity) = loaded.map_err(|it| describe(&it))?;
-        let mut options = TlsOptions::new().with_pem_ca(&trusted).map_err(|it| describe(&it))?;
-        if let Some(pem) = identity {
-            options = options.with_pem_identity(&pem.0, &pem.0).map_err(|it| describe(&it))?;
-        }
-        if !self.zookeeper.verifies_names {
-            // SAFETY: the method is marked only as a warning, and `verify: false` asks for it.
-            options = unsafe { options.with_no_hostname_verification() };
-        }
-        Ok(Some(options))
+        Tunnel::open(tls.connect(&parse(server).host, stream).await?).await.map(Some)
     }
 
     /// The role of a server, such as `leader`, according to the command `srvr`. `None` if it serves no requests.

@@ -1,7 +1,7 @@
-//! TLS to one address of a name.
+//! TLS to one address of a server.
 //!
-//! The library resolves the name that it verifies, and accepts no open connection. It therefore connects without TLS to a port on the
-//! loopback interface, which leads to a connection whose certificate has been verified.
+//! The library accepts no open connection. Its own TLS resolves the name that it verifies, and would compile a second cryptography
+//! library. It therefore connects without TLS to a port on the loopback interface, which leads to a verified connection.
 
 use primacy_tls::ClientStream;
 use std::io;
