@@ -24,7 +24,7 @@ pub fn is_run_by_cargo() -> bool {
 /// The build fails.
 pub fn update(names: &[&str]) -> Result<()> {
     let mut build = cargo();
-    build.arg("build").args(IS_RELEASE.then_some("--release"));
+    build.args(["build", "--profile", paths::PROFILE]);
     build.args(names.iter().flat_map(|name| ["--bin", name]));
     let status = build.current_dir(paths::repository()).stdin(Stdio::null()).status().context("run cargo")?;
     ensure!(status.success(), "could not build {}", names.join(" and "));

@@ -64,9 +64,16 @@ pub fn reports() -> PathBuf {
     target().join("lab")
 }
 
+/// The cargo profile of this program.
+pub(crate) const PROFILE: &str = match (cfg!(panic = "abort"), cfg!(debug_assertions)) {
+    (true, _) => "demo",
+    (false, true) => "dev",
+    (false, false) => "release",
+};
+
 /// The path of the workspace's executable `name`, such as `primacy-sim`, in the profile of this program.
 pub fn executable(name: &str) -> PathBuf {
-    target().join(if cfg!(debug_assertions) { "debug" } else { "release" }).join(name)
+    target().join(if PROFILE == "dev" { "debug" } else { PROFILE }).join(name)
 }
 
 /// The agent's executable: the one named by `PRIMACY_LAB_AGENT`, else the one beside this program.
