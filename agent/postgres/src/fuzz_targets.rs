@@ -1,7 +1,9 @@
-//! The checks of the fuzz targets `history_file` and `slot_file`.
+//! The checks of the fuzz targets `history_file`, `slot_file` and `upgrade_manifest`.
 
 use crate::datadir::slot_file::SlotFile;
 use crate::datadir::timelines::{ancestors, history};
+use crate::major::bundle::Manifest;
+use std::path::{Component, Path};
 
 /// Parses the input as a timeline history file. Each ancestor's file is a shorter prefix of it.
 pub fn history_file(bytes: &[u8]) {
@@ -26,6 +28,15 @@ pub fn slot_file(bytes: &[u8]) {
     }
 }
 
+/// Parses the input as the first line of an upgrade's bundle. It names nothing outside the data directory and the tablespace 16396.
+pub fn upgrade_manifest(bytes: &[u8]) {
+    let Ok(manifest) = Manifest::parse(bytes, &["16396".to_owned()].into()) else { return };
+    for path in manifest.paths() {
+        assert!(Path::new(path).components().all(|part| matches!(part, Component::Normal(_))));
+        assert!(!path.starts_with("pg_tblspc/") || path.starts_with("pg_tblspc/16396/PG_"));
+    }
+}
+
 #[test]
 fn checks_hold_for_valid_files() {
     history_file(b"1\t0/3000000\tno recovery target specified\n\n2\t0/5000060\treason\n");
@@ -33,4 +44,5 @@ fn checks_hold_for_valid_files() {
     (slot[0], slot[72]) = (5, 1);
     assert!(SlotFile::parse(SlotFile::with_header(&slot)).is_some());
     slot_file(&slot);
+    upgrade_manifest(include_bytes!("../../fixtures/v1-0.3.0/data.upgrade/bundle"));
 }

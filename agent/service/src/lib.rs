@@ -27,6 +27,8 @@ pub mod control;
 pub mod doctor;
 #[cfg(test)]
 mod fuzz;
+#[cfg(any(test, fuzzing))]
+pub mod fuzz_targets;
 mod memory;
 pub mod offline;
 pub mod pgbouncer;

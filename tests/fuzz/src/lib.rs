@@ -2,10 +2,14 @@
 
 use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
+use primacy_base::config::backup::Backup;
+use primacy_service::backup::secrets::Secrets;
+use primacy_service::backup::target::Target;
 use primacy_service::pki::Token;
 use primacy_store::store::directory::Contents;
 use primacy_store::store::paths::{Meaning, Paths};
 use primacy_store::store::records::{decode, encode};
+use primacy_store::store::{jobs, procedure};
 use ring::digest::{SHA256, digest};
 
 /// Defines a program that passes each input to `$check`. Outside cargo-fuzz, the program only says how to run it.
@@ -51,17 +55,48 @@ pub fn store_record(bytes: &[u8]) {
         Meaning::Note(name) => contents.update_note(&name, value),
         _ => return,
     }
+    if let Some(found) = procedure::find(&contents) {
+        assert_eq!(serde_json::from_value(serde_json::json!(found)).ok(), Some(found));
+    }
+    let job = jobs::Queue::Backups.find(&contents.notes);
+    assert_eq!(serde_json::from_value(serde_json::json!(job)).ok(), Some(job));
     let shown = primacy_store::patroni::cluster("case", &contents, &Default::default(), None, None);
     assert_eq!(shown["members"].as_array().map(Vec::len), Some(contents.members.len()));
+}
+
+/// Parses the input as a recovery target, as a file with S3 credentials, and as `primacy.backup`. A time or a position survives
+/// formatting, and no setting can add a line to pgBackRest's configuration.
+pub fn backup_options(bytes: &[u8]) {
+    let text = String::from_utf8_lossy(bytes);
+    if let Ok(target @ (Target::Time(_) | Target::Lsn(_))) = text.parse() {
+        assert_eq!(target.to_string().trim_start_matches("LSN ").parse(), Ok(target));
+    }
+    let mut secrets = Secrets::default();
+    assert_eq!(secrets.read_s3_credentials(&text).is_err(), secrets.is_empty());
+    let Ok(section) = serde_json::from_str(&text) else { return };
+    match Backup::parse(&section, "main") {
+        Ok(None) => {}
+        Ok(Some(backup)) => {
+            let options = backup.options.iter().flat_map(|(name, value)| [name, value]);
+            assert!(options.chain([&backup.stanza]).all(|text| !text.contains(['\n', '\r', '\0'])));
+            assert!(!backup.full_every.is_zero() && backup.start < 24 * 60 * 60);
+        }
+        Err(errors) => assert!(!errors.is_empty() && errors.iter().all(|error| !error.is_empty())),
+    }
 }
 
 #[cfg(test)]
 mod tests {
     #[test]
     fn checks_hold_for_the_seeds() {
-        let records = include_str!("../../../agent/fixtures/v1/etcd.tsv");
+        let first = include_str!("../../../agent/fixtures/v1/etcd.tsv");
+        let records = first.to_owned()
+            + &include_str!("../../../agent/fixtures/v1-0.3.0/etcd.tsv").replace("/lab/", "/case/");
         records.lines().for_each(|line| super::store_record(line.as_bytes()));
         super::join_token(include_bytes!("../../../agent/fixtures/v1-init/token"));
         super::join_token(&[7; 56]);
+        include_str!("../seeds/backup_options")
+            .lines()
+            .for_each(|line| super::backup_options(line.as_bytes()));
     }
 }

@@ -91,6 +91,13 @@ mod tests {
     use super::*;
 
     #[test]
+    fn reads_the_released_file() {
+        use crate::fixtures::{release_0_3_fixture, round_trip};
+        let chosen: Chosen = round_trip(&release_0_3_fixture(&format!("data.run/{PROGRAMS}")));
+        assert_eq!(chosen.directories["15"], Path::new("/usr/lib/postgresql/15/bin"));
+    }
+
+    #[test]
     fn only_a_whole_number_is_replaced() {
         let [from, to] = ["17", "18"].map(|major| Version::parse(major).expect("supported"));
         assert_eq!(renumber("/srv/17/pg17/bin170", from, to), Some("/srv/17/pg18/bin170".into()));

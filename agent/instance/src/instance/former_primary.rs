@@ -96,3 +96,10 @@ async fn store(path: PathBuf, stage: Stage) -> anyhow::Result<()> {
     })
     .await?
 }
+
+#[test]
+fn reads_the_released_file() {
+    use primacy_base::fixtures::{release_0_3_fixture, round_trip};
+    let stored: Stored = round_trip(&release_0_3_fixture(&format!("data.run/{}", names::ROUTED)));
+    assert_eq!(stored.cutoff_us, Some(1_798_883_502_333_028));
+}

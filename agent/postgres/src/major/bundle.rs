@@ -45,13 +45,7 @@ impl Manifest {
     pub(crate) fn parse(line: &[u8], tablespaces: &BTreeSet<String>) -> Result<Manifest, Error> {
         let manifest: Manifest =
             format::decode(line).map_err(|why| Error::io("read the manifest of the upgrade")(why.into()))?;
-        let files = manifest.files.iter().map(|file| &file.path);
-        let paths = manifest
-            .directories
-            .iter()
-            .chain(files)
-            .chain(manifest.links.iter().flat_map(|(old, new)| [old, new]));
-        let outside = paths.into_iter().find(|path| !is_inside(path, tablespaces)).cloned();
+        let outside = manifest.paths().find(|path| !is_inside(path, tablespaces)).cloned();
         match outside {
             Some(path) => Err(Error::Unfit(format!(
                 "the manifest of the upgrade names {path:?}, which is outside the data directory and its tablespaces; check that \
@@ -59,6 +53,11 @@ impl Manifest {
             ))),
             None => Ok(manifest),
         }
+    }
+
+    pub(crate) fn paths(&self) -> impl Iterator<Item = &String> {
+        let links = self.links.iter().flat_map(|(old, new)| [old, new]);
+        self.directories.iter().chain(self.files.iter().map(|file| &file.path)).chain(links)
     }
 }
 
@@ -163,6 +162,14 @@ fn measure(dir: &Path, path: &str) -> io::Result<Included> {
 mod tests {
     use super::*;
     use serde_json::json;
+
+    #[test]
+    fn reads_the_released_manifest() {
+        let line = include_str!("../../../fixtures/v1-0.3.0/data.upgrade/bundle");
+        let manifest = Manifest::parse(line.as_bytes(), &["16396".to_owned()].into()).expect("a manifest");
+        let expected: serde_json::Value = serde_json::from_str(line).expect("JSON");
+        assert_eq!(serde_json::json!(format::versioned(&manifest)), expected);
+    }
 
     #[test]
     fn paths_outside_the_data_directory_and_its_tablespaces_are_refused() {

@@ -16,7 +16,7 @@
 //!
 //! [`Postgres::install_upgrade`]: crate::Postgres::install_upgrade
 
-mod bundle;
+pub(crate) mod bundle;
 mod check;
 mod convert;
 mod link;

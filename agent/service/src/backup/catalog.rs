@@ -104,7 +104,7 @@ impl BackupSet {
             kind: text("/type")?.to_owned(),
             began: entry["timestamp"]["start"].as_i64()?,
             ended: entry["timestamp"]["stop"].as_i64()?,
-            timeline: u32::from_str_radix(text("/archive/start")?.get(..8)?, 16).ok()?,
+            timeline: timeline_of(text("/archive/start")?)?,
             start_lsn: parse_lsn(text("/lsn/start")?)?,
             stop_lsn: parse_lsn(text("/lsn/stop")?)?,
             bytes: entry["info"]["size"].as_u64()?,
@@ -117,7 +117,7 @@ impl BackupSet {
 }
 
 impl Stanza {
-    fn parse(entry: &Value) -> Option<Stanza> {
+    pub(crate) fn parse(entry: &Value) -> Option<Stanza> {
         let database = entry["db"].as_array()?.iter().max_by_key(|database| database["id"].as_u64())?;
         let own = |list: &str| {
             entry[list].as_array().into_iter().flatten().filter(|it| it["database"]["id"] == database["id"])
@@ -143,6 +143,31 @@ impl Stanza {
         };
         [24].into_iter().chain(20..=30).map(|bits| 1 << bits).find(fits).unwrap_or(1 << 24)
     }
+}
+
+impl Archive {
+    /// An archive without files.
+    pub(crate) fn of(stanza: &Stanza) -> Archive {
+        Archive { segment_size: stanza.segment_size(), ..Archive::default() }
+    }
+
+    /// Adds a file, if it is a segment. A checksum follows the name. Partial segments and temporary files do not count.
+    pub(crate) fn add_segment(&mut self, name: &str, archived: i64) {
+        let segment = name.split_once('-').filter(|_| !name.ends_with(".tmp"));
+        let start = segment.and_then(|(name, _)| segment_start_lsn(name, self.segment_size));
+        if let Some((timeline, start)) = timeline_of(name).zip(start) {
+            self.segments.insert((timeline, start / self.segment_size), archived);
+        }
+    }
+
+    pub(crate) fn add_history(&mut self, timeline: u32, text: &str, archived: i64) {
+        self.histories.insert(timeline, History::parse(text, archived));
+    }
+}
+
+/// The timeline in the name of a WAL file.
+pub(crate) fn timeline_of(name: &str) -> Option<u32> {
+    u32::from_str_radix(name.get(..8)?, 16).ok().filter(|timeline| *timeline > 0)
 }
 
 impl History {
@@ -218,21 +243,16 @@ impl PgBackRest {
             self.output(self.for_all_stanzas(&["repo-ls", "--recurse", "--output=json", &dir])).await?;
         let files: BTreeMap<String, File> =
             serde_json::from_str(&listing).context("could not list the archived WAL")?;
-        let mut archive = Archive { segment_size: stanza.segment_size(), ..Archive::default() };
+        let mut archive = Archive::of(stanza);
         let oldest = stanza.backups.iter().map(|backup| backup.timeline).min().unwrap_or(u32::MAX);
         for (path, time) in files.iter().filter_map(|(path, file)| Some((path, file.time?))) {
             let name = path.rsplit('/').next().unwrap_or(path);
-            let Some(timeline) = name.get(..8).and_then(|digits| u32::from_str_radix(digits, 16).ok()) else {
-                continue;
-            };
-            if name.ends_with(".history") && timeline >= oldest {
-                let text = self.output(self.for_all_stanzas(&["repo-get", &format!("{dir}/{name}")])).await?;
-                archive.histories.insert(timeline, History::parse(&text, time));
-            }
-            // A checksum follows the name. Partial segments and temporary files do not count.
-            let segment = name.split_once('-').filter(|_| !name.ends_with(".tmp"));
-            if let Some(start) = segment.and_then(|(name, _)| segment_start_lsn(name, archive.segment_size)) {
-                archive.segments.insert((timeline, start / archive.segment_size), time);
+            match timeline_of(name) {
+                Some(timeline) if name.ends_with(".history") && timeline >= oldest => {
+                    let get = self.for_all_stanzas(&["repo-get", &format!("{dir}/{name}")]);
+                    archive.add_history(timeline, &self.output(get).await?, time);
+                }
+                _ => archive.add_segment(name, time),
             }
         }
         Ok(archive)
@@ -261,6 +281,15 @@ impl PgBackRest {
 mod tests {
     use super::*;
     use serde_json::json;
+
+    #[test]
+    fn reads_the_released_annotation() {
+        use primacy_base::fixtures::{json, release_0_3_fixture};
+        let stanza = Stanza::parse(&json(&release_0_3_fixture("pgbackrest-info.json"))[0]).expect("a stanza");
+        let origin = stanza.backups[0].origin.as_ref().expect("an annotation");
+        assert_eq!(origin.superuser, "postgres");
+        assert_eq!(origin.dynamic["synchronous_mode"], "quorum");
+    }
 
     #[test]
     fn keeps_only_the_current_database_and_reads_its_annotation() {

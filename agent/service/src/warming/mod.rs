@@ -5,7 +5,7 @@
 //! its operations waits for it.
 
 mod loader;
-mod pages;
+pub(crate) mod pages;
 mod policy;
 pub(crate) mod survey;
 mod worker;

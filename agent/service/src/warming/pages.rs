@@ -7,7 +7,7 @@ const DEFAULT_TABLESPACE: u32 = 1663;
 const GLOBAL_TABLESPACE: u32 = 1664;
 
 /// A list of pages. It stays in its compact text form.
-pub(super) struct PageList {
+pub(crate) struct PageList {
     text: String,
     bytes_per_bit: u64,
     bytes_per_segment: u64,
@@ -15,7 +15,7 @@ pub(super) struct PageList {
 
 /// One file of a relation.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) struct Segment {
+pub(crate) struct Segment {
     tablespace: u32,
     database: u32,
     filenode: u32,
@@ -25,7 +25,7 @@ pub(super) struct Segment {
 
 impl Segment {
     /// The path within the data directory. `versioned` returns this server's subdirectory of a tablespace.
-    pub(super) fn path(&self, versioned: impl FnOnce(PathBuf) -> Option<PathBuf>) -> Option<PathBuf> {
+    pub(crate) fn path(&self, versioned: impl FnOnce(PathBuf) -> Option<PathBuf>) -> Option<PathBuf> {
         let Segment { tablespace, database, filenode, fork, number } = *self;
         let directory = match tablespace {
             GLOBAL_TABLESPACE => "global".into(),
@@ -39,7 +39,7 @@ impl Segment {
 
 impl PageList {
     /// `None` for an unknown format.
-    pub(super) fn parse(text: String) -> Option<PageList> {
+    pub(crate) fn parse(text: String) -> Option<PageList> {
         let (bit, segment) = text.lines().next()?.strip_prefix("pages-1 ")?.split_once(' ')?;
         let bytes_per_bit = bit.parse().ok().filter(|size| (1 << 10..=16 << 20).contains(size))?;
         let bytes_per_segment = segment.parse().ok().filter(|size| *size >= bytes_per_bit)?;
@@ -47,13 +47,13 @@ impl PageList {
     }
 
     /// The size of all listed pages, in bytes.
-    pub(super) fn size(&self) -> u64 {
+    pub(crate) fn size(&self) -> u64 {
         let words = self.text.split_ascii_whitespace();
         words.filter_map(bitmap).map(|(_, bits)| u64::from(bits.count_ones()) * self.bytes_per_bit).sum()
     }
 
     /// The bytes for which each bit stands, the most used first. Malformed entries are left out.
-    pub(super) fn ranges(&self) -> impl Iterator<Item = (Segment, Range<u64>)> {
+    pub(crate) fn ranges(&self) -> impl Iterator<Item = (Segment, Range<u64>)> {
         self.text.lines().skip(1).filter_map(|line| self.ranges_in(line)).flatten()
     }
 

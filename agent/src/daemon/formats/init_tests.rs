@@ -1,15 +1,20 @@
 //! Reads the fixtures in `agent/fixtures/v1-init`, which commit `127d6a4e` wrote for a cluster made by `init`, and those of
-//! release 0.2.0.
+//! releases 0.2.0 and 0.3.0.
 
 use super::tests::read_all;
 use crate::config::Settings;
 use crate::pki::{Authority, Certificate, MEMBER_CERTIFICATE, Token};
 use crate::status::elections::Election;
 use crate::store::hosts::Claim;
+use crate::store::jobs;
 use crate::store::paths::{Meaning, Paths};
 use crate::store::records::{decode, encode};
 use jiff::SignedDuration;
-use primacy_base::fixtures::{init_fixture, init_path, release_fixture, round_trip};
+use primacy_base::fixtures::{init_fixture, init_path, release_0_3_fixture, release_fixture, round_trip};
+use primacy_core::policy::procedure::{Goal, Procedure, Stage};
+use primacy_core::rebuild::LastSeen;
+use primacy_postgres::AcceptedCopy;
+use primacy_service::backup::copy::Description;
 use serde_json::{Value, json};
 
 #[test]
@@ -38,6 +43,24 @@ fn the_ca_accepts_its_token() {
 fn records_and_notes_are_read_whole() {
     assert_eq!(read_keys("/service/main/", &init_fixture("etcd.tsv")), 19);
     assert_eq!(read_keys("/service/lab/", &release_fixture("etcd.tsv")), 19);
+    assert_eq!(read_keys("/service/lab/", &release_0_3_fixture("etcd.tsv")), 25);
+}
+
+#[test]
+fn each_stage_of_each_procedure_is_read_whole() {
+    let records: Vec<Procedure> = release_0_3_fixture("procedures.jsonl").lines().map(round_trip).collect();
+    assert_eq!(records.len(), 21);
+    assert!(records.iter().all(|it| it.goal != Goal::Unknown && it.stage != Stage::Unknown));
+}
+
+#[test]
+fn the_files_of_copies_and_upgrades_are_read_whole() {
+    let copy: Description = round_trip(&release_0_3_fixture("data.copies/copy.json"));
+    assert_eq!(copy.origin.map(|origin| origin.timeline), Some(52));
+    let [restored, upgraded] = ["data.copies", "data.upgrade"]
+        .map(|dir| round_trip::<AcceptedCopy>(&release_0_3_fixture(&format!("{dir}/accepted.json"))));
+    assert!(restored.upgrade.is_none() && upgraded.upgrade.is_some());
+    round_trip::<LastSeen>(&release_0_3_fixture("data/primacy.seen.json"));
 }
 
 /// Asserts that the records and notes among `keys` are written back unchanged, and returns their number.
@@ -54,6 +77,7 @@ fn read_keys(prefix: &str, keys: &str) -> usize {
                 assert_eq!(json!(election), serde_json::from_str::<Value>(value).expect(path));
             }
             _ if path.contains("/primacy/hosts/") => drop(round_trip::<Claim>(value)),
+            _ if path.contains("/primacy/jobs/") => drop(round_trip::<jobs::Record>(value)),
             _ => continue,
         }
         read += 1;
@@ -63,7 +87,9 @@ fn read_keys(prefix: &str, keys: &str) -> usize {
 
 #[test]
 fn the_journal_is_read_whole() {
-    for journal in [init_fixture, release_fixture].map(|read| read("data.run/journal.jsonl")) {
+    for journal in
+        [init_fixture, release_fixture, release_0_3_fixture].map(|read| read("data.run/journal.jsonl"))
+    {
         let moment = read_all(&journal);
         assert_eq!(moment.events.len(), journal.matches(",\"event\":").count());
         assert!(!moment.notes.iter().any(|note| note.contains("unreadable")), "{:?}", moment.notes);

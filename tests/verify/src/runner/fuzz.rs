@@ -10,9 +10,12 @@ use crate::system::paths;
 const SCRIPT: &str = r#"
 CARGO_PROFILE_DEV_DEBUG=false cargo install --quiet --debug --locked --version 0.13.1 --root "$0" cargo-fuzz
 PATH="$0/bin:$PATH"
-seed() { mkdir -p "$0/corpus/$1" && split --lines=1 - "$0/corpus/$1/seed-"; }
+seed() { mkdir -p "$0/corpus/$1" && split --lines=1 - "$0/corpus/$1/${2:-seed}-"; }
 cat agent/guard/tests/fixtures/*.jsonl | seed guard_message
-cat agent/fixtures/*/etcd.tsv | seed store_record
+cat agent/fixtures/*/etcd.tsv | sed 's,^/service/[a-z]*/,/service/case/,' | seed store_record
+for file in tests/fuzz/seeds/*; do seed "$(basename "$file")" < "$file"; done
+sed 's,^,/service/case/primacy/procedure\t,' agent/fixtures/v1-0.3.0/procedures.jsonl | seed store_record procedure
+seed upgrade_manifest < agent/fixtures/v1-0.3.0/data.upgrade/bundle
 seed join_token < agent/fixtures/v1-init/token
 printf '1\t0/3000000\treason\n' | seed history_file
 for target in $(cargo fuzz list --fuzz-dir tests/fuzz); do
