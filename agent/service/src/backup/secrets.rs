@@ -1,6 +1,6 @@
 //! The encryption key and the credentials of a repository. They are kept on each member, and never in the store.
 
-use crate::config::backup::Backup;
+use crate::config::backup::{Backup, original_stanza};
 use crate::config::{Section, Settings};
 use crate::host::files;
 use anyhow::{Context as _, anyhow, ensure};
@@ -32,6 +32,28 @@ struct Saved {
     locations: BTreeMap<String, Secrets>,
 }
 
+impl Saved {
+    /// The secrets of the stanza of `backup`, or else those of the stanza that it has continued after a major upgrade.
+    fn of(&self, backup: &Backup) -> Secrets {
+        let original = original_stanza(&backup.stanza);
+        // The numbers in a suffix such as `-pg18-2`.
+        let generation = |stanza: &str| -> Vec<u32> {
+            stanza[original.len()..]
+                .split(|c: char| !c.is_ascii_digit())
+                .filter_map(|it| it.parse().ok())
+                .collect()
+        };
+        let related = self.locations.iter().filter_map(|(location, secrets)| {
+            let (stanza, repository) = location.strip_prefix("stanza ")?.split_once(" in ")?;
+            (repository == backup.repository && original_stanza(stanza) == original)
+                .then(|| (generation(stanza), secrets))
+        });
+        let own = generation(&backup.stanza);
+        let latest = related.filter(|(generation, _)| *generation <= own).max_by(|a, b| a.0.cmp(&b.0));
+        latest.map(|(_, secrets)| secrets.clone()).unwrap_or_default()
+    }
+}
+
 fn path(settings: &Settings) -> Option<PathBuf> {
     Some(settings.pki.as_ref()?.dir.join(FILE))
 }
@@ -54,12 +76,7 @@ impl Secrets {
             .map_err(|_| anyhow!("primacy.backup_secrets: put the values in quotes"))?;
         let dir = document["primacy"]["backup_secrets"]["dir"].as_str();
         let in_files = dir.map(|dir| Secrets::read_dir(dir.as_ref())).transpose()?.unwrap_or_default();
-        Ok(saved(settings)?
-            .locations
-            .remove(&backup.location())
-            .unwrap_or_default()
-            .or(configured)
-            .or(in_files))
+        Ok(saved(settings)?.of(backup).or(configured).or(in_files))
     }
 
     /// Reads a directory with one file for each secret, such as a Secret of Kubernetes.
@@ -149,7 +166,39 @@ impl Secrets {
 
 #[cfg(test)]
 mod tests {
-    use super::Secrets;
+    use super::{Backup, Saved, Secrets};
+    use primacy_base::fixtures::{release_0_3_fixture, round_trip};
+    use serde_json::json;
+
+    fn backup(repository: &str, stanza: &str) -> Backup {
+        Backup::parse(&json!({"repository": repository}), stanza).ok().flatten().expect("valid")
+    }
+
+    #[test]
+    fn reads_the_released_file() {
+        let saved: Saved = round_trip(&release_0_3_fixture("tls/backup-secrets.json"));
+        let secrets = saved.of(&backup("/var/tmp/primacy-lab/fx/client/postgres/repo", "lab"));
+        assert_eq!(secrets.encryption_key.as_deref(), Some("example-key"));
+    }
+
+    #[test]
+    fn the_stanza_of_a_major_upgrade_has_the_secrets_of_the_previous_one() {
+        let entry = |stanza: &str| {
+            let secrets = Secrets { encryption_key: Some(stanza.to_owned()), ..Secrets::default() };
+            (backup("/a in b", stanza).location(), secrets)
+        };
+        let saved = Saved { locations: ["main", "main-pg17", "main2"].map(entry).into() };
+        let key = |repository, stanza| saved.of(&backup(repository, stanza)).encryption_key;
+        for (stanza, expected) in [
+            ("main", "main"),
+            ("main-pg15", "main"),
+            ("main-pg17-2", "main-pg17"),
+            ("main-pg18", "main-pg17"),
+        ] {
+            assert_eq!(key("/a in b", stanza).as_deref(), Some(expected), "{stanza}");
+        }
+        assert_eq!([key("/a in b", "other-pg18"), key("/a", "main-pg18")], [None, None]);
+    }
 
     #[test]
     fn reads_a_directory_of_files() {
