@@ -89,8 +89,9 @@ impl Postgres {
                 .unwrap_or_default();
         }
         // New sessions are rejected by now, so the existing ones can be terminated while PostgreSQL copies the last segment.
-        let terminate =
-            async { if self.setup().synchronous { self.terminate_clients(deadline).await } else { Ok(()) } };
+        let terminate = async {
+            if self.setup().synchronous { self.terminate_clients(false, deadline).await } else { Ok(()) }
+        };
         let promote = async {
             tokio::select! {
                 biased;

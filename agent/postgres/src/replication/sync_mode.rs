@@ -40,7 +40,7 @@ impl Postgres {
         {
             // The agent that promoted this server may have died before it terminated the read-only sessions.
             self.hba.allow_clients(false).await?;
-            self.terminate_clients(deadline).await?;
+            self.terminate_clients(true, deadline).await?;
         } else {
             self.hba.allow_clients(false).await?;
         }

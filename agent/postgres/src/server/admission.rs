@@ -12,14 +12,22 @@ use rustix::process::Signal;
 use tokio::time::Instant;
 
 impl Postgres {
-    /// Terminates the sessions of clients, after `pg_hba.conf` was written to reject them.
-    pub(crate) async fn terminate_clients(&self, deadline: Instant) -> Result<(), Error> {
+    /// Terminates the sessions of clients, after `pg_hba.conf` was written to reject them. That includes the superuser's over TCP,
+    /// whose commits could otherwise precede the WAL position of a logical consumer. `spares_rewinds` keeps those if the superuser is
+    /// also the rewind role.
+    pub(crate) async fn terminate_clients(
+        &self,
+        spares_rewinds: bool,
+        deadline: Instant,
+    ) -> Result<(), Error> {
         self.postmaster.reload_and_wait(deadline).await?;
         let roles = [&self.setup().superuser.name, &self.setup().rewind.name];
+        let ([superuser, rewind], ends_superuser) =
+            (roles.map(|role| literal(role)), roles[0] != roles[1] || !spares_rewinds);
         let statement = format!(
-            "SELECT pg_terminate_backend(pid) FROM pg_stat_get_activity(NULL) \
-             WHERE backend_type = 'client backend' AND pg_get_userbyid(usesysid) NOT IN ({})",
-            roles.map(|role| literal(role)).join(", ")
+            "SELECT pg_terminate_backend(pid) FROM pg_stat_get_activity(NULL), pg_get_userbyid(usesysid) AS name \
+             WHERE backend_type = 'client backend' \
+               AND (name NOT IN ({superuser}, {rewind}) OR {ends_superuser} AND name = {superuser} AND client_addr IS NOT NULL)"
         );
         let ended = self
             .sql

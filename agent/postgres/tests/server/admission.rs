@@ -6,11 +6,11 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 use tokio::time::sleep;
 
-/// A node in synchronous mode whose `pg_hba` admits the role `client`.
+/// A node in synchronous mode whose `pg_hba` admits all roles over TCP.
 fn node(name: &str) -> Node {
     Node::new(name).reconfigured(|settings| {
         settings.synchronous = true;
-        settings.wishes.pg_hba = vec!["host all client 127.0.0.1/32 trust".to_owned()];
+        settings.wishes.pg_hba = vec!["host all all 127.0.0.1/32 trust".to_owned()];
     })
 }
 
@@ -70,6 +70,26 @@ fn clients_are_rejected_until_synchronous_standbys_are_set() {
             assert!(is_rejected(&b), "after the promotion");
             b.postgres.set_sync_standbys(&SyncStandbys::default(), soon()).await.unwrap();
             assert_eq!(refusal(&b), None);
+        });
+    }
+}
+
+#[test]
+fn promotion_terminates_the_superusers_sessions_over_tcp() {
+    if as_postgres("admission::promotion_terminates_the_superusers_sessions_over_tcp") {
+        runtime().block_on(async {
+            let a = start_new_primary(node("ka")).await;
+            let b = join_as_standby(node("kb"), &a, &TimelineHistory::new()).await;
+            let mut reader = client(&b, "SELECT pg_sleep(20)");
+            reader.args(["-U", &b.postgres.current_settings().superuser.name]).stderr(Stdio::null());
+            let mut reader = reader.spawn().unwrap();
+            while b.query("SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep'") == "0" {
+                assert_eq!(reader.try_wait().unwrap(), None);
+                sleep(Duration::from_millis(10)).await;
+            }
+            a.runner.kill_all().await.unwrap();
+            b.postgres.promote(2, soon()).await.unwrap();
+            assert!(!reader.wait().unwrap().success());
         });
     }
 }
