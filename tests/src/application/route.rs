@@ -34,6 +34,9 @@ pub struct Route {
     pub(super) jdbc_note: String,
     #[serde(skip)]
     proxy: Option<Program>,
+    /// The file that `primacy setup-proxy` has written.
+    #[serde(skip)]
+    file: Option<String>,
 }
 
 impl Route {
@@ -41,7 +44,7 @@ impl Route {
     pub fn direct(cluster: &Cluster, member: &Node) -> Result<Route> {
         fs::copy(member.home().join("tls/ca.crt"), cluster.client().home().join("ca.crt"))?;
         let [libpq, uri, jdbc] = ["libpq", "uri", "jdbc"].map(|form| dsn(member, form));
-        Ok(Route { libpq: libpq?, uri: uri?, jdbc: jdbc?, jdbc_note: String::new(), proxy: None })
+        Ok(Route { libpq: libpq?, uri: uri?, jdbc: jdbc?, jdbc_note: String::new(), proxy: None, file: None })
     }
 
     /// Limits the time for which pgJDBC waits for a result.
@@ -70,7 +73,18 @@ impl Route {
         let route = serde_json::from_str(&fs::read_to_string(format!("{file}.json"))?)?;
         let proxy = Program::spawn(&client, &["setsid", &program, "proxy", &file])?;
         proxy.wait_listening(PORT)?;
-        Ok(Route { proxy: Some(proxy), ..route })
+        Ok(Route { proxy: Some(proxy), file: Some(file), ..route })
+    }
+
+    /// Runs the `primacy setup-proxy --update-ca` command that `primacy rotate` has `printed`.
+    pub(crate) fn update_ca(&self, cluster: &Cluster, printed: &str) -> Result<()> {
+        let line = printed.lines().rev().find_map(|line| line.split_once("sudo primacy setup-proxy"));
+        let (arguments, file) = (line.with_context(|| printed.to_owned())?.1, self.file.as_ref());
+        let (program, file) = (cluster.lab().agent(), file.context("the route has no proxy of Primacy")?);
+        cluster
+            .client()
+            .sh(&format!("{} setup-proxy {arguments} --config {file}", program.display()))
+            .map(drop)
     }
 
     /// Starts HAProxy with the checks and timeouts of the `haproxy.cfg` in Patroni's repository.
@@ -96,7 +110,14 @@ impl Route {
             NODES.iter().try_for_each(|_| client.sql_in(&uri, &["SELECT txid_current()"]).map(drop))
         })?;
         let libpq = format!("host=127.0.0.1 port={PORT} sslmode=disable");
-        Ok(Route { libpq, jdbc: format!("jdbc:{uri}"), uri, jdbc_note: String::new(), proxy: Some(proxy) })
+        Ok(Route {
+            libpq,
+            jdbc: format!("jdbc:{uri}"),
+            uri,
+            jdbc_note: String::new(),
+            proxy: Some(proxy),
+            file: None,
+        })
     }
 
     /// Whether the strings list the members themselves.

@@ -30,7 +30,7 @@ mod migrate;
 mod monitoring;
 mod names;
 pub(crate) mod pgbouncer;
-mod procedures;
+pub(crate) mod procedures;
 mod proxy;
 mod proxy_sessions;
 mod reconfigure;

@@ -5,7 +5,7 @@
 //! | `run` | The main loop: rounds of faults, each followed by a check |
 //! | [`plan`], `random` | Generate the faults and their times from the seed |
 //! | `workload`, `restore` | pgbench and WAL archiving during the run, and a restore test afterwards |
-//! | `soak`, `resources` | A subscriber, maintenance between the rounds, and the checks of a long run |
+//! | `soak` | Pools, a subscriber, backups, maintenance between the rounds, and the checks of a long run |
 //! | `losses` | Reads the members' reports of discarded WAL |
 //! | [`report`] | The result as text and JSON |
 //! | [`interrupt`] | Ends the run early on Ctrl-C |
@@ -15,7 +15,6 @@ mod losses;
 pub mod plan;
 mod random;
 pub mod report;
-mod resources;
 mod restore;
 mod run;
 mod soak;

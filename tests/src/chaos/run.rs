@@ -67,7 +67,7 @@ pub fn run_with(
     let logs = AgentLogs::from_now(&lab.name);
     let settle = || wait_healthy_within(&clients, Timestamp::now(), SETTLE_TIME, recovery_timeout);
     settle().context("before the first fault")?;
-    workload.begin(lab)?;
+    workload.begin()?;
     let start = Timestamp::now();
     let mut chaos = Chaos {
         clients: &clients,
@@ -85,7 +85,8 @@ pub fn run_with(
     };
     let draw = if workload.has_storage_faults { Round::draw_with_storage_faults } else { Round::draw };
     let maintain = || {
-        let done = workload.soak.as_mut().map(|soak| soak.maintain(lab)).transpose()?;
+        let is_second_half = Timestamp::now().since(start) >= options.seconds as f64 / 2.0;
+        let done = workload.soak.as_mut().map(|soak| soak.maintain(&clients, is_second_half)).transpose()?;
         done.map(|description| settle().map(|()| description)).transpose()
     };
     chaos.run_rounds(|number| draw(options.seed, number), maintain)?;

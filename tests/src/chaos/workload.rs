@@ -39,9 +39,13 @@ pub struct WorkloadOptions {
     /// Also fills the hosts' volumes and deletes etcd directories. The volumes are kept in memory.
     #[arg(long)]
     storage_faults: bool,
-    /// Adds PgBouncer, a logical subscriber, and a rolling restart, live upgrade or credential rotation after each round. Needs --init.
-    #[arg(long, requires_all = ["pgbench", "archive"])]
+    /// Adds PgBouncer, real pools, a logical subscriber, managed backups unless --archive is given, and maintenance after each
+    /// round. Needs --init.
+    #[arg(long, requires = "pgbench")]
     soak: bool,
+    /// Upgrades PostgreSQL to this major version halfway through a soak run. pgBackRest must support it.
+    #[arg(long, value_name = "MAJOR", requires = "soak", conflicts_with = "archive")]
+    upgrade_to: Option<u32>,
 }
 
 impl WorkloadOptions {
@@ -65,9 +69,8 @@ impl WorkloadOptions {
             self.soak.then(|| Pooler::start(&Shell::new(&lab.name, CLIENT), CLIENT, "")).transpose()?;
         self.configure(&Cluster::attach(lab)?, archive.as_ref(), pooler.as_ref());
         crate::faults::prepare(lab)?;
-        let soak = self.soak.then(Soak::default);
         let mut workload =
-            Workload { has_storage_faults: self.storage_faults, soak, pooler, ..Workload::default() };
+            Workload { has_storage_faults: self.storage_faults, pooler, ..Workload::default() };
         if let Some(archive) = &archive {
             archive.initialize(&primary(lab)?)?;
         }
@@ -80,6 +83,9 @@ impl WorkloadOptions {
             log("taking the first backup");
             workload.backup = Some(FirstBackup::take(archive.clone(), &primary(lab)?)?);
             archive.set_delay(delay.into())?;
+        }
+        if self.soak {
+            workload.soak = Some(Soak::prepare(lab, self.archive.is_none(), self.upgrade_to)?);
         }
         if self.pgbench.is_some() {
             // pgbench does not reconnect, and hangs on a frozen server, so it is run again and again.
@@ -130,8 +136,8 @@ impl Workload {
     }
 
     /// Starts the parts that need the clients' table.
-    pub(super) fn begin(&self, lab: &Lab) -> Result<()> {
-        if self.soak.is_some() { Soak::subscribe(lab, &primary(lab)?) } else { Ok(()) }
+    pub(super) fn begin(&mut self) -> Result<()> {
+        self.soak.as_mut().map_or(Ok(()), Soak::start_clients)
     }
 
     /// Stops pgbench, and checks its tables and the restore. `rows` are the acknowledged rows that must be restored.
@@ -158,7 +164,7 @@ impl Workload {
                 );
             }
         }
-        self.soak.map_or(Ok(()), |soak| soak.finish(lab, &primary(lab)?, rows, log))
+        self.soak.map_or(Ok(()), |soak| soak.finish(rows, log))
     }
 }
 

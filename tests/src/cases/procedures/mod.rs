@@ -13,7 +13,7 @@ mod ledger;
 mod lost_keys;
 mod lost_quorum;
 mod major_upgrade;
-pub(super) mod managed_backups;
+pub(crate) mod managed_backups;
 mod no_leader;
 mod recreate;
 mod repairs;

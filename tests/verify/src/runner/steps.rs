@@ -158,7 +158,7 @@ const STEPS: &[Step] = &[
     step("managed-etcd", Full,  Foreground,  60, "@lab --name verify --managed-etcd fault etcd bootstrap primary-host-loss host-shutdown switchover"),
     step("init-faults", Full,   Foreground,  90, "@lab --name verify --init fault all"),
     step("init-chaos",  Full,   Foreground,  40, "@lab --name verify --init chaos --minutes 20 --pgbench 2 --storage-faults"),
-    step("soak",        Full,   Foreground,  90, "@lab --name verify --init chaos --minutes 60 --pgbench 2 --rate 20 --archive 0 --soak"),
+    step("soak",        Full,   Foreground,  90, "@lab --name verify --postgres 14 --init chaos --minutes 60 --pgbench 2 --rate 20 --soak --upgrade-to 15"),
     step("cases",       Quick,  Foreground,  30, "@lab case quick"),
     step("cases",       Full,   Foreground, 600, "@lab case all"),
     step("fence",       Full,   Foreground,  30, "@lab fence --load=idle,busy --kill=agent,guard,both"),

@@ -1,7 +1,7 @@
 //! The commands of backups.md and restore.md that manage pgBackRest.
 
 mod changes;
-pub(super) mod fixture;
+pub(crate) mod fixture;
 mod mistakes;
 mod recovery;
 mod speed;
