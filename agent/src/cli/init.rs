@@ -75,10 +75,8 @@ pub async fn run(args: &InitArgs) -> Result<(), Failure> {
             "the options for a repository need --from-backup; for new backups, run `primacy backup setup` afterwards",
         ));
     }
-    let backups = args
-        .from_backup
-        .as_ref()
-        .map(|_| Source::new(repository, secrets, args.to.clone().unwrap_or(Target::Latest), args.timeline));
+    let backups =
+        args.from_backup.as_ref().map(|_| Source::new(repository, secrets, args.to.clone(), args.timeline));
     let installed =
         init::prepare_from(&Account::service()?, &args.member, cluster, sizing, backups.as_ref()).await?;
     let provisioned = Provisioned::start(&installed, &args.start).await?;

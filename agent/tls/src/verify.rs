@@ -24,7 +24,7 @@ pub enum ServerVerification {
 }
 
 /// The cryptography provider for all connections. The alternative, aws-lc-rs, has much more code, and a private network can do
-/// without its additional algorithms (post-quantum key exchange and the curve P-521). The ZooKeeper client builds it, but uses this one.
+/// without its additional algorithms (post-quantum key exchange and the curve P-521).
 #[expect(deprecated, reason = "ring lacks post-quantum key exchange; see above")]
 pub(crate) fn crypto_provider() -> Arc<rustls::crypto::CryptoProvider> {
     rustls::crypto::ring::default_provider().into()

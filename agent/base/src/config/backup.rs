@@ -120,6 +120,17 @@ pub fn original_stanza(name: &str) -> &str {
     name.rsplit_once("-pg").filter(|(_, rest)| is_suffix(rest)).map_or(name, |(base, _)| base)
 }
 
+/// The numbers in that suffix, by which the stanzas with one original are ordered.
+pub fn stanza_generation(name: &str) -> Vec<u32> {
+    let suffix = &name[original_stanza(name).len()..];
+    suffix.split(|c: char| !c.is_ascii_digit()).filter_map(|number| number.parse().ok()).collect()
+}
+
+/// Whether the stanza `name` is `earlier`, or has followed it in a major upgrade.
+pub fn continues_stanza(name: &str, earlier: &str) -> bool {
+    original_stanza(name) == original_stanza(earlier) && stanza_generation(name) >= stanza_generation(earlier)
+}
+
 fn time_of_day(text: &str) -> Option<u32> {
     let (hours, minutes) = text.split_once(':')?;
     let (hours, minutes) = (hours.parse::<u32>().ok()?, minutes.parse::<u32>().ok()?);

@@ -2,6 +2,7 @@
 
 use super::pgbackrest::{BRIEF, PgBackRest};
 use crate::config::Section;
+use crate::config::backup::original_stanza;
 use anyhow::{Context as _, bail};
 use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
@@ -136,6 +137,11 @@ impl Stanza {
         })
     }
 
+    /// Whether a major upgrade has continued the database of `earlier` here. It has another system identifier then.
+    pub(crate) fn is_upgrade_of(&self, earlier: &Stanza) -> bool {
+        original_stanza(&self.name) == original_stanza(&earlier.name) && self.version > earlier.version
+    }
+
     /// The size with which the positions of all backups agree with their file names. PostgreSQL's default is preferred.
     pub(super) fn segment_size(&self) -> u64 {
         let fits = |size: &u64| {
@@ -195,7 +201,7 @@ impl PgBackRest {
     /// If the repository cannot be read.
     pub async fn stanza(&self) -> anyhow::Result<Option<Stanza>> {
         let entries = self.info(self.command(&["info", "--output=json", BRIEF])).await?;
-        entries.into_iter().find_map(Result::transpose).transpose()
+        entries.into_iter().find_map(|(_, entry)| entry.transpose()).transpose()
     }
 
     /// All stanzas that can be read. Others may belong to clusters with other keys.
@@ -203,20 +209,28 @@ impl PgBackRest {
     /// # Errors
     /// If none can be read because of an error.
     pub async fn stanzas(&self) -> anyhow::Result<Vec<Stanza>> {
+        Ok(self.all_stanzas().await?.0)
+    }
+
+    /// Like [`PgBackRest::stanzas`], with the names of the others.
+    pub(crate) async fn all_stanzas(&self) -> anyhow::Result<(Vec<Stanza>, Vec<String>)> {
         let entries = self.info(self.for_all_stanzas(&["info", "--output=json", BRIEF])).await?;
-        let is_any_read = entries.iter().any(|entry| matches!(entry, Ok(Some(_))));
-        entries
-            .into_iter()
-            .filter(|entry| entry.is_ok() || !is_any_read)
-            .filter_map(Result::transpose)
-            .collect()
+        let is_any_read = entries.iter().any(|(_, entry)| matches!(entry, Ok(Some(_))));
+        let (mut stanzas, mut unreadable) = (Vec::new(), Vec::new());
+        for (name, entry) in entries {
+            match entry {
+                Err(_) if is_any_read => unreadable.push(name),
+                entry => stanzas.extend(entry?),
+            }
+        }
+        Ok((stanzas, unreadable))
     }
 
     /// pgBackRest reports an unreadable repository in its output, and succeeds.
     async fn info(
         &self,
         command: tokio::process::Command,
-    ) -> anyhow::Result<Vec<anyhow::Result<Option<Stanza>>>> {
+    ) -> anyhow::Result<Vec<(String, anyhow::Result<Option<Stanza>>)>> {
         const UNKNOWN: &str = "the output of `pgbackrest info` has an unknown format";
         // An error about a file that cannot be decrypted quotes its bytes unescaped.
         let output = self.output(command).await?.replace(char::is_control, " ");
@@ -226,7 +240,10 @@ impl PgBackRest {
             code if ABSENT.contains(&code) => Ok(None),
             _ => bail!(self.explain(entry["repo"][0]["status"]["message"].as_str().context(UNKNOWN)?)),
         };
-        Ok(entries.iter().map(parse).collect())
+        Ok(entries
+            .iter()
+            .map(|entry| (entry["name"].as_str().unwrap_or_default().to_owned(), parse(entry)))
+            .collect())
     }
 
     /// Lists the WAL of `stanza`, and reads the histories that can matter for its backups.

@@ -238,8 +238,10 @@ impl<'a> Site<'a> {
             Version::of_binaries(&self.bin_dir, Instant::now() + ARCHIVE_PATIENCE).await?.to_string();
         ensure!(
             installed == stanza.version,
-            "the backups are of PostgreSQL {}, but this member has {installed}",
-            stanza.version
+            "the backups are of PostgreSQL {}, but this member has {installed}; restore them on another host, with `primacy init --from-backup \
+             REPOSITORY --stanza {} --to TARGET`",
+            stanza.version,
+            stanza.name
         );
         let lineage = match self.timeline {
             Some(timeline) => Lineage::of(archive, &stanza.backups, timeline),

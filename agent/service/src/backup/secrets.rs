@@ -1,6 +1,6 @@
 //! The encryption key and the credentials of a repository. They are kept on each member, and never in the store.
 
-use crate::config::backup::{Backup, original_stanza};
+use crate::config::backup::{Backup, continues_stanza, stanza_generation};
 use crate::config::{Section, Settings};
 use crate::host::files;
 use anyhow::{Context as _, anyhow, ensure};
@@ -35,21 +35,12 @@ struct Saved {
 impl Saved {
     /// The secrets of the stanza of `backup`, or else those of the stanza that it has continued after a major upgrade.
     fn of(&self, backup: &Backup) -> Secrets {
-        let original = original_stanza(&backup.stanza);
-        // The numbers in a suffix such as `-pg18-2`.
-        let generation = |stanza: &str| -> Vec<u32> {
-            stanza[original.len()..]
-                .split(|c: char| !c.is_ascii_digit())
-                .filter_map(|it| it.parse().ok())
-                .collect()
-        };
-        let related = self.locations.iter().filter_map(|(location, secrets)| {
+        let earlier = self.locations.iter().filter_map(|(location, secrets)| {
             let (stanza, repository) = location.strip_prefix("stanza ")?.split_once(" in ")?;
-            (repository == backup.repository && original_stanza(stanza) == original)
-                .then(|| (generation(stanza), secrets))
+            (repository == backup.repository && continues_stanza(&backup.stanza, stanza))
+                .then_some((stanza, secrets))
         });
-        let own = generation(&backup.stanza);
-        let latest = related.filter(|(generation, _)| *generation <= own).max_by(|a, b| a.0.cmp(&b.0));
+        let latest = earlier.max_by_key(|(stanza, _)| stanza_generation(stanza));
         latest.map(|(_, secrets)| secrets.clone()).unwrap_or_default()
     }
 }

@@ -8,7 +8,7 @@ use crate::backup::catalog::{Origin, Stanza};
 use crate::backup::pgbackrest::PgBackRest;
 use crate::backup::secrets::Secrets;
 use crate::backup::target::{Target, time_text};
-use crate::config::backup::{original_stanza, strict_restore_command};
+use crate::config::backup::strict_restore_command;
 use crate::config::{Section, Settings, Source, patch};
 use crate::host::machine::or_value;
 use crate::host::{directories, files};
@@ -53,12 +53,7 @@ pub async fn run(source: &Source, request: Request, progress: Progress<'_>) -> a
     check_stanzas(&tool.stanzas().await?, &own.stanza, &request)?;
     tool.backup.stanza.clone_from(&request.stanza);
     let section = Section::from_iter([("stanza".to_owned(), json!(request.stanza))]);
-    let wanted = from_backup::Source::new(
-        section,
-        Secrets::default(),
-        request.target.unwrap_or(Target::Latest),
-        request.timeline,
-    );
+    let wanted = from_backup::Source::new(section, Secrets::default(), request.target, request.timeline);
     let (stanza, version, plan) = wanted.plan(&tool, &settings.scope).await?;
     settings.postgres.find_programs(version, None).map_err(|why| {
         anyhow!(
@@ -107,11 +102,8 @@ fn check_stanzas(stanzas: &[Stanza], own: &str, request: &Request) -> anyhow::Re
         return Ok(());
     };
     let newest = |stanza: &Stanza| stanza.backups.last().map(|backup| backup.ended);
-    let is_upgrade = |stanza: &Stanza| {
-        original_stanza(&stanza.name) == original_stanza(&named.name) && stanza.version > named.version
-    };
     let is_later = |stanza: &&Stanza| {
-        is_upgrade(stanza) || stanza.system == named.system && newest(stanza) > newest(named)
+        stanza.is_upgrade_of(named) || stanza.system == named.system && newest(stanza) > newest(named)
     };
     match stanzas.iter().filter(is_later).filter_map(|stanza| Some((newest(stanza)?, &stanza.name))).max() {
         Some((at, name)) => bail!(

@@ -22,6 +22,7 @@ pub struct Source {
     section: Section,
     secrets: Secrets,
     target: Target,
+    is_target_given: bool,
     timeline: Option<u32>,
 }
 
@@ -36,8 +37,14 @@ pub(super) struct Choice {
 
 impl Source {
     /// `section` has the repository, and optionally the stanza to restore.
-    pub fn new(section: Section, secrets: Secrets, target: Target, timeline: Option<u32>) -> Source {
-        Source { section, secrets, target, timeline }
+    pub fn new(section: Section, secrets: Secrets, target: Option<Target>, timeline: Option<u32>) -> Source {
+        Source {
+            section,
+            secrets,
+            is_target_given: target.is_some(),
+            target: target.unwrap_or(Target::Latest),
+            timeline,
+        }
     }
 
     /// Reads the repository, as the agent's user. `scope` is the name of the new cluster.
@@ -119,7 +126,13 @@ impl Source {
 
     /// The named stanza, or else the only one that can belong to `scope`. One without backups counts, because its WAL may be the newest.
     async fn stanza(&self, tool: &PgBackRest, scope: &str) -> anyhow::Result<Stanza> {
-        let (mut stanzas, repository) = (tool.stanzas().await?, &tool.backup.repository);
+        let ((mut stanzas, unreadable), repository) = (tool.all_stanzas().await?, &tool.backup.repository);
+        if !unreadable.is_empty() {
+            let names = unreadable.join(", ");
+            note!(
+                "warning: these stanzas cannot be read, and have newer data if this cluster has changed its key since: {names}"
+            );
+        }
         stanzas.retain(|stanza| !(stanza.backups.is_empty() && stanza.last_segment.is_empty()));
         ensure!(
             !stanzas.is_empty(),
@@ -134,6 +147,16 @@ impl Source {
         let named = self.section.get("stanza").and_then(Value::as_str);
         let is_meant =
             |stanza: &&Stanza| named.map_or(stanza.name.starts_with(scope), |name| stanza.name == name);
+        if let Some(old) = stanzas.iter().find(|stanza| named == Some(&stanza.name) && !self.is_target_given)
+            && let Some(new) = stanzas.iter().rfind(|stanza| stanza.is_upgrade_of(old))
+        {
+            bail!(
+                "a major upgrade has continued this database in the stanza {}; name that with --stanza. To restore {} nevertheless, without \
+                 the commits since the upgrade, add --to latest",
+                new.name,
+                old.name
+            );
+        }
         let systems: Vec<u64> = stanzas.iter().filter(is_meant).map(|stanza| stanza.system).collect();
         stanzas.retain(|stanza| systems.is_empty() || systems.contains(&stanza.system));
         let all: String = stanzas.iter().map(describe).collect();

@@ -7,7 +7,7 @@ use crate::cli::cluster::{read_cluster, settings, source, store_client};
 use crate::cli::failure::Failure;
 use crate::cli::provision::quoted;
 use crate::cli::terminal::{confirm, notify, print};
-use crate::config::backup::{Backup, original_stanza};
+use crate::config::backup::{Backup, continues_stanza};
 use crate::config::{Section, Settings};
 use crate::host::machine::or_value;
 use crate::procedure::rolling;
@@ -70,7 +70,7 @@ fn configured(settings: &Settings, current: &Value) -> Result<Section, Failure> 
     let mut wanted = settings.dynamic["primacy"]["backup"].clone();
     if current["stanza"]
         .as_str()
-        .is_some_and(|stanza| wanted["stanza"].is_null() || original_stanza(stanza) == in_file.stanza)
+        .is_some_and(|stanza| wanted["stanza"].is_null() || continues_stanza(stanza, &in_file.stanza))
     {
         wanted["stanza"] = current["stanza"].clone();
     }

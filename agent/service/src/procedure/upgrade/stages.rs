@@ -148,7 +148,7 @@ async fn begin_backups(agent: &Handles, to: Version) -> Option<String> {
         sleep(Duration::from_secs(1)).await;
     }
     let earlier = (stanza != backup.stanza)
-        .then(|| format!("; those of the old version stay in {} until you delete them", backup.location()));
+        .then(|| format!(". Add --stanza {stanza} to the `init --from-backup` command that you keep. The old version's backups stay in {} until you delete them", backup.location()));
     Some(format!("backups continue in the stanza {stanza}, with a full one{}", earlier.unwrap_or_default()))
 }
 

@@ -131,7 +131,9 @@ pub fn completely(cluster: &Cluster) -> Result<()> {
     println!("  the way back");
     remove(cluster, &nodes)?;
     a.sh("mkdir /dev/shm/space")?;
-    repository.init(a, &["--stanza", "lab"])?.checked()?;
+    let refusal = repository.init(a, &["--stanza", "lab"])?;
+    ensure!(!refusal.success && refusal.text.contains("in the stanza lab-pg18"), "{}", refusal.text);
+    repository.init(a, &["--stanza", "lab", "--to", "latest"])?.checked()?;
     a.start()?;
     a.wait_ok("/primary")?;
     ensure!(
