@@ -1,15 +1,20 @@
 //! Configures the PostgreSQL adapter from the agent's settings.
 
 use super::credential_files;
-use super::timing::probe_deadline;
 use crate::config::{self, Settings};
+use crate::host::clock::deadline;
 use crate::host::{majors, program_names};
 use anyhow::Context;
+use primacy_core::Span;
 use primacy_postgres::{
     DesiredConfig, Error, Feature, Options, Postgres, User, programs, requires_sync_standbys,
 };
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+
+/// The time that `postgres` may take to check a configuration. A timeout rejects the configuration, so it allows for a host that is
+/// overloaded or has just booted.
+const CHECK_TIMEOUT: Span = Span::secs(20);
 
 /// Creates the adapter for the instance that `settings` describe.
 pub(super) fn create(settings: &Settings, run_dir: PathBuf) -> anyhow::Result<Postgres> {
@@ -80,7 +85,7 @@ pub(super) fn is_synchronous(settings: &Settings, data_dir: &Path) -> bool {
 /// PostgreSQL's error message, or a timeout.
 pub async fn check_config(settings: &Settings, run_dir: &Path) -> anyhow::Result<()> {
     let postgres = create(settings, run_dir.to_owned())?;
-    Ok(postgres.validate_config(probe_deadline()).await?)
+    Ok(postgres.validate_config(deadline(CHECK_TIMEOUT)).await?)
 }
 
 /// Checks that PostgreSQL accepts the configured parameters. This needs no data directory and writes nothing.
@@ -90,7 +95,7 @@ pub async fn check_config(settings: &Settings, run_dir: &Path) -> anyhow::Result
 pub async fn try_parameters(settings: &Settings) -> anyhow::Result<()> {
     let postgres = create(settings, PathBuf::new())?;
     postgres
-        .validate_parameters(&postgres.desired_config(), probe_deadline())
+        .validate_parameters(&postgres.desired_config(), deadline(CHECK_TIMEOUT))
         .await
         .context("postgresql.parameters")
 }
@@ -165,5 +170,21 @@ mod tests {
         assert_eq!(values(&standby), ["1MB", "0640"]);
         assert_eq!(primary.pg_hba, ["common"]);
         assert_eq!(standby.pg_hba, ["x"]);
+    }
+
+    #[tokio::test]
+    async fn valid_parameters_are_accepted_on_a_slow_host() {
+        let dir = std::env::temp_dir().join(format!("primacy-slow-host-{}", std::process::id()));
+        let script = "mkdir -p $0 && cd $0 && ln -s /usr/lib/postgresql/15/bin/* . && rm postgres && \
+            printf '#!/bin/sh\\n[ $1 != -C ] || sleep 4\\nexec /usr/lib/postgresql/15/bin/postgres \"$@\"\\n' >postgres && \
+            chmod +x postgres";
+        assert!(std::process::Command::new("sh").args(["-c", script]).arg(&dir).status().unwrap().success());
+        let yaml = format!(
+            "{{scope: s, name: n, restapi: {{listen: localhost}}, etcd3: {{host: localhost}}, \
+             postgresql: {{listen: localhost, data_dir: /srv/pg, bin_dir: {dir:?}}}}}"
+        );
+        let result = try_parameters(&Settings::parse(&yaml).expect("valid")).await;
+        std::fs::remove_dir_all(dir).expect("removed");
+        result.expect("the parameters are accepted");
     }
 }
