@@ -70,9 +70,10 @@ pub fn from_stale_member(cluster: &Cluster) -> Result<()> {
 
     println!("  step 3 is skipped on the last primary");
     a.start()?;
+    wait_status(&a, "needs_operator", "has WAL that the primary lacks")?;
+    a.cli(&["reinit", "--accept-loss"])?.checked()?;
     a.wait_ok("/replica")?;
     ensure!(quarantined(&a)? == 1, "the rows that were given up are not kept in quarantine");
-    ensure!(a.log().contains("discarding diverged WAL"), "the loss of its rows is not reported");
     site.check(&[&a, &b, &c], &lost)
 }
 
