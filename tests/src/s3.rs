@@ -23,11 +23,12 @@ pub fn prepare(address: &str) -> String {
     )
 }
 
-/// Runs the server.
+/// Runs the server. It gets a private `/tmp`, because the fixed names of its sockets there would collide with those of another lab.
 pub fn serve(address: &str) -> Result<String> {
     Ok(format!(
-        "exec {} server -dir=s3 -ip={address} -volume.max=0 -master.volumeSizeLimitMB=500 -filer.localSocket=filer.sock -s3 \
-         -s3.config=s3.json -s3.key.file=s3.key -s3.cert.file=s3.crt -s3.localSocket=s3.sock -s3.port.iceberg=0",
+        "exec unshare --map-root-user --mount sh -ec 'mount -t tmpfs tmpfs /tmp; exec \"$@\"' sh \
+         {} server -dir=s3 -ip={address} -volume.max=0 -master.volumeSizeLimitMB=500 -s3 \
+         -s3.config=s3.json -s3.key.file=s3.key -s3.cert.file=s3.crt -s3.port.iceberg=0",
         stores::seaweedfs()?.display()
     ))
 }
