@@ -40,7 +40,8 @@ pub(super) fn later_backup(c: &Cluster) -> Result<()> {
         json!({ "timezone": "Asia/Kolkata", "log_min_messages": "panic", "track_commit_timestamp": "on" }),
     );
     let [a] = c.start()?;
-    a.wait_sql("SELECT current_setting('archive_command') <> ''", "t")?;
+    // The agent records this in a transaction of its own, which must not fall into the backup.
+    a.wait_sql("SELECT current_setting('primacy.archived', true)", "on")?;
     archive.flush(&a, TIMEOUT)?;
     a.sql("CREATE TABLE t AS SELECT 1 AS n")?;
     let lsn = a.sql("SELECT pg_create_restore_point('good')")?;
