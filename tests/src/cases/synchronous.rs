@@ -9,6 +9,7 @@ pub const CASES: &[Case] = &[
     Case::full("strict-failover-serves-reads", strict_failover_serves_reads),
     Case::full("sync-standby-stops-replaying", sync_standby_stops_replaying),
     Case::full("last-quorum-standby", last_quorum_standby),
+    Case::full("slow-crash-keeps-quorum", slow_crash_keeps_quorum),
 ];
 
 const TIMEOUT_SECONDS: u64 = 60;
@@ -77,4 +78,18 @@ fn last_quorum_standby(cluster: &Cluster) -> Result<()> {
     ensure!(list.contains("Quorum Standby"), "{list}");
     standby.stop()?;
     wait_sync_key(cluster, &primary, None)
+}
+
+/// After a crash, the postmaster waits for a process that does not exit, as on failing storage. The WAL senders have already ended,
+/// but the standbys must stay electable.
+fn slow_crash_keeps_quorum(cluster: &Cluster) -> Result<()> {
+    cluster.mode("quorum");
+    let [primary, second, third] = cluster.start()?;
+    cluster.wait_electable(&[&second, &third])?;
+    primary.sql("CREATE TABLE t AS SELECT 42")?;
+    primary.sh("child() { pgrep -P $(head -1 data/postmaster.pid) -f \": $1\"; }
+         kill -STOP $(child 'background writer'); kill -KILL $(child walwriter); sleep 3")?;
+    primary.crash()?;
+    assert_eq!(cluster.wait_primary()?.sql("TABLE t")?, "42");
+    Ok(())
 }

@@ -77,6 +77,11 @@ impl Postmaster {
         self.children().unwrap_or_default().into_iter().filter(move |child| child.kind == kind)
     }
 
+    /// The WAL writer, which runs from the end of recovery until a shutdown or crash.
+    pub(crate) fn wal_writer(&self) -> Option<Child> {
+        self.children_of_kind(Kind::Other).find(|child| child.title == "walwriter")
+    }
+
     /// The startup process and its title.
     pub(crate) fn startup(&self) -> Option<(u32, String)> {
         self.children_of_kind(Kind::Startup).next().map(|child| (child.process.pid, child.title))

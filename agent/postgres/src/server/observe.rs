@@ -34,7 +34,7 @@ pub struct Observation {
     pub replaying: Option<u64>,
     /// A WAL receiver has received WAL.
     pub streaming: bool,
-    /// A WAL sender is running.
+    /// A WAL sender is running. Also true on a primary that has crashed, where their absence says nothing about the standbys.
     pub has_senders: bool,
     /// The synchronous standbys that the agent has configured.
     pub acks: Option<SyncStandbys>,
@@ -76,7 +76,9 @@ impl Postgres {
                 && !files::exists(&self.setup().data_dir.join("backup_label"))?,
             replaying: child(Kind::Startup).and_then(segment),
             streaming: child(Kind::WalReceiver).is_some_and(has_received),
-            has_senders: child(Kind::WalSender).is_some(),
+            // The WAL writer is looked up last, because a crash may have ended the senders before it.
+            has_senders: child(Kind::WalSender).is_some()
+                || !in_recovery && self.postmaster.wal_writer().is_none(),
             acks: self.setup().written_sync_standbys()?,
         })
     }
