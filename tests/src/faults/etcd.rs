@@ -103,6 +103,8 @@ fn expect_tuning(ctx: &mut FaultContext, round_trip_ms: u64) -> Result<()> {
         Ok(etcd.leader()? != ctx.primary()?)
     })?;
     let leader = etcd.leader()?;
+    // etcd reports the term of the last applied entry, so a new leader shows the previous term until its first commit.
+    etcd.put(leader, "/lab/tuned", b"")?;
     let before = etcd.member(leader)?;
     ctx.sleep(STEADY_SECONDS);
     let after = etcd.member(leader)?;
