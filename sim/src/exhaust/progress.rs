@@ -4,7 +4,7 @@ use anyhow::{Context, Result};
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::hash::{DefaultHasher, Hash, Hasher};
-use std::io::{IsTerminal, Write};
+use std::io::{self, IsTerminal, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::time::{Duration, Instant};
@@ -68,10 +68,12 @@ impl Progress {
         let mut file: Box<dyn Write + Send> = match directory.zip(path.as_ref()) {
             Some((directory, path)) => Box::new(
                 fs::create_dir_all(directory)
+                    // Another command may still be writing to the old file.
+                    .and_then(|()| remove(path))
                     .and_then(|()| File::create(path))
                     .with_context(|| format!("write {}", path.display()))?,
             ),
-            None => Box::new(std::io::sink()),
+            None => Box::new(io::sink()),
         };
         writeln!(file, "{key}")?;
         let (mut total, mut before) = (StepResults::default(), BTreeSet::new());
@@ -102,7 +104,7 @@ impl Progress {
         writeln!(shared.file, "{line}").expect("cannot write the progress file");
         shared.runs += results.runs;
         shared.total.add(results.clone());
-        let pause = Duration::from_secs(if std::io::stderr().is_terminal() { 1 } else { 30 });
+        let pause = Duration::from_secs(if io::stderr().is_terminal() { 1 } else { 30 });
         if shared.last_report.elapsed() >= pause {
             shared.last_report = Instant::now();
             eprintln!("{}", self.status_line(&shared));
@@ -121,7 +123,7 @@ impl Progress {
     /// # Errors
     /// The file cannot be deleted.
     pub fn finish(self) -> Result<StepResults> {
-        self.path.iter().try_for_each(fs::remove_file)?;
+        self.path.as_deref().map(remove).transpose()?;
         Ok(self.shared.into_inner().expect("another worker panicked").total)
     }
 }
@@ -132,6 +134,14 @@ impl StepResults {
         self.changed += other.changed;
         self.flagged += other.flagged;
         self.failures.extend(other.failures);
+    }
+}
+
+/// Deletes a progress file, unless it does not exist.
+fn remove(path: &Path) -> io::Result<()> {
+    match fs::remove_file(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
+        result => result,
     }
 }
 
@@ -168,6 +178,19 @@ mod tests {
         open("a", false).record(&one);
         assert!(!open("a", true).has(3));
         assert_eq!(open("a", true).finish().unwrap(), StepResults::default());
+        fs::remove_dir_all(&directory).unwrap();
+    }
+
+    #[test]
+    fn concurrent_commands_keep_their_own_results() {
+        let directory = std::env::temp_dir().join(format!("primacy-exhaust-twice-{}", std::process::id()));
+        let open = |key| Progress::open(Some(&directory), "x", key, false, 9).unwrap();
+        let runs = |runs| StepResults { runs, ..StepResults::default() };
+        let (first, second) = (open("a"), open("b"));
+        first.record(&runs(1));
+        drop(second);
+        assert_eq!(open("b").finish().unwrap(), runs(0));
+        assert_eq!(first.finish().unwrap(), runs(1));
         fs::remove_dir_all(&directory).unwrap();
     }
 }
