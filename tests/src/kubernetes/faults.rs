@@ -106,7 +106,7 @@ pub(super) fn deletion(release: &Release) -> Result<Report> {
         for node in NODES {
             release.0.sh(&format!("chmod g-s '{}'/lib/volumes/*", release.0.home(node).display()))?;
         }
-        release.0.sh("kubectl delete pods -l app.kubernetes.io/instance=shop").map(drop)
+        release.delete_pods("-l app.kubernetes.io/instance=shop")
     })
 }
 
@@ -153,7 +153,7 @@ pub(super) fn faults_after_api_outage(release: &Release) -> Result<Report> {
         release.0.boot(node)?;
         wait_for_successor(release, workload, primary)?;
         release.wait_healthy(3)?;
-        release.0.sh("kubectl delete pods -l role=replica").map(drop)
+        release.delete_pods("-l role=replica")
     })
 }
 

@@ -118,10 +118,10 @@ pub(super) fn run(release: &Release) -> Result<String> {
     // This attempt fails in the replay, after it has stored a dynamic configuration that the next one must replace.
     release
         .helm("upgrade", &format!("{values},image.tag=both,backup.stanza=failed,recovery.to={too_late}"))?;
-    release.sh("kubectl delete pods -l app.kubernetes.io/instance=shop")?;
+    release.delete_pods("-l app.kubernetes.io/instance=shop")?;
     wait_logged(release, "The files are kept in")?;
     release.helm("upgrade", &format!("{values},image.tag=both"))?;
-    release.sh("kubectl delete pods -l app.kubernetes.io/instance=shop")?;
+    release.delete_pods("-l app.kubernetes.io/instance=shop")?;
     release.wait_healthy(3)?;
     let state = || {
         release

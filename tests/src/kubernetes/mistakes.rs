@@ -90,7 +90,7 @@ pub(super) fn rejected_token(release: &Release) -> Result<String> {
     release.0.sh("kubectl delete serviceaccount shop")?;
     release.wait_logged(&primary, "Kubernetes rejects the token")?;
     release.helm("upgrade", "")?;
-    release.0.sh("kubectl delete pods -l app.kubernetes.io/instance=shop")?;
+    release.delete_pods("-l app.kubernetes.io/instance=shop")?;
     release.wait_healthy(3)?;
     Ok(workload.finish()?.to_string())
 }
@@ -129,7 +129,7 @@ pub(super) fn deleted_store(release: &Release) -> Result<String> {
     start("--set stopAgents=true")?;
     retry("the store is rebuilt", TIMEOUT, || release.exec(&primary, "primacy rebuild-store --accept-loss"))?;
     release.helm("upgrade", "")?;
-    release.0.sh("kubectl delete pods -l app.kubernetes.io/instance=shop")?;
+    release.delete_pods("-l app.kubernetes.io/instance=shop")?;
     release.wait_healthy(3)?;
     let report = workload.finish()?;
     release.0.sh("kubectl delete secret shop-passwords")?;

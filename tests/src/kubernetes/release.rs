@@ -40,6 +40,18 @@ impl<'a> Release<'a> {
         wait_until("the pods are gone", TIMEOUT, || Ok(self.sh("kubectl get pods -o name")?.is_empty()))
     }
 
+    /// Deletes pods, and waits until they are gone. kubectl's own wait can hang if a StatefulSet reuses the name at once
+    /// (kubernetes/kubernetes#135562).
+    pub(super) fn delete_pods(&self, selection: &str) -> Result<()> {
+        let old =
+            self.sh(&format!("kubectl get pods {selection} --no-headers -o custom-columns=:metadata.uid"))?;
+        self.sh(&format!("kubectl delete pods --wait=false {selection}"))?;
+        wait_until("the deleted pods are gone", 2 * TIMEOUT, || {
+            let current = self.sh("kubectl get pods -o 'jsonpath={.items[*].metadata.uid}'")?;
+            Ok(!old.split_whitespace().any(|uid| current.contains(uid)))
+        })
+    }
+
     /// Fails unless Helm refuses the command with this text in its error.
     pub(super) fn refuses(&self, command: &str, options: &str, text: &str) -> Result<()> {
         let error = self.helm(command, options).err().with_context(|| format!("Helm accepts {options}"))?;

@@ -54,7 +54,8 @@ pub(super) fn while_degraded(release: &Release) -> Result<String> {
             .sh("kubectl get pod shop-1 shop-2 -o 'jsonpath={.items[*].metadata.uid} {..deletionTimestamp}'")
     };
     let running = others()?;
-    release.sh(&format!("kubectl cordon {node}; kubectl delete pod shop-0"))?;
+    release.sh(&format!("kubectl cordon {node}"))?;
+    release.delete_pods("shop-0")?;
     release.refuses("upgrade", "--set image.tag=typo", "would stop shop-2 while shop-0 is not ready")?;
     for change in ["image.tag=typo", "podLabels.update=second"] {
         release.helm("upgrade", &format!("{STANDBYS_FIRST},{change}"))?;
