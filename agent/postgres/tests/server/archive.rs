@@ -33,15 +33,11 @@ impl Archive {
         format!("test ! -e {0}/%f && cp %p {0}/%f.new && mv {0}/%f.new {0}/%f", self.0.display())
     }
 
-    /// A node that archives to this directory and retains no WAL for disconnected standbys.
+    /// A node that archives to this directory and retains WAL only for its slots.
     fn node(&self, name: &str) -> Node {
         let command = self.command();
-        let parameters = [
-            ("archive_mode", "on"),
-            ("archive_command", command.as_str()),
-            ("max_slot_wal_keep_size", "0"),
-            ("wal_keep_size", "0"),
-        ];
+        let parameters =
+            [("archive_mode", "on"), ("archive_command", command.as_str()), ("wal_keep_size", "0")];
         Node::with(name, &["--wal-segsize=1"], &parameters)
     }
 
@@ -67,8 +63,10 @@ async fn until(what: &str, holds: impl Fn() -> bool) {
     }
 }
 
-/// Writes WAL until the node has removed this segment.
+/// Writes WAL until the node has removed this segment. From now on, any checkpoint can invalidate the node's slots.
 async fn recycle(node: &Node, segment: &Path) {
+    node.run_sql("ALTER SYSTEM SET max_slot_wal_keep_size = 0").await;
+    node.run_sql("SELECT pg_reload_conf()").await;
     let end = soon();
     while segment.exists() {
         assert!(Instant::now() < end, "the server has not removed {}", segment.display());
