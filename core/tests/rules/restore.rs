@@ -127,6 +127,16 @@ fn copy_follows_the_leader_under_an_id_of_its_own() {
 }
 
 #[test]
+fn copy_does_not_keep_an_id_that_only_the_quorum_record_still_lists() {
+    let mut store = store_led_by_a(2);
+    write(&mut store, [Record::Member(Member { copy: DataDirId(77), ..member("c", 1) })]);
+    let mut b = Host::started(config("b"), persistent_state("c", &[1, 2]), store, stopped(at(1, 90)));
+    b.settle();
+    assert!(matches!(b.postgres, Instance::Standby { streaming: true, .. }));
+    assert_ne!(b.durable.copy, data_dir_id("c"));
+}
+
+#[test]
 fn copy_is_not_quarantined_once_a_leader_has_all_its_wal() {
     let mut b =
         Host::started(config("b"), PersistentState::default(), store_led_by_a(2), stopped(at(1, 101)));

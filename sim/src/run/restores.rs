@@ -127,7 +127,13 @@ impl Restores {
                 |(other, unlisted): &(&Host, bool)| !unlisted || other.postgres.process != Process::Down;
             let users = world.hosts.iter().zip(self.unlisted).filter(in_use);
             let is_shared = users.filter(|(other, _)| other.saved.copy == id).count() > 1;
-            if id != DataDirId(0) && (is_shared || self.former_ids[index].contains(&id)) {
+            // The quorum record can still list an ID for a member that has replaced it.
+            let leader = (&quorum_record.leader, &quorum_record.leader_copy);
+            let mut listed = quorum_record.quorum.members.iter().chain([leader]);
+            let is_listed_for_other = listed.any(|(member, listed)| member != name && *listed == id);
+            if id != DataDirId(0)
+                && (is_shared || is_listed_for_other || self.former_ids[index].contains(&id))
+            {
                 return Err(format!("{name} runs a copy under the ID of another data directory"));
             }
             // WAL from after the last activation proves that the copy has caught up, as for any other standby.
