@@ -50,11 +50,16 @@ impl Child {
 }
 
 impl Process {
+    /// Whether the process is still a child of its parent, which it is until the parent has noticed its exit.
+    pub fn exists(self) -> bool {
+        field(self.pid, "status", "PPid") == Some(self.parent.to_string())
+    }
+
     /// Sends a signal, unless the process has exited.
     pub fn signal(self, signal: Signal) {
         let pid = Pid::from_raw(self.pid.cast_signed());
         if let Some(handle) = pid.and_then(|pid| pidfd_open(pid, PidfdFlags::empty()).ok())
-            && field(self.pid, "status", "PPid") == Some(self.parent.to_string())
+            && self.exists()
         {
             pidfd_send_signal(&handle, signal).unwrap_or_default();
         }

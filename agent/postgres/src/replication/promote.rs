@@ -6,7 +6,7 @@ use crate::error::Error;
 use crate::handle::Postgres;
 use crate::names::STANDBY_SIGNAL;
 use crate::process::Postmaster;
-use crate::process::children::{Kind, field, state};
+use crate::process::children::{Kind, Process, field, state};
 use crate::process::postmaster::{BLOCKED_AFTER, UrgentPoll, step_deadline};
 use crate::server::config::sources::Sources;
 use crate::util::files;
@@ -45,8 +45,8 @@ impl Postgres {
     /// cannot follow without them.
     ///
     /// # Errors
-    /// If the server is not writable by the deadline, its replay stalls, or it reaches another timeline; it
-    /// may be writable nevertheless. If the timeline is too far ahead; nothing is changed then.
+    /// If the server is not writable by the deadline, its replay stalls, it crashes, or it reaches another
+    /// timeline; it may be writable nevertheless. If the timeline is too far ahead; nothing is changed then.
     pub async fn promote(&self, timeline: u32, deadline: Instant) -> Result<(), Error> {
         let (own, archives, paused) = match self.probe(self.sql.brief_deadline(deadline)).await {
             Ok(status) if !status.in_recovery => return Err(not_a_standby()),
@@ -76,6 +76,7 @@ impl Postgres {
             self.hba.allow_clients(false).await?;
             self.postmaster.reload()?;
         }
+        let startup = self.postmaster.children_of_kind(Kind::Startup).next().map(|child| child.process);
         fs::write(self.setup().data_dir.join(PROMOTE_FILE), b"")
             .map_err(Error::io("request the promotion"))?;
         self.postmaster.signal(Signal::USR1)?;
@@ -95,7 +96,7 @@ impl Postgres {
         let promote = async {
             tokio::select! {
                 biased;
-                reached = self.end_of_recovery(deadline) => reached,
+                reached = self.end_of_recovery(startup, deadline) => reached,
                 stalled = self.stalled("replay what is left of the WAL") => Err(stalled),
                 never = end_conflicts(self, deadline) => match never {},
                 never = self.postmaster.release_workers() => match never {},
@@ -109,16 +110,25 @@ impl Postgres {
         terminated
     }
 
-    /// Waits until the server is writable, and returns its timeline.
-    async fn end_of_recovery(&self, deadline: Instant) -> Result<u32, Error> {
-        let (poll, startup) = (UrgentPoll::start(), self.postmaster.children_of_kind(Kind::Startup).next());
+    /// Waits until the server is writable, and returns its timeline. `startup` is the process that was asked to promote.
+    async fn end_of_recovery(&self, startup: Option<Process>, deadline: Instant) -> Result<u32, Error> {
+        let poll = UrgentPoll::start();
         while self.postmaster.pid().is_some() {
             // After a failed connection to the old primary, the startup process sleeps for `wal_retrieve_retry_interval`
             // although it has seen the request. Repeating the postmaster's signal wakes it.
-            if let Some(startup) = startup.as_ref().filter(|_| poll.is_urgent()) {
-                startup.process.signal(Signal::USR2);
+            if let Some(startup) = startup.filter(|_| poll.is_urgent()) {
+                startup.signal(Signal::USR2);
             }
-            if !files::exists(&self.setup().data_dir.join(STANDBY_SIGNAL))?
+            // After a crash of any process, the postmaster begins recovery again, and the request is forgotten.
+            let restarted = startup.is_some_and(|it| !it.exists()) && self.postmaster.startup().is_some();
+            let is_standby = files::exists(&self.setup().data_dir.join(STANDBY_SIGNAL))?;
+            if restarted && is_standby {
+                return Err(Error::Unfit(format!(
+                    "PostgreSQL crashed during promotion, and is a standby again; see {}",
+                    self.postmaster.log_path().display()
+                )));
+            }
+            if !is_standby
                 && self.postmaster.is_ready()
                 && let Ok(Some(timeline)) = self.written_timeline(deadline).await
             {

@@ -1,7 +1,8 @@
 //! Standbys that have received WAL but cannot replay it, because replay is paused or conflicts with a query.
 
-use crate::common::{Node, as_postgres, join_as_standby, primary, runtime, standby};
+use crate::common::{Node, as_postgres, join_as_standby, primary, process, runtime, standby};
 use primacy_postgres::{Instant, TimelineHistory};
+use rustix::process::{Signal, kill_process};
 use std::time::Duration;
 
 /// A deadline far shorter than the agent's, but far longer than an unblocked operation needs.
@@ -54,6 +55,30 @@ fn conflicting_query_does_not_block_a_promotion() {
             assert_eq!(b.query("SELECT count(*) FROM last"), "0");
             drop(reads.kill());
             reads.wait().unwrap();
+        });
+    }
+}
+
+#[test]
+fn promotion_fails_at_once_if_the_server_restarts_as_a_standby() {
+    if as_postgres("replay::promotion_fails_at_once_if_the_server_restarts_as_a_standby") {
+        runtime().block_on(async {
+            let a = primary("k").await;
+            let b = standby("l", &a).await;
+            b.postgres.stop_wal_sources(promptly()).await.unwrap();
+            let (startup, checkpointer) = (process(&b, "startup"), process(&b, "checkpointer"));
+            kill_process(startup, Signal::STOP).unwrap();
+            let crash = async {
+                // The startup process removes the request when it sees it, long before the promotion is complete.
+                while std::fs::remove_file(b.root.join("data/promote")).is_err() {
+                    tokio::time::sleep(Duration::from_millis(5)).await;
+                }
+                kill_process(checkpointer, Signal::KILL).unwrap();
+                kill_process(startup, Signal::CONT).unwrap();
+            };
+            let (promoted, ()) = tokio::join!(b.postgres.promote(2, promptly()), crash);
+            let error = promoted.unwrap_err().to_string();
+            assert!(error.contains("crashed during promotion"), "{error}");
         });
     }
 }
