@@ -5,7 +5,7 @@
 
 use super::command_line::Options;
 use super::local::{LEFT, LocalEtcd};
-use super::lock::{Lock, TASK_TIMEOUT};
+use super::lock::{self, Lock, TASK_TIMEOUT};
 use super::observer::{Observer, TIMEOUT};
 use super::program::Program;
 use super::versions::{must_shorten_log, next_program};
@@ -20,8 +20,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 const RETRY_DELAY: Duration = Duration::from_millis(300);
 
-/// How long to wait for the lock, and for the other members to become healthy.
-const PATIENCE: Duration = Duration::from_secs(20);
+/// How long to wait for the lock, and for the other members to become healthy. An abandoned lock expires within this time.
+const PATIENCE: Duration = lock::TTL.saturating_add(Duration::from_secs(5));
 
 /// The least time between the end of an upgrade and the next restart.
 const UPGRADE_PAUSE: Duration = Duration::from_secs(60);
