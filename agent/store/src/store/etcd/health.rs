@@ -11,6 +11,12 @@ use std::time::Duration;
 /// The time limit of each request, including the handshakes of a new connection.
 const TIMEOUT: Duration = Duration::from_secs(5);
 
+/// How long members that answer may take to elect a leader, before they count as having no quorum.
+const ELECTION_WAIT: Duration = Duration::from_secs(3);
+
+/// The pause between two queries during an election.
+const RETRY_PAUSE: Duration = Duration::from_millis(250);
+
 /// An etcd cluster as seen from this host.
 #[derive(Clone, Debug)]
 pub struct EtcdHealth {
@@ -60,6 +66,14 @@ pub struct EtcdStatus {
     pub metrics: Option<EtcdMetrics>,
 }
 
+impl EtcdHealth {
+    /// Whether the read has failed although a majority of the voters answers, as during a change of leader.
+    fn may_be_electing(&self) -> bool {
+        let voters = || self.members.iter().filter(|member| member.id.is_some() && !member.is_learner);
+        !self.has_quorum && voters().filter(|member| member.status.is_ok()).count() > voters().count() / 2
+    }
+}
+
 impl EtcdMember {
     /// Whether the member considers itself the leader.
     pub fn is_leader(&self) -> bool {
@@ -86,8 +100,18 @@ struct Answer {
     status: Result<(Status, Duration), String>,
 }
 
-/// Queries all members concurrently. It needs no quorum and changes nothing.
+/// Queries all members concurrently, and again after a change of leader. It needs no quorum and changes nothing.
 pub(super) async fn query_all(client: &Client, settings: &Settings) -> EtcdHealth {
+    let mut health = query_all_once(client, settings).await;
+    let deadline = Instant::now() + ELECTION_WAIT;
+    while health.may_be_electing() && Instant::now() < deadline {
+        tokio::time::sleep(RETRY_PAUSE).await;
+        health = query_all_once(client, settings).await;
+    }
+    health
+}
+
+async fn query_all_once(client: &Client, settings: &Settings) -> EtcdHealth {
     let known = client.endpoints().iter().cloned().chain(client.config().others.into_iter().flatten());
     let mut answers = join_all(known.map(|endpoint| query(client.admin(&endpoint)))).await;
     let lists = join_all(answers.iter().filter(|answer| answer.status.is_ok()).map(member_list)).await;

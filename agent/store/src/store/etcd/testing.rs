@@ -1,4 +1,4 @@
-//! A real single-member etcd for the tests of this crate and of those above it.
+//! A real etcd for the tests of this crate and of those above it.
 
 #[path = "../../../../testing/ports.rs"]
 mod ports;
@@ -35,31 +35,47 @@ impl TestStore {
     }
 
     pub(super) async fn start_with(options: &[&str]) -> TestStore {
-        let [address, peer] = [(); 2].map(|()| SocketAddr::from(([127, 0, 0, 1], reserve_port())));
-        let dir = TempDir::with_prefix("primacy-store-").expect("a directory");
-        let log = File::create(dir.path().join("log")).expect("a log");
-        let (client_url, peer_url) = (format!("http://{address}"), format!("http://{peer}"));
-        let child = Command::new("etcd")
-            .args(["--name", "one", "--data-dir"])
-            .arg(dir.path().join("data"))
-            .args(["--listen-client-urls", &client_url, "--advertise-client-urls", &client_url])
-            .args(["--listen-peer-urls", &peer_url, "--initial-advertise-peer-urls", &peer_url])
-            .args(["--initial-cluster", &format!("one={peer_url}"), "--unsafe-no-fsync"])
-            .args(options)
-            .stdout(log.try_clone().expect("the log"))
-            .stderr(log)
-            .spawn()
-            .expect("etcd starts");
-        let mut store = TestStore { child, dir, address };
-        let (client, deadline) = (store.raw(), Instant::now() + STARTUP_TIMEOUT);
+        let [store] = TestStore::start_members(options).await;
+        store
+    }
+
+    /// Starts the members of one cluster, and waits until each answers.
+    pub(super) async fn start_members<const N: usize>(options: &[&str]) -> [TestStore; N] {
+        let peer_urls = [(); N].map(|()| format!("http://127.0.0.1:{}", reserve_port()));
+        let cluster: Vec<_> = peer_urls.iter().enumerate().map(|(n, url)| format!("m{n}={url}")).collect();
+        let mut members = std::array::from_fn(|n| {
+            let address = SocketAddr::from(([127, 0, 0, 1], reserve_port()));
+            let dir = TempDir::with_prefix("primacy-store-").expect("a directory");
+            let log = File::create(dir.path().join("log")).expect("a log");
+            let (client_url, peer_url) = (format!("http://{address}"), &peer_urls[n]);
+            let child = Command::new("etcd")
+                .args(["--name", &format!("m{n}"), "--data-dir"])
+                .arg(dir.path().join("data"))
+                .args(["--listen-client-urls", &client_url, "--advertise-client-urls", &client_url])
+                .args(["--listen-peer-urls", peer_url, "--initial-advertise-peer-urls", peer_url])
+                .args(["--initial-cluster", &cluster.join(","), "--unsafe-no-fsync"])
+                .args(options)
+                .stdout(log.try_clone().expect("the log"))
+                .stderr(log)
+                .spawn()
+                .expect("etcd starts");
+            TestStore { child, dir, address }
+        });
+        for member in &mut members {
+            member.wait_until_ready().await;
+        }
+        members
+    }
+
+    async fn wait_until_ready(&mut self) {
+        let (client, deadline) = (self.raw(), Instant::now() + STARTUP_TIMEOUT);
         while let Err(error) = client.read(Keys::one("x"), Instant::now() + Duration::from_secs(1)).await {
-            let log = || fs::read_to_string(store.dir.path().join("log")).unwrap_or_default();
-            if let Ok(Some(status)) = store.child.try_wait() {
+            let log = || fs::read_to_string(self.dir.path().join("log")).unwrap_or_default();
+            if let Ok(Some(status)) = self.child.try_wait() {
                 panic!("etcd has ended with {status}:\n{}", log());
             }
             assert!(Instant::now() < deadline, "etcd does not answer: {error}\n{}", log());
         }
-        store
     }
 
     /// A client with a new connection.

@@ -1,8 +1,8 @@
 //! Tests of the etcd backend. Each starts its own etcd.
 
 use super::client::{ATTEMPT_TIMEOUT, EtcdClient};
-use super::maintenance;
 use super::testing::{TestStore, client_with};
+use super::{health, maintenance};
 use crate::config::live::LiveSettings;
 use crate::config::{Section, Settings};
 use crate::host::clock::now;
@@ -597,4 +597,18 @@ async fn watch_updates_last_contact() {
         }
     };
     tokio::time::timeout(TIMEOUT, contact).await.expect("the watch records the contact");
+}
+
+#[tokio::test]
+async fn a_change_of_leader_is_not_reported_as_a_lost_quorum() {
+    let mut members = Vec::from(TestStore::start_members::<3>(&[]).await);
+    let endpoints = members.iter().map(|member| member.address.to_string());
+    let (client, settings) = (client_with(Config::new(endpoints)).etcd, settings(5));
+    let before = health::query_all(&client, &settings).await;
+    let leader = before.members.iter().find(|member| member.is_leader()).expect("a leader");
+    members.retain(|member| member.address.to_string() != leader.endpoint);
+    assert_eq!(members.len(), 2);
+    assert!(health::query_all(&client, &settings).await.has_quorum);
+    members.pop();
+    assert!(!health::query_all(&client, &settings).await.has_quorum);
 }
