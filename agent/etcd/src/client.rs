@@ -21,6 +21,9 @@ use crate::{Config, ConfigError, Endpoint, Error, identity};
 /// loop.
 const DELAY_AFTER_ROTATION: Duration = Duration::from_millis(50);
 
+/// The delay before a dropped proposal is sent again. A handover of the leadership takes a few round trips.
+const DELAY_AFTER_DROP: Duration = Duration::from_millis(20);
+
 /// A client of one etcd cluster. Clones share the connection.
 #[derive(Clone, Debug)]
 pub struct Client {
@@ -268,7 +271,9 @@ impl Client {
 
     /// Sends `call` over `connection`, giving up at `end`.
     ///
-    /// If etcd rejects the auth token, the request was not applied, so it is sent again with a new token.
+    /// If etcd rejects the auth token, the request was not applied, so it is sent again with a new token. A dropped
+    /// proposal is also sent again, to the same member: the others would forward it to the leader, which drops it
+    /// without a response.
     pub(crate) async fn send_authenticated<T, F>(
         &self,
         connection: &Connection,
@@ -278,14 +283,17 @@ impl Client {
     where
         F: Future<Output = Result<T, Status>>,
     {
-        let token = self.token(connection, end, None).await?;
-        let result = connection.send(end, call(token.on(connection.channel()))).await;
-        match result {
-            Err(error) if self.shared.login.needs_new_token(&error) => {
-                let token = self.token(connection, end, Some(&token)).await?;
-                connection.send(end, call(token.on(connection.channel()))).await
+        let (mut token, mut is_renewed) = (self.token(connection, end, None).await?, false);
+        loop {
+            match connection.send(end, call(token.on(connection.channel()))).await {
+                Err(error) if !is_renewed && self.shared.login.needs_new_token(&error) => {
+                    (token, is_renewed) = (self.token(connection, end, Some(&token)).await?, true);
+                }
+                Err(error) if error.is_dropped_proposal() && Instant::now() + DELAY_AFTER_DROP < end => {
+                    tokio::time::sleep(DELAY_AFTER_DROP).await;
+                }
+                result => return result,
             }
-            result => result,
         }
     }
 

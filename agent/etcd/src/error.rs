@@ -64,6 +64,12 @@ impl Error {
         *code == Code::ResourceExhausted && message.contains("database space exceeded")
     }
 
+    /// Whether the member has discarded the write before adding it to its Raft log, as a leader does during a handover.
+    pub(crate) fn is_dropped_proposal(&self) -> bool {
+        let Error::Unknown { cause: Cause::Status { code, message }, .. } = self else { return false };
+        *code == Code::Unknown && message == "raft proposal dropped"
+    }
+
     /// Converts the error of a preparatory step, such as a login, into [`Error::NotSent`] for the request
     /// that was to follow.
     pub(crate) fn into_not_sent(self) -> Error {

@@ -165,3 +165,27 @@ async fn discovered_members_replace_failed_configured_endpoint() {
         .await
         .expect_err("without discovery, the client has only the dead member");
 }
+
+#[tokio::test]
+async fn a_write_that_the_leader_drops_during_a_handover_is_sent_again() {
+    let cluster = Cluster::start(3).await;
+    let [leader, successor, _] = cluster.by_role().await[..] else { panic!("three members") };
+    let config = Config { try_timeout: Duration::from_secs(20), ..cluster.config(&[leader]) };
+    let client = Client::new(config).expect("a client");
+    let target = client.status(cluster.endpoint(successor), soon()).await.expect("a status").header.member_id;
+    // The leader drops all writes until it gives up on its successor, after one election timeout.
+    cluster.freeze(successor);
+    let (admin, end) = (client.admin(cluster.endpoint(leader)), Instant::now() + Duration::from_secs(2));
+    let write = async {
+        let mut count = 0;
+        while Instant::now() < end {
+            client.put("/a", "x", None, end + Duration::from_secs(20)).await.expect("a put");
+            count += 1;
+        }
+        count
+    };
+    let (handover, count) = tokio::join!(admin.move_leader(target, end), write);
+    handover.expect_err("the successor is frozen");
+    let entry = client.read("/a", soon()).await.expect("a read").entries.remove(0);
+    assert_eq!(entry.version, count, "each write was applied once");
+}
