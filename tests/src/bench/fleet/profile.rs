@@ -44,7 +44,7 @@ impl fmt::Display for Profile {
     }
 }
 
-/// Runs one real cluster with continuous writes, and records its traffic in each profile.
+/// Runs one real cluster with continuous writes, records its traffic in each profile, and ends it.
 pub fn record(members: &Members, etcd: &Etcd, profiles: &[Profile]) -> Result<Vec<(Traffic, Rates)>> {
     members
         .cluster
@@ -70,7 +70,10 @@ pub fn record(members: &Members, etcd: &Etcd, profiles: &[Profile]) -> Result<Ve
         ensure!(members.wait_for_all()? == leader, "the real cluster failed over; use a quieter machine");
         Ok(recording)
     };
-    profiles.iter().map(record_one).collect()
+    let recordings = profiles.iter().map(record_one).collect::<Result<_>>()?;
+    // Every later etcd has the same ports, so the agents would add their traffic to the emulator's.
+    members.nodes.iter().try_for_each(|node| node.crash())?;
+    Ok(recordings)
 }
 
 /// Changes the cluster's settings, and returns the timing that the leader has derived from them.
