@@ -188,11 +188,15 @@ pub async fn get(rest: &Rest, endpoint: &Endpoint, path: &str) -> Result<Respons
     with_timeout(RESPONSE_TIMEOUT, connection.send(Method::GET, path, None, "")).await
 }
 
-/// Returns a member's `GET /patroni` document, or `None` if the member does not respond with one.
-pub async fn status(rest: &Rest, endpoint: &Endpoint) -> Option<MemberStatus> {
+/// Returns a member's `GET /patroni` document, or `None` if the member does not respond with JSON.
+pub async fn status(rest: &Rest, endpoint: &Endpoint) -> Option<serde_json::Value> {
     let body = get(rest, endpoint, "/patroni").await.ok()?.into_body().collect();
-    let status = serde_json::from_slice(&timeout(RESPONSE_TIMEOUT, body).await.ok()?.ok()?.to_bytes());
-    status.ok().filter(|status: &MemberStatus| !status.state.is_empty())
+    serde_json::from_slice(&timeout(RESPONSE_TIMEOUT, body).await.ok()?.ok()?.to_bytes()).ok()
+}
+
+/// Like [`status`], but `None` also if the JSON is not a status document.
+pub async fn member_status(rest: &Rest, endpoint: &Endpoint) -> Option<MemberStatus> {
+    MemberStatus::from_json(&status(rest, endpoint).await?)
 }
 
 /// Sends an authenticated `POST` to a member, and waits up to `limit` for its answer.

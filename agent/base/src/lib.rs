@@ -1,7 +1,6 @@
 //! The agent's settings, host facilities, status, log and HTTP client.
 //!
-//! This crate is a layer of the `primacy` program, and its interface can change in any release. Each module imports only
-//! modules from the rows below it.
+//! This crate is a layer of the `primacy` program. Each module imports only modules from the rows below it.
 //!
 //! | Modules | Responsibility |
 //! |---|---|
@@ -10,6 +9,7 @@
 
 #![allow(missing_docs, rustdoc::private_intra_doc_links, reason = "only the agent uses this crate")]
 
+mod compat;
 pub mod config;
 #[doc(hidden)]
 pub mod fixtures;

@@ -1,6 +1,6 @@
 //! The agent's management of the local PostgreSQL instance.
 //!
-//! This crate is a layer of the `primacy` program, and its interface can change in any release.
+//! This crate is a layer of the `primacy` program.
 
 #![allow(missing_docs, rustdoc::private_intra_doc_links, reason = "only the agent uses this crate")]
 

@@ -1,7 +1,6 @@
 //! The agent's REST API, and the services behind it and behind the commands.
 //!
-//! This crate is a layer of the `primacy` program, and its interface can change in any release. Each module imports only
-//! modules from the rows below it.
+//! This crate is a layer of the `primacy` program. Each module imports only modules from the rows below it.
 //!
 //! | Modules | Responsibility |
 //! |---|---|
@@ -23,6 +22,7 @@
 
 pub mod api;
 pub mod backup;
+mod compat;
 pub mod control;
 pub mod doctor;
 #[cfg(test)]

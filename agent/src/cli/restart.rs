@@ -165,7 +165,7 @@ async fn wait_for_status(
 ) -> Option<MemberStatus> {
     let poll = async {
         loop {
-            match http::status(rest, address).await.filter(&condition) {
+            match http::member_status(rest, address).await.filter(&condition) {
                 Some(status) => return status,
                 None => sleep(POLL_INTERVAL).await,
             }

@@ -58,7 +58,7 @@ pub async fn run(args: &SwitchoverArgs) -> Result<(), Failure> {
 
 async fn status_of(contents: &Contents, rest: &Rest, name: &str) -> Option<MemberStatus> {
     let endpoint = contents.members.get(name)?.api_endpoint()?;
-    timeout(STATUS_TIMEOUT, http::status(rest, &endpoint)).await.ok()?
+    timeout(STATUS_TIMEOUT, http::member_status(rest, &endpoint)).await.ok()?
 }
 
 async fn is_in_failsafe(contents: &Contents, rest: &Rest, leader: &str) -> bool {
@@ -88,7 +88,7 @@ async fn warn_of_losses(contents: &Contents, rest: &Rest, leader: &str, candidat
     let answering = standbys.iter().filter_map(|(name, status)| Some((*name, status.as_ref()?)));
     let candidates: Vec<_> =
         answering.filter(|(_, it)| it.tags.get("nofailover") != Some(&json!(true))).collect();
-    for warning in unreplicated::warnings(&primary, &candidates) {
+    for warning in unreplicated::describe(&primary, &candidates) {
         notify(&printable(&format!("warning: {warning}")));
     }
 }

@@ -13,7 +13,7 @@ pub async fn run(args: &Members) -> Result<(), Failure> {
     }
     let (settings, names) = settings_and_names(args)?;
     for (name, endpoint) in members(&read_cluster(&settings).await?.contents, &names, Role::Any)? {
-        let versions = http::status(&settings.rest, &endpoint).await.map(|status| {
+        let versions = http::member_status(&settings.rest, &endpoint).await.map(|status| {
             let postgres = status.server_version;
             let postgres =
                 postgres.map(|number| format!(" PostgreSQL {}.{}", number / 10_000, number % 10_000));

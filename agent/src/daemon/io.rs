@@ -2,13 +2,13 @@
 
 use super::callbacks::Callbacks;
 use super::cluster_mode;
+use super::member_key;
 use super::reload::ConfigChange;
 use crate::config::STORE;
 use crate::config::live::LiveSettings;
 use crate::host::clock::{now, tick};
 use crate::host::tasks::receive;
 use crate::instance::CloneRequest;
-use crate::patroni;
 use crate::peer::client::PeerClient;
 use crate::peer::inquiries::Peers;
 use crate::status::elections::Elections;
@@ -116,8 +116,8 @@ impl AgentIo {
             peers: Peers::new(peers, directory.clone()),
             backlog: Cell::new(0),
             backlog_changed: Notify::new(),
-            node: status.node.claim(),
-            last_input: status.last_input.claim(),
+            node: status.node.writer(),
+            last_input: status.last_input.writer(),
             clone_request,
             status,
             directory,
@@ -153,7 +153,7 @@ impl AgentIo {
     pub(super) async fn publish_during_operations(&self) -> Infallible {
         loop {
             tick(OPERATION_PUBLISH_INTERVAL).await;
-            if let Some(node) = self.status.activity.get().and_then(|_| self.status.node()) {
+            if let Some(node) = self.status.work.get().activity.and_then(|_| self.status.node()) {
                 self.publish(now(), &node);
             }
         }
@@ -187,7 +187,7 @@ impl AgentIo {
     fn publish(&self, now: Time, node: &Node) {
         let previous = self.store_node(now, node);
         let snapshot = self.status.overview();
-        let member = patroni::member(&snapshot, &self.settings.get(), now);
+        let member = member_key(&snapshot, &self.settings.get(), now);
         let notes = Arc::unwrap_or_clone(self.status.notes.get());
         let backlog = Some(snapshot.replay_backlog()).filter(|bytes| *bytes > BACKLOG_MARGIN).unwrap_or(0);
         if self.backlog.replace(backlog) != backlog {
@@ -216,12 +216,7 @@ impl AgentIo {
         }
         self.emit_role_change(previous.map(|node| node.role().label()), status.role);
         self.callbacks.update(&status);
-        let latest = Published::new(member, node, notes);
-        self.published.send_if_modified(|published| {
-            let changed = *published != latest;
-            *published = latest;
-            changed
-        });
+        Published::new(member, node, notes).send(node, &self.published, &self.directory);
     }
 
     /// Passes the options of an accepted re-clone on, before its first operation begins, and sends the reply.
@@ -340,7 +335,7 @@ impl ExternalIo for AgentIo {
         let (command, caller) = loop {
             match receive(&self.commands).await {
                 // The clone is waiting for space, and needs only the new options.
-                (_, sender, options @ Some(_)) if self.status.space_wait.get().is_some() => {
+                (_, sender, options @ Some(_)) if self.status.work.get().space_wait.is_some() => {
                     self.answer((sender, options), Reply::Reinitializes)
                 }
                 (command, sender, options) => break (command, (sender, options)),

@@ -1,6 +1,7 @@
 //! Starts the agent's components in order, runs the event loop until the node stops, and shuts down within a time limit.
 
 use super::io::AgentIo;
+use super::member_key;
 use super::reload::{AgentReloader, PostgresReloader, ReloadTargets};
 use super::signals::{Signals, shut_down_on};
 use super::startup::{self, HostResources};
@@ -16,7 +17,6 @@ use crate::host::clock::{BootClock, now};
 use crate::host::tasks::{self, spawn_permanent};
 use crate::host::{machine, priority, random, systemd};
 use crate::instance::{InstanceManager, adoption, preflight, previous_cluster};
-use crate::patroni;
 use crate::peer::client::{Credentials, PeerClient};
 use crate::pki;
 use crate::procedure::{self, rolling};
@@ -116,8 +116,7 @@ async fn run_member(
     spawn_schedulers(&handles, &run_dir, dynamic.as_ref())?;
     let backups = Backups::configure(handles.clone(), source.clone()).await;
     let resumed = before.as_ref().map(|before| before.role());
-    let member =
-        before.map_or_else(|| patroni::member(&status.overview(), &settings, now()), |before| before.key);
+    let member = before.map_or_else(|| member_key(&status.overview(), &settings, now()), |before| before.key);
     let Membership { store, published, publisher } = client.join(&live, &directory, member);
     crate::instance::credential_files::start(live.clone(), directory.clone(), run_dir.clone()).await;
     let instance =

@@ -80,7 +80,7 @@ pub(super) fn disable_watchdog(settings: &mut Settings, status: &StatusHandle, w
              restart the agent"
         );
         settings.core.priority = 0;
-        status.watchdog_failed.claim().set(true);
+        status.watchdog_failed.writer().set(true);
     } else {
         tracing::warn!(%why, "the watchdog device is unusable; continuing without it");
     }

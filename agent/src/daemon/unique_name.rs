@@ -71,7 +71,7 @@ async fn answers_as_member(
         return false;
     }
     // The address may have been reassigned to another member or cluster.
-    http::status(&settings.rest, endpoint)
+    http::member_status(&settings.rest, endpoint)
         .await
         .is_some_and(|status| status.is_of(&settings.scope, name.as_str()))
 }

@@ -1,7 +1,6 @@
 //! The agent's access to the store and to other members, and Patroni's documents.
 //!
-//! This crate is a layer of the `primacy` program, and its interface can change in any release. Each module imports only
-//! modules from the rows below it.
+//! This crate is a layer of the `primacy` program. Each module imports only modules from the rows below it.
 //!
 //! | Modules | Responsibility |
 //! |---|---|
@@ -11,6 +10,7 @@
 
 #![allow(missing_docs, rustdoc::private_intra_doc_links, reason = "only the agent uses this crate")]
 
+mod compat;
 pub mod patroni;
 pub mod peer;
 pub mod store;

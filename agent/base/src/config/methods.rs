@@ -25,6 +25,8 @@ pub struct Methods {
     pub stall_timeout: Duration,
     /// The keys below `postgresql`, in which a replica method has its section.
     sections: Section,
+    /// `primacy.forward_postgres_log`. It is stored here because the other structs of the settings are exhaustive.
+    pub(super) forwards_log: bool,
 }
 
 /// A named command, and the keys of its section.
@@ -251,7 +253,8 @@ pub(super) fn config(document: &Value, errors: &mut Errors) -> Methods {
             STALL_TIMEOUT
         }),
     };
-    let mut methods = Methods { bootstrap, replica: Vec::new(), stall_timeout, sections };
+    let mut methods =
+        Methods { bootstrap, replica: Vec::new(), stall_timeout, sections, forwards_log: false };
     methods.replica = methods.named(&names.unwrap_or_default());
     methods
 }

@@ -46,8 +46,6 @@ pub struct Postgres {
     pub delete_for_space: Consent,
     /// `primacy.disk_reserve_mb`, in bytes.
     pub disk_reserve: u64,
-    /// Whether the agent copies the server's log to its standard output.
-    pub forwards_log: bool,
     /// The directory of PostgreSQL's programs; `None` to search for them.
     pub bin_dir: Option<PathBuf>,
     /// How those programs are run.
@@ -331,7 +329,6 @@ fn postgres(
         aside_dir: None,
         delete_for_space: Consent::Never,
         disk_reserve: 0,
-        forwards_log: false,
         bin_dir: absolute(section.bin_dir),
         programs,
         database,

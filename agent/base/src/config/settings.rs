@@ -115,6 +115,11 @@ pub struct Bootstrap {
 }
 
 impl Settings {
+    /// Whether the agent copies PostgreSQL's log to its standard output.
+    pub fn forwards_postgres_log(&self) -> bool {
+        self.methods.forwards_log
+    }
+
     /// How long routes may lead writers to a former primary, which then ends its client sessions. Zero disables that.
     pub fn stale_route_timeout(&self) -> Span {
         stale_route_timeout(self.dynamic.get("primacy").unwrap_or(&Value::Null), &mut Errors::default())
@@ -277,7 +282,7 @@ fn build(
     let postgres = postgres::config(file.postgresql, &file.bootstrap, &mut errors, &mut notes);
     let mut postgres = storage::config(&file.primacy, postgres, &mut errors);
     postgres.disk_reserve = storage::reserve(&document["primacy"]["disk_reserve_mb"], &mut errors);
-    postgres.forwards_log = super::tags::is_true(&document["primacy"]["forward_postgres_log"]);
+    methods.forwards_log = super::tags::is_true(&document["primacy"]["forward_postgres_log"]);
     backup::apply(document, &scope, (&mut postgres, &mut methods), &mut warnings, &mut errors);
     let slots = slots::config(&file.bootstrap.dcs, core.acks > 0, &mut postgres, &mut ignored, &mut errors);
     let standby_cluster = super::standby_cluster::config(document, &mut postgres, &mut errors);

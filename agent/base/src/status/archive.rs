@@ -50,7 +50,12 @@ pub struct ArchiveStatus {
 
 impl ArchiveStatus {
     /// The fields that the REST API shows to operators.
-    pub fn summary(&self) -> super::member::Archive {
+    pub fn summary(&self) -> serde_json::Value {
+        serde_json::json!(self.report())
+    }
+
+    /// The same fields as a struct.
+    pub fn report(&self) -> super::member::Archive {
         let ArchiveStatus { pending_files, pending_bytes, failures, unreadable, .. } = *self;
         let (lag_seconds, error) = (self.lag_seconds(), self.error.clone());
         super::member::Archive { pending_files, pending_bytes, lag_seconds, failures, error, unreadable }

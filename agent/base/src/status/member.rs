@@ -171,9 +171,6 @@ pub struct Extensions {
     pub archiving: Option<Archiving>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub backup: Option<backup::Report>,
-    /// What `primacy doctor` has found out about the member by other requests.
-    #[serde(skip)]
-    pub diagnostics: Value,
 }
 
 /// The field `primacy.archiving`.
@@ -206,6 +203,11 @@ impl Sender {
 }
 
 impl MemberStatus {
+    /// `None` if `document` is not a status document.
+    pub fn from_json(document: &Value) -> Option<MemberStatus> {
+        MemberStatus::deserialize(document).ok().filter(|status| !status.state.is_empty())
+    }
+
     /// Whether this is the document of that member. Its address may have passed to another one.
     pub fn is_of(&self, scope: &str, name: &str) -> bool {
         self.patroni.scope == scope && self.patroni.name == name

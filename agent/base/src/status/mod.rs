@@ -1,7 +1,7 @@
 //! State shared between the event loop and the rest of the agent: the topics, the event feed, and the channels for
 //! commands and reload requests.
 //!
-//! Each topic has one owner, which [claims](Topic::claim) it at startup. Neither reading nor writing one can block the
+//! Each topic has one owner, which takes its [writer](Topic::writer) at startup. Neither reading nor writing one can block the
 //! event loop.
 
 pub mod advice;
@@ -23,7 +23,7 @@ pub mod wait_reason;
 pub mod warming;
 
 pub use member::MemberStatus;
-pub use topic::{Shared, Topic, Writer};
+pub use topic::{FieldWriter, Shared, Topic, Writer};
 
 use crate::config::STORE;
 use crate::status::archive::ArchiveStatus;
@@ -34,7 +34,7 @@ use primacy_core::effect::Reply;
 use primacy_core::policy::reclone_space::Consent;
 use primacy_core::policy::slots::logical::SlotHealth;
 use primacy_core::policy::standby_cluster::Verdict;
-use primacy_core::{Command, Epoch, Lsn, Message, Node, Status, Time};
+use primacy_core::{Command, DataDirId, Epoch, Lsn, Message, Node, Position, Status, Time};
 use primacy_postgres::{ChecksumStatus, Timestamp};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
@@ -66,6 +66,8 @@ pub struct StatusHandle {
     pub warming: warming::Warming,
     /// The records to publish in the store. Each key has one writer, and all run on the event loop's thread.
     pub notes: Shared<Notes>,
+    /// The topics that have no field in an [`Overview`].
+    pub extra: Arc<ExtraTopics>,
     topics: Arc<Topics>,
     commands: mpsc::UnboundedSender<Request>,
     messages: mpsc::UnboundedSender<Message>,
@@ -100,18 +102,8 @@ topics! {
     node: Option<Arc<Node>>,
     /// Event loop: when the node handled that input.
     last_input: Time,
-    /// Operation reporter: the operation in progress, as a value of Patroni's `state` field.
-    activity: Option<&'static str>,
-    /// Clone request: while a clone waits for disk space, the shortage and the operator's choices.
-    space_wait: Option<String>,
-    /// Monitor: the error of the last start of PostgreSQL, if that has failed or the agent would have refused it.
-    start_error: Option<String>,
-    /// Replica creator: the origin of the data directory.
-    creation: Creation,
-    /// Follower: why this member gets no WAL from the upstream of its standby cluster.
-    remote_problem: Option<String>,
-    /// Follower: the result of the last comparison with the WAL of the standby leader or of its upstream.
-    source_verdict: Option<Verdict>,
+    /// One owner for each field: the present operation, and what keeps PostgreSQL from working.
+    work: Work,
     /// Slot manager: the condition of the permanent logical slots. That of a slot without an entry is not known yet.
     logical_slots: BTreeMap<String, SlotHealth>,
     /// Monitor: the details from the last probe of PostgreSQL.
@@ -132,12 +124,6 @@ topics! {
     unreplicated: Option<Unreplicated>,
     /// Check of kept WAL: whether this member may have commits that the leader lacks.
     kept_wal: KeptWal,
-    /// Check of replay: why this standby cannot replay the leader's WAL, and the operator's choices.
-    replay_conflict: Option<String>,
-    /// Coverage watch: the extent to which commits reach the archive, while PostgreSQL reports it.
-    archive_coverage: Option<primacy_postgres::archive::Coverage>,
-    /// Backup thread: the state of managed backups, if they are set up.
-    backup: Option<backup::Report>,
     /// Address tracker: where the members connect from.
     addresses: Addresses,
     /// Archiver: the state of WAL archiving, if it is enabled.
@@ -152,10 +138,28 @@ topics! {
     pending: Option<PendingRestart>,
     /// Restart scheduler: the scheduled restart, until it starts.
     scheduled_restart: Option<ScheduledRestart>,
+    /// Demoter: `demote-cluster` was run while this member was stopped, and the node does not know of the demotion yet.
+    demotion_pending: bool,
     /// etcd's supervisor: the state of the local etcd member, if the agent runs one.
     etcd: Option<etcd::EtcdReport>,
     /// Startup: `watchdog.mode` is `required`, but the device cannot be used.
     watchdog_failed: bool,
+}
+
+/// Further topics. New ones belong here, because [`Topics`] and [`Overview`] are exhaustive.
+#[derive(Default)]
+#[non_exhaustive]
+pub struct ExtraTopics {
+    /// Replica creator: why the data directory could not be cloned from the upstream of a standby cluster.
+    pub remote_clone_error: Topic<Option<String>>,
+    /// Check of kept WAL: a data directory that has diverged from the leader, with the result of the comparison.
+    pub diverged: Topic<Option<(DataDirId, Verdict)>>,
+    /// Check of replay: why this standby cannot replay the leader's WAL, and the operator's choices.
+    pub replay_conflict: Topic<Option<String>>,
+    /// Coverage watch: the extent to which commits reach the archive, while PostgreSQL reports it.
+    pub archive_coverage: Topic<Option<primacy_postgres::archive::Coverage>>,
+    /// Backup thread: the state of managed backups, if they are set up.
+    pub backup: Topic<Option<backup::Report>>,
 }
 
 impl Topics {
@@ -176,8 +180,8 @@ impl Topics {
 
     /// The node, unless an operation is changing PostgreSQL.
     pub fn idle_node(&self) -> Option<Arc<Node>> {
-        let Overview { node, activity, .. } = self.overview();
-        node.filter(|_| activity.is_none())
+        let Overview { node, work, .. } = self.overview();
+        node.filter(|_| work.activity.is_none())
     }
 
     /// All topics, as they were between two consecutive inputs of the node.
@@ -191,13 +195,22 @@ impl Topics {
     }
 }
 
-/// The last attempt to create the data directory of a standby.
+/// The findings of the operations on PostgreSQL, and of the work between them. The comment of each field begins with its
+/// [owner](Topic::field_writer).
 #[derive(Clone, Default)]
-pub struct Creation {
-    /// A replica method has restored it, and the standby has not streamed yet.
+pub struct Work {
+    /// Operation reporter: the operation in progress, as a value of Patroni's `state` field.
+    pub activity: Option<&'static str>,
+    /// Clone request: while a clone waits for disk space, the shortage and the operator's choices.
+    pub space_wait: Option<String>,
+    /// Monitor: the error of the last start of PostgreSQL, if that has failed or the agent would have refused it.
+    pub start_error: Option<String>,
+    /// Follower: why this member gets no data from the upstream of its standby cluster.
+    pub remote_problem: Option<String>,
+    /// Follower: the result of the last comparison with the WAL of the standby leader or of its upstream.
+    pub source_verdict: Option<Verdict>,
+    /// Replica creator: a replica method has restored the data directory, and the standby has not streamed yet.
     pub is_fresh_backup: bool,
-    /// Why it could not be cloned from the upstream of a standby cluster.
-    pub remote_error: Option<String>,
 }
 
 /// What only the primary has.
@@ -216,8 +229,8 @@ pub struct Unreplicated {
 pub struct KeptWal {
     /// Set while it may contain commits: its contents and the operator's choices.
     pub commits: Option<String>,
-    /// A data directory that has diverged from the leader, with the result of the comparison.
-    pub diverged: Option<(primacy_core::DataDirId, Verdict)>,
+    /// The last range that was found to contain no commit.
+    pub commit_free: Option<(Position, Position)>,
 }
 
 /// The addresses from which the members connect. They are known without the store and without DNS.
@@ -258,20 +271,13 @@ impl Overview {
 
     /// Set while this member may have commits that the leader lacks: the finding and the operator's choices.
     pub fn unique_commits(&self) -> Option<&String> {
-        self.kept_wal.commits.as_ref().or(self.replay_conflict.as_ref())
-    }
-
-    /// How the local WAL compares with that of its source; `None` unless they have been compared.
-    pub fn verdict(&self) -> Option<Verdict> {
-        let own = self.node.as_deref().map(|node| node.persistent_state().copy);
-        let kept = self.kept_wal.diverged.filter(|(data_dir, _)| Some(*data_dir) == own);
-        kept.map(|(_, verdict)| verdict).or(self.source_verdict)
+        self.kept_wal.commits.as_ref()
     }
 
     /// Why the running standby must not serve clients: its data is not known to be a state that the primary has had.
     pub fn unfit_standby(&self) -> Option<&String> {
         let node = self.node.as_deref().filter(|node| node.instance().is_running())?;
-        if node.is_reverted() { self.start_error.as_ref() } else { self.unique_commits() }
+        if node.is_reverted() { self.work.start_error.as_ref() } else { self.unique_commits() }
     }
 
     /// Whether this member needs an operator and has a database, even a damaged one or one of another major version.
@@ -287,20 +293,20 @@ impl Overview {
 
     /// Why PostgreSQL does not start; `None` while it runs, also if an operator has started it.
     pub fn failed_start(&self) -> Option<&String> {
-        self.start_error
+        self.work
+            .start_error
             .as_ref()
             .filter(|_| !self.node.as_deref().is_some_and(|node| node.instance().is_running()))
     }
 
     /// The local reason for which this member cannot proceed, if there is one.
     pub fn local_wait(&self) -> Option<String> {
-        let has_data = self.node.as_deref().is_some_and(|node| node.instance().data().is_some());
         let start = || Some(format!("PostgreSQL does not start: {}", self.failed_start()?));
-        self.space_wait
+        self.work
+            .space_wait
             .clone()
             .or_else(|| self.disk_limit.problem(&self.disk))
-            .or_else(|| self.remote_problem.clone())
-            .or_else(|| self.creation.remote_error.clone().filter(|_| !has_data))
+            .or_else(|| self.work.remote_problem.clone())
             .or_else(start)
     }
 
@@ -378,14 +384,34 @@ impl StatusHandle {
             pgbouncer: pgbouncer::PgBouncers::default(),
             proxies: proxies::Proxies::default(),
             warming: warming::Warming::default(),
-
             notes: Shared::default(),
+            extra: Arc::default(),
             topics: Arc::default(),
             commands,
             messages,
             inbox: Arc::new(Mutex::new(inbox)),
         };
         (handle, receiver)
+    }
+
+    /// Like [`Topics::overview`], but the fields also have the findings of the [extra topics](ExtraTopics).
+    pub fn overview(&self) -> Overview {
+        let mut overview = self.topics.overview();
+        let (Overview { node, work, kept_wal, .. }, extra) = (&mut overview, &self.extra);
+        if kept_wal.commits.is_none() {
+            kept_wal.commits.clone_from(&extra.replay_conflict.get());
+        }
+        if work.remote_problem.is_none()
+            && node.as_deref().is_none_or(|node| node.instance().data().is_none())
+        {
+            work.remote_problem.clone_from(&extra.remote_clone_error.get());
+        }
+        if let Some((data_dir, verdict)) = *extra.diverged.get()
+            && node.as_deref().is_some_and(|node| node.persistent_state().copy == data_dir)
+        {
+            work.source_verdict = Some(verdict);
+        }
+        overview
     }
 
     /// Publishes `value` in the store, under `key` below `primacy/`.
@@ -430,5 +456,30 @@ impl StatusHandle {
     pub fn send(&self, command: Command) {
         // Sending fails only while the agent exits.
         let _ = self.commands.send((command, oneshot::channel().0, None));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use primacy_core::{Config, Incarnation, Span};
+
+    #[test]
+    fn the_overview_has_the_findings_of_the_extra_topics() {
+        let (status, config) = (StatusHandle::new().0, Config::new("a".into(), Span::secs(5)));
+        let node = Node::new(Arc::new(config), Incarnation(1), Default::default());
+        let own = node.persistent_state().copy;
+        status.node.writer().set(Some(Arc::new(node)));
+        status.extra.replay_conflict.writer().set(Some("conflict".to_owned()));
+        status.extra.remote_clone_error.writer().set(Some("refused".to_owned()));
+        assert_eq!(status.overview().needs_operator().as_deref(), Some("conflict"));
+        assert_eq!(status.overview().local_wait().as_deref(), Some("refused"));
+
+        status.work.field_writer(|it| &mut it.source_verdict).set(Some(Verdict::Behind));
+        let diverged = status.extra.diverged.writer();
+        for (data_dir, expected) in [(own, Verdict::Unverified), (DataDirId(own.0 + 1), Verdict::Behind)] {
+            diverged.set(Some((data_dir, Verdict::Unverified)));
+            assert_eq!(status.overview().work.source_verdict, Some(expected));
+        }
     }
 }

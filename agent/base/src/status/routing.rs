@@ -20,9 +20,24 @@ pub struct RoutingReport {
     pub version: String,
     /// The running members and the leader, so that a proxy finds them without the store.
     pub members: BTreeMap<String, MemberUrls>,
+}
+
+/// The whole body.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct RoutingDocument {
+    /// The fields that every release sends.
+    #[serde(flatten)]
+    pub report: RoutingReport,
     /// A restore or a major upgrade keeps the cluster without a primary.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub held: bool,
+}
+
+impl From<RoutingReport> for RoutingDocument {
+    fn from(report: RoutingReport) -> RoutingDocument {
+        RoutingDocument { report, held: false }
+    }
 }
 
 /// The addresses in a member key.

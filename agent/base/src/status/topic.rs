@@ -1,6 +1,6 @@
 //! Values that are shared between threads without making a reader wait.
 
-use std::sync::atomic::{AtomicBool, Ordering};
+use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 /// A value that is replaced as a whole. Readers and a writer exclude each other only while they copy a pointer, so the
@@ -42,11 +42,12 @@ impl<T: Clone> Shared<T> {
     }
 }
 
-/// A [`Shared`] value that everybody can read, and that only one component can write.
+/// A [`Shared`] value that everybody can read. Only one component can write it, or each of its fields.
 #[derive(Default)]
 pub struct Topic<T> {
     value: Shared<T>,
-    has_owner: AtomicBool,
+    /// The bytes of `T` that have an owner.
+    owned: Mutex<Vec<Range<usize>>>,
 }
 
 impl<T: Clone> Topic<T> {
@@ -58,17 +59,37 @@ impl<T: Clone> Topic<T> {
     /// Makes the caller the owner, and returns the only handle that can write. A component calls this when it starts.
     ///
     /// # Panics
-    /// If the topic has had an owner.
+    /// If the topic or one of its fields has had an owner.
     #[track_caller]
-    pub fn claim(&self) -> Writer<T> {
-        assert!(!self.has_owner.swap(true, Ordering::Relaxed), "a topic has only one owner");
+    pub fn writer(&self) -> Writer<T> {
+        self.reserve(0..usize::MAX);
         Writer(self.value.clone())
+    }
+
+    /// Like [`writer`](Self::writer), for the one field that `select` returns.
+    ///
+    /// # Panics
+    /// If the topic or that field has had an owner.
+    #[track_caller]
+    pub fn field_writer<F>(&self, select: fn(&mut T) -> &mut F) -> FieldWriter<T, F> {
+        let mut sample = T::clone(&self.get());
+        let offset = std::ptr::from_mut(select(&mut sample)).addr() - (&raw const sample).addr();
+        self.reserve(offset..offset + size_of::<F>());
+        FieldWriter { value: self.value.clone(), select }
+    }
+
+    #[track_caller]
+    fn reserve(&self, bytes: Range<usize>) {
+        let mut owned = lock(&self.owned);
+        let overlaps = owned.iter().any(|other| other.start < bytes.end && bytes.start < other.end);
+        assert!(!overlaps, "a topic has only one owner");
+        owned.push(bytes);
     }
 }
 
 /// The right to write a [`Topic`]. It cannot be cloned. The default one belongs to no topic.
 #[derive(Default)]
-pub struct Writer<T>(Shared<T>);
+pub struct Writer<T>(pub(crate) Shared<T>);
 
 impl<T: Clone> Writer<T> {
     /// See [`Shared::get`].
@@ -87,6 +108,19 @@ impl<T: Clone> Writer<T> {
     }
 }
 
+/// The right to write one field of a [`Topic`]. It cannot be cloned.
+pub struct FieldWriter<T, F> {
+    value: Shared<T>,
+    select: fn(&mut T) -> &mut F,
+}
+
+impl<T: Clone, F> FieldWriter<T, F> {
+    /// Replaces the field, and returns its previous value.
+    pub fn set(&self, field: F) -> F {
+        self.value.update(|value| std::mem::replace((self.select)(value), field))
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -95,7 +129,17 @@ mod tests {
     #[should_panic(expected = "only one owner")]
     fn a_topic_cannot_be_claimed_twice() {
         let topic = Topic::<u8>::default();
-        drop(topic.claim());
-        topic.claim();
+        drop(topic.writer());
+        topic.writer();
+    }
+
+    #[test]
+    fn each_field_has_one_owner() {
+        let topic = Topic::<(u8, Option<String>)>::default();
+        let (number, text) = (topic.field_writer(|it| &mut it.0), topic.field_writer(|it| &mut it.1));
+        assert_eq!((number.set(1), text.set(Some("a".to_owned())), number.set(2)), (0, None, 1));
+        assert_eq!(*topic.get(), (2, Some("a".to_owned())));
+        assert!(std::panic::catch_unwind(|| drop(topic.field_writer(|it| &mut it.1))).is_err());
+        assert!(std::panic::catch_unwind(|| drop(topic.writer())).is_err());
     }
 }

@@ -16,9 +16,13 @@ const INTERVAL: Duration = Duration::from_secs(5);
 
 const FORWARD_INTERVAL: Duration = Duration::from_millis(200);
 
-/// Rotates `log` whenever it exceeds [`SIZE_MAX`] bytes, for as long as the runtime runs. While `forwards` holds, new lines are also
-/// written to standard output.
-pub async fn run(log: PathBuf, forwards: impl Fn() -> bool) {
+/// Rotates `log` whenever it exceeds [`SIZE_MAX`] bytes, for as long as the runtime runs.
+pub async fn run(log: PathBuf) {
+    run_forwarding(log, || false).await;
+}
+
+/// Like [`run`]. While `forwards` holds, new lines are also written to standard output.
+pub async fn run_forwarding(log: PathBuf, forwards: impl Fn() -> bool) {
     let (warnings, mut position) = (LogRateLimiter::default(), None);
     loop {
         let (path, is_forwarded) = (log.clone(), forwards());

@@ -2,7 +2,7 @@
 
 use crate::config::live::LiveSettings;
 use crate::config::{STORE, Settings};
-use crate::status::{CloneOptions, Shared, StatusHandle, Writer};
+use crate::status::{CloneOptions, FieldWriter, Shared, StatusHandle, Topic, Work};
 use crate::store::directory::Directory;
 use primacy_core::instance::{Failure, PersistentState};
 use primacy_core::policy::reclone_space::Consent;
@@ -14,15 +14,25 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 /// The present clone: the options with which an operator has requested it, and its wait for space.
-#[derive(Clone, Default)]
+#[derive(Clone)]
 pub struct CloneRequest {
     options: Shared<CloneOptions>,
-    space_wait: Arc<Writer<Option<String>>>,
+    space_wait: Arc<FieldWriter<Work, Option<String>>>,
+}
+
+impl Default for CloneRequest {
+    /// A request whose wait for space is not published.
+    fn default() -> CloneRequest {
+        CloneRequest::new(&Topic::default())
+    }
 }
 
 impl CloneRequest {
-    pub(super) fn new(status: &StatusHandle) -> CloneRequest {
-        CloneRequest { options: Shared::default(), space_wait: status.space_wait.claim().into() }
+    pub(super) fn new(work: &Topic<Work>) -> CloneRequest {
+        CloneRequest {
+            options: Shared::default(),
+            space_wait: work.field_writer(|it| &mut it.space_wait).into(),
+        }
     }
 
     /// The options in effect.

@@ -213,7 +213,7 @@ mod tests {
             let headers = HeaderMap::from_iter([(header::AUTHORIZATION, HeaderValue::from_static(given))]);
             may_be_leader(&api, &ClientInfo { address: from.parse().ok(), ..ClientInfo::default() }, &headers)
         };
-        api.status.addresses.claim().update(|known| known.others.insert([127, 0, 0, 7].into()));
+        api.status.addresses.writer().update(|known| known.others.insert([127, 0, 0, 7].into()));
         assert!(is_exempt("127.0.0.7", "") && !is_exempt("127.0.0.8", bearer));
         let key =
             crate::patroni::member(&api.status.overview(), &api.settings.get(), crate::host::clock::now());

@@ -6,7 +6,7 @@ use super::state::Api;
 use crate::config::tags;
 use crate::host::clock::{deadline, now};
 use crate::host::process::has_exited;
-use crate::status::routing::{MemberUrls, RoutingReport};
+use crate::status::routing::{MemberUrls, RoutingDocument, RoutingReport};
 use axum::extract::{Query, State};
 use axum::http::{Extensions, StatusCode};
 use primacy_core::Time;
@@ -30,16 +30,16 @@ pub(super) async fn get(State(api): State<Api>, Query(query): Params, extensions
     }
     let (settings, answered) = (api.settings.get(), now());
     let offer = offer(&api, answered);
-    let report = RoutingReport {
+    let mut document = RoutingDocument::from(RoutingReport {
         scope: settings.scope.clone(),
         name: settings.name.to_string(),
         address: settings.postgres.connect.to_string(),
         answer: Answer::new(offer, received, answered),
         version: version(offer),
         members: members(&api),
-        held: api.status.node_is(|node| node.is_held()),
-    };
-    ApiResponse::json(StatusCode::OK, &serde_json::json!(report))
+    });
+    document.held = api.status.node_is(|node| node.is_held());
+    ApiResponse::json(StatusCode::OK, &serde_json::json!(document))
 }
 
 /// The node's offer, completed with the facts that only the agent has.

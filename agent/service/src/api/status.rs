@@ -18,7 +18,7 @@ use serde_json::{Value, json};
 pub(super) fn snapshot(api: &Api) -> Overview {
     let mut snapshot = api.status.overview();
     if snapshot.details.postmaster.is_some_and(has_exited) {
-        snapshot.activity.get_or_insert(PostgresState::Stopped.as_str());
+        snapshot.work.activity.get_or_insert(PostgresState::Stopped.as_str());
         snapshot.details.rejects_connections = true;
     }
     snapshot
@@ -27,9 +27,9 @@ pub(super) fn snapshot(api: &Api) -> Overview {
 /// Builds the status document, which is also the body of every health check.
 pub(super) fn document(api: &Api, snapshot: &Overview, now: Time) -> Value {
     let last_contact = api.directory.get().last_contact;
-    let mut document = patroni::status(snapshot, &api.settings.get(), last_contact, now);
+    let mut document = patroni::member_status(snapshot, &api.settings.get(), last_contact, now);
     document.primacy.archiving =
-        Option::as_ref(&api.status.archive_coverage.get()).map(|coverage| Archiving {
+        Option::as_ref(&api.status.extra.archive_coverage.get()).map(|coverage| Archiving {
             ended: coverage.ended.is_some(),
             recorded_in_role: coverage.ended.clone(),
             timeout_seconds: Some(coverage.timeout_seconds),
@@ -37,7 +37,7 @@ pub(super) fn document(api: &Api, snapshot: &Overview, now: Time) -> Value {
                 coverage.unarchived_since.map_or(0, |since| unix_seconds().saturating_sub(since)),
             ),
         });
-    document.primacy.backup = Option::clone(&api.status.backup.get());
+    document.primacy.backup = Option::clone(&api.status.extra.backup.get());
     json!(document)
 }
 
@@ -69,7 +69,7 @@ pub(super) async fn metrics(State(api): State<Api>) -> ApiResponse {
     let body = patroni::metrics(&snapshot, &api.settings.get(), last_contact, now())
         + &patroni::pgbouncer_metrics(&pgbouncers, &api.settings.get())
         + &patroni::backup_metrics(
-            Option::as_ref(&api.status.backup.get()),
+            Option::as_ref(&api.status.extra.backup.get()),
             &api.settings.get(),
             unix_seconds().cast_signed(),
         )
@@ -87,7 +87,10 @@ mod tests {
     fn an_exit_of_the_postmaster_shows_before_the_next_probe() {
         let (api, mut postmaster) =
             (test_api(""), Command::new("sleep").arg("60").spawn().expect("a process"));
-        api.status.details.claim().update(|details| details.postmaster = Some(postmaster.id().cast_signed()));
+        api.status
+            .details
+            .writer()
+            .update(|details| details.postmaster = Some(postmaster.id().cast_signed()));
         let seen = || {
             let snapshot = snapshot(&api);
             (document(&api, &snapshot, now())["state"] == "stopped", snapshot.details.rejects_connections)

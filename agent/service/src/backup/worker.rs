@@ -92,7 +92,7 @@ fn spawn_thread(agent: Handles, postgres: Postgres) {
     let work = async move || {
         let agent = Handles { client: agent.client.reconnect()?, ..agent };
         let _permanent = crate::host::tasks::Permanent::here();
-        let (mut changes, topic) = (agent.settings.subscribe(), agent.status.backup.claim());
+        let (mut changes, topic) = (agent.settings.subscribe(), agent.status.extra.backup.writer());
         loop {
             topic.set(None);
             let settings = changes.wait_for(|settings| settings.backup().is_some()).await?.clone();

@@ -12,6 +12,9 @@ pub mod slot_restart;
 pub mod stopped_demotion;
 pub mod switchover;
 pub mod unreplicated;
+
+#[doc(hidden)]
+pub use crate::compat::rolling;
 mod validate;
 
 pub use handles::Handles;

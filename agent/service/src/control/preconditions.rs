@@ -47,7 +47,7 @@ impl ForcedFailover<'_> {
 
     /// A leader whose PostgreSQL hangs releases its lease to the candidate, unless it is cut off from the store.
     fn may_be_writable(&self, member: &Contact) -> bool {
-        match &member.status {
+        match member.report() {
             None => self.last_leader == Some(&member.name) && member.postgres == Port::Open,
             Some(status) if status.state == "running" => status.written().is_some(),
             Some(status) => member.is_primary() && status.failsafe_mode_is_active,
@@ -72,7 +72,8 @@ impl ForcedFailover<'_> {
                 Some(_) => {}
                 None => risks.push(format!("{name} may have more WAL; its agent can tell once it runs")),
             }
-            if self.last_leader == Some(name) && member.postgres != Port::Closed && member.status.is_none() {
+            if self.last_leader == Some(name) && member.postgres != Port::Closed && member.report().is_none()
+            {
                 risks.push(format!(
                     "If {name} is only cut off, there will be two primaries: it can keep accepting writes for as long as it \
                      cannot reach {STORE}, without a time limit, and all those writes will be lost"
@@ -119,12 +120,7 @@ mod tests {
     }
 
     fn member(name: &str, postgres: Port, status: Value) -> Contact {
-        Contact {
-            name: name.to_owned(),
-            agent: postgres.clone(),
-            postgres,
-            status: serde_json::from_value(status).ok(),
-        }
+        Contact { name: name.to_owned(), agent: postgres.clone(), postgres, status }
     }
 
     fn standby(name: &str, lsn: u64) -> Contact {

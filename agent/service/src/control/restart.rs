@@ -98,7 +98,7 @@ impl RestartScheduler {
     /// Creates the scheduler with the restart that a previous run of the agent saved, if any.
     pub fn load(status: StatusHandle, run_dir: &Path) -> RestartScheduler {
         let file = run_dir.join(FILE);
-        let scheduled = Arc::new(status.scheduled_restart.claim());
+        let scheduled = Arc::new(status.scheduled_restart.writer());
         scheduled.set(fs::read(&file).ok().and_then(|text| format::decode(&text).ok()));
         RestartScheduler { status, file, scheduled, update_lock: Arc::default() }
     }
@@ -320,7 +320,7 @@ mod tests {
         let dir = std::env::temp_dir().join(format!("primacy-restart-back-{}", std::process::id()));
         fs::create_dir_all(&dir).expect("a directory");
         let (status, _commands) = StatusHandle::new();
-        status.details.claim().set(started_at("noon"));
+        status.details.writer().set(started_at("noon"));
         let restarts = RestartScheduler::load(status, &dir);
         let (schedule, postmaster_start_time) = (Timestamp::now(), None);
         let restart =
@@ -352,8 +352,8 @@ mod tests {
         );
 
         let (status, mut commands) = StatusHandle::new();
-        status.details.claim().set(started_at("noon"));
-        status.pending.claim().set(pending_on("noon"));
+        status.details.writer().set(started_at("noon"));
+        status.pending.writer().set(pending_on("noon"));
         let next = RestartScheduler::load(status.clone(), &dir);
         assert_eq!(*status.scheduled_restart.get(), Some(restart));
         let running = tokio::spawn(next.clone().run());

@@ -6,6 +6,7 @@
 use super::Handles;
 use crate::config::{Section, patch};
 use crate::host::tasks::spawn_permanent;
+use crate::status::Writer;
 use crate::store::dynamic_config::{Change, change};
 use anyhow::Context;
 use primacy_core::policy::standby_cluster::is_promotion;
@@ -68,15 +69,18 @@ impl Request {
 /// As [`Request::load`].
 pub fn start(agent: &Handles, run_dir: &Path, dynamic: Option<&Section>) -> anyhow::Result<()> {
     if let Some(request) = Request::load(run_dir)? {
-        agent.status.tell(Message::Found(Finding::DemotionPending(true)));
         let fallback = dynamic.cloned().unwrap_or_default();
-        spawn_permanent(Demoter { agent: agent.clone(), fallback }.run(request, path(run_dir)));
+        let demoter =
+            Demoter { agent: agent.clone(), pending: agent.status.demotion_pending.writer(), fallback };
+        demoter.set_pending(true);
+        spawn_permanent(demoter.run(request, path(run_dir)));
     }
     Ok(())
 }
 
 struct Demoter {
     agent: Handles,
+    pending: Writer<bool>,
     /// The configuration for a store that was rebuilt without one.
     fallback: Section,
 }
@@ -90,7 +94,12 @@ impl Demoter {
         if let Err(error) = std::fs::remove_file(&path) {
             tracing::warn!(%error, path = %path.display(), "could not remove the request for the demotion");
         }
-        self.agent.status.tell(Message::Found(Finding::DemotionPending(false)));
+        self.set_pending(false);
+    }
+
+    fn set_pending(&self, is_pending: bool) {
+        self.pending.set(is_pending);
+        self.agent.status.tell(Message::Found(Finding::DemotionPending(is_pending)));
     }
 
     /// Whether the node knows of the demotion, or the request is outdated. Otherwise it tries to store the demotion.

@@ -1,9 +1,11 @@
 //! Describes what a switchover would lose, from the members' `GET /patroni` documents.
 
+#[allow(deprecated, reason = "the old names stay exported")]
+pub use crate::compat::unreplicated::*;
 use crate::status::MemberStatus;
 
 /// One sentence for each kind of loss in a switchover to any of `candidates`.
-pub fn warnings(primary: &MemberStatus, candidates: &[(&str, &MemberStatus)]) -> Vec<String> {
+pub fn describe(primary: &MemberStatus, candidates: &[(&str, &MemberStatus)]) -> Vec<String> {
     let slots = primary.unreplicated_slots.iter().map(String::as_str).collect();
     let mut lists: Vec<(_, Vec<_>)> =
         vec![("the switchover loses these replication slots".to_owned(), slots)];
@@ -30,7 +32,7 @@ mod tests {
 
     #[test]
     fn an_unchecked_primary_may_lose_anything() {
-        let count = |unknown| warnings(&status(json!({}), unknown), &[]).len();
+        let count = |unknown| describe(&status(json!({}), unknown), &[]).len();
         assert_eq!([None, Some(true), Some(false)].map(count), [1, 1, 0]);
     }
 
@@ -38,10 +40,10 @@ mod tests {
     fn only_a_ready_copy_counts() {
         let primary = status(json!({"cdc": "ready", "gone": "lost"}), Some(false));
         let with = |state| status(json!({"cdc": state}), None);
-        assert!(warnings(&primary, &[("b", &with("ready"))]).is_empty());
+        assert!(describe(&primary, &[("b", &with("ready"))]).is_empty());
         for standby in [with("awaits_restart"), with("unverified"), MemberStatus::default()] {
             let expected = ["b has no ready copy of these logical slots: cdc"];
-            assert_eq!(warnings(&primary, &[("b", &standby)]), expected);
+            assert_eq!(describe(&primary, &[("b", &standby)]), expected);
         }
     }
 }

@@ -1,8 +1,10 @@
 //! The observations that the rules judge.
 
-pub use crate::status::MemberStatus;
+use crate::status::member::{Extensions, Wal};
+use crate::status::upstream::Following;
 use crate::store::backend::Server;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -62,6 +64,84 @@ pub struct Member {
     pub is_registered: Option<bool>,
     /// Its `GET /patroni` document.
     pub status: Fact<MemberStatus>,
+}
+
+/// The fields of `GET /patroni` that the rules need.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub struct MemberStatus {
+    pub state: String,
+    pub role: String,
+    pub replication_state: Option<String>,
+    pub server_version: Option<u32>,
+    pub needs_operator: Option<String>,
+    pub waits: Option<String>,
+    pub start_error: Option<String>,
+    pub guard: Option<String>,
+    pub watchdog_failed: bool,
+    pub failsafe_mode_is_active: bool,
+    pub pending_restart_reason: BTreeMap<String, serde_json::Value>,
+    /// The places where `synchronous_commit` bypasses synchronous replication.
+    pub synchronous_commit: Vec<String>,
+    pub unreplicated_slots: Vec<String>,
+    pub unlogged_tables: BTreeMap<String, u64>,
+    pub logical_slots: BTreeMap<String, String>,
+    pub archive: Option<Archive>,
+    pub checksums: Option<Checksums>,
+    pub tags: serde_json::Value,
+    pub upstream: serde_json::Value,
+    pub topology_error: Option<String>,
+    pub xlog: serde_json::Value,
+    /// The collectors add the results of other requests to it, under `diagnostics`.
+    pub primacy: serde_json::Value,
+}
+
+impl MemberStatus {
+    pub(super) fn following(&self) -> Option<Following> {
+        Following::deserialize(&self.upstream).ok()
+    }
+
+    pub(super) fn wal(&self) -> Wal {
+        Wal::deserialize(&self.xlog).unwrap_or_default()
+    }
+
+    pub(super) fn extensions(&self) -> Extensions {
+        Extensions::deserialize(&self.primacy).unwrap_or_default()
+    }
+
+    /// What another request has found out about the member; null if nothing.
+    pub(super) fn diagnostic(&self, name: &str) -> &serde_json::Value {
+        &self.primacy["diagnostics"][name]
+    }
+
+    pub(super) fn set_diagnostic(&mut self, name: &str, value: serde_json::Value) {
+        // Indexing panics for a value that is neither an object nor null, and the member has sent this one.
+        let mut all = self.primacy["diagnostics"].as_object().cloned().unwrap_or_default();
+        all.insert(name.to_owned(), value);
+        if !self.primacy.is_object() {
+            self.primacy = serde_json::Value::Null;
+        }
+        self.primacy["diagnostics"] = all.into();
+    }
+}
+
+/// The `archive` field of `GET /patroni`.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub struct Archive {
+    pub pending_files: u64,
+    pub unreadable: bool,
+    pub lag_seconds: u64,
+    pub error: Option<String>,
+}
+
+/// The `checksums` field of `GET /patroni`.
+#[derive(Clone, Debug, Default, Deserialize)]
+#[serde(default)]
+pub struct Checksums {
+    pub enabled: bool,
+    pub failures: u64,
+    pub last_failure: Option<String>,
 }
 
 /// The host of a member or of a witness.

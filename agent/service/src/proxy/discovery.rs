@@ -188,9 +188,9 @@ impl Discovery {
                     }
                     _ => {}
                 }
-                agent.is_held = result.as_ref().is_ok_and(|(report, _)| report.held);
-                if let Ok((report, asked)) = result {
-                    self.observe_report(endpoint, &report, asked);
+                agent.is_held = result.as_ref().is_ok_and(|(document, _)| document.held);
+                if let Ok((document, asked)) = result {
+                    self.observe_report(endpoint, &document.report, asked);
                 }
             }
         }

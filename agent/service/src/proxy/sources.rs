@@ -6,7 +6,7 @@ use crate::host::clock::{duration, now};
 use crate::host::tasks::blocking;
 use crate::http::{self, Connection};
 use crate::status::proxies::ProxyReport;
-use crate::status::routing::RoutingReport;
+use crate::status::routing::RoutingDocument;
 use crate::store::{Sighting, StoreClient};
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use primacy_core::Time;
@@ -40,7 +40,7 @@ const TEST_INTERVAL: Duration = Duration::from_secs(15);
 pub(super) enum Observation {
     Store(Result<Vec<Sighting>, String>),
     /// The answer of the agent at this endpoint, with the time at which the request was sent.
-    Agent(Endpoint, Result<(RoutingReport, Time), String>),
+    Agent(Endpoint, Result<(RoutingDocument, Time), String>),
 }
 
 /// Reads and watches the store. Never ends.
@@ -93,7 +93,7 @@ pub(super) async fn follow_agent(
                     serde_json::json!(ProxyReport { cannot_reconnect, ..own.borrow().clone() }).to_string();
                 match ask(&mut connection, &seen, &own, &settings.get().scope).await {
                     Ok(answer) => {
-                        seen.clone_from(&answer.version);
+                        seen.clone_from(&answer.report.version);
                         answers += 1;
                         report(Ok((answer, asked)));
                     }
@@ -147,7 +147,7 @@ async fn ask(
     seen: &str,
     own: &str,
     scope: &str,
-) -> Result<RoutingReport, String> {
+) -> Result<RoutingDocument, String> {
     let path = format!("/routing?seen={seen}&proxy={}", utf8_percent_encode(own, NON_ALPHANUMERIC));
     // A later answer would have expired.
     let response = timeout(duration(LONGEST_WAIT + LONGEST_CONFIRMATION), connection.get(&path)).await;
@@ -157,10 +157,10 @@ async fn ask(
             "GET /routing returned {code}; this is a witness, or its agent needs an upgrade"
         ));
     }
-    let report: RoutingReport =
+    let document: RoutingDocument =
         serde_json::from_str(&body).map_err(|error| format!("invalid response to GET /routing: {error}"))?;
-    if report.scope != scope {
-        return Err(format!("the agent belongs to cluster {:?}, not {scope:?}", report.scope));
+    if document.report.scope != scope {
+        return Err(format!("the agent belongs to cluster {:?}, not {scope:?}", document.report.scope));
     }
-    Ok(report)
+    Ok(document)
 }

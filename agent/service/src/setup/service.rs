@@ -143,7 +143,7 @@ enum Unready {
 
 /// The role of a member that is ready.
 async fn state(settings: &Settings) -> Result<&'static str, Unready> {
-    let status = http::status(&settings.rest, &settings.rest.endpoint()).await;
+    let status = http::member_status(&settings.rest, &settings.rest.endpoint()).await;
     let status = status.ok_or_else(|| Unready::State("the agent does not answer".to_owned()))?;
     let role = match (status.role.as_str(), status.state.as_str()) {
         _ if settings.witness => "a witness",

@@ -109,10 +109,8 @@ pub fn of_promotion(servers: &Servers, system: SystemId, own: Option<&Data>, rec
 
 /// Refuses a promotion at `end` that would rewind a running member. One that waits for an operator keeps its data.
 pub fn of_member_ahead(members: &Contacts, end: Position) -> Option<Risk> {
-    let rewindable = members
-        .0
-        .iter()
-        .filter(|member| member.status.as_ref().is_some_and(|it| it.needs_operator.is_none()));
+    let rewindable =
+        members.0.iter().filter(|member| member.report().is_some_and(|it| it.needs_operator.is_none()));
     let positions = rewindable.filter_map(|member| Some((member.position()?, &member.name)));
     let (position, name) = positions.filter(|(at, _)| at.epoch >= end.epoch && at.lsn > end.lsn).max()?;
     Some(Risk::Refused(format!(

@@ -24,7 +24,7 @@ async fn a_stalled_reader_or_writer_does_not_delay_the_event_loop() {
     let ((stalled, is_stalled), (stepped, has_stepped)) = (channel(), channel());
     let other = std::thread::spawn(move || {
         let _reading = (status.node.get(), status.notes.get(), directory.get());
-        status.disk.claim().update(|_| {
+        status.disk.writer().update(|_| {
             stalled.send(()).expect("the test waits");
             has_stepped.recv_timeout(Duration::from_secs(20))
         })
@@ -36,6 +36,15 @@ async fn a_stalled_reader_or_writer_does_not_delay_the_event_loop() {
     let _ = stepped.send(());
     assert_eq!(other.join().expect("no panic"), Ok(()), "the step has waited for the other thread");
     assert!(io.status.node().is_some() && io.published.borrow().member.state == "unknown");
+}
+
+#[tokio::test]
+async fn only_the_program_announces_procedures() {
+    let (io, node) = start();
+    io.stepped(Time(1), &Input::Wake.into(), &node);
+    assert_eq!(io.published.borrow().member.more["procedures"], true);
+    let key = crate::patroni::member(&io.status.overview(), &io.settings.get(), Time(1));
+    assert!(!key.more.contains_key("procedures"));
 }
 
 #[tokio::test]
@@ -52,7 +61,7 @@ async fn clone_options_apply_only_to_an_accepted_request() {
         assert_eq!(tokio::join!(reinit(options), node).0, Some(reply));
         assert_eq!(io.clone_request.options(), expected);
     }
-    io.status.space_wait.claim().set(Some("no space".to_owned()));
+    io.status.work.field_writer(|it| &mut it.space_wait).set(Some("no space".to_owned()));
     tokio::select! {
         reply = reinit(CloneOptions::default()) => assert_eq!(reply, Some(Reply::Reinitializes)),
         _ = io.next_command() => panic!("the node would refuse this request, because the clone is running"),

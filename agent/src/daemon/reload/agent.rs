@@ -343,7 +343,7 @@ mod tests {
     #[tokio::test]
     async fn failed_required_watchdog_keeps_the_member_ineligible() {
         let mut fixture = Fixture::new("watchdog");
-        fixture.reloader.status.watchdog_failed.claim().set(true);
+        fixture.reloader.status.watchdog_failed.writer().set(true);
         fixture.reload("", "tags: {failover_priority: 5}").await.expect("accepted");
         assert_eq!(fixture.node().priority, 0);
     }

@@ -88,7 +88,7 @@ impl PostgresReloader {
 
     /// Runs until the agent exits.
     pub async fn run(mut self, mut jobs: UnboundedReceiver<Job>, directory: Directory) {
-        let pending = self.status.pending.claim();
+        let pending = self.status.pending.writer();
         let (mut request, mut revision) = (0, 0);
         let mut last_round = Instant::now();
         loop {

@@ -4,9 +4,9 @@ use super::handover::Predecessor;
 use crate::config::STORE;
 use crate::config::live::LiveSettings;
 use crate::daemon::io::AgentIo;
+use crate::daemon::member_key;
 use crate::host::clock::{now, sleep};
 use crate::instance::GuardClient;
-use crate::patroni;
 use crate::status::{Overview, StatusHandle};
 use crate::store::{StoreClient, dynamic_config};
 use primacy_core::status::ServiceRole;
@@ -69,7 +69,7 @@ impl Member<'_> {
         let (snapshot, now) = (self.status.overview(), now());
         let role = snapshot.status(now).and_then(|status| status.service_role);
         Predecessor {
-            key: patroni::member(&snapshot, &self.settings.get(), now),
+            key: member_key(&snapshot, &self.settings.get(), now),
             was_primary: role
                 .filter(|role| *role != ServiceRole::Down)
                 .map(|role| role == ServiceRole::Primary),
@@ -105,6 +105,6 @@ fn activity(snapshot: &Overview) -> Option<String> {
     {
         Some("a switchover is in progress".to_owned())
     } else {
-        snapshot.activity.map(|state| format!("PostgreSQL is in the state \"{state}\""))
+        snapshot.work.activity.map(|state| format!("PostgreSQL is in the state \"{state}\""))
     }
 }

@@ -60,8 +60,7 @@ const FROM_DOCUMENT: &[(&str, &str, &str)] = &[
 
 /// Renders all metrics. `last_contact` is the time of the last response from the store, in Unix seconds.
 pub fn metrics(snapshot: &Overview, settings: &Settings, last_contact: u64, now: Time) -> String {
-    let (node, status) =
-        (snapshot.status(now), serde_json::json!(status(snapshot, settings, last_contact, now)));
+    let (node, status) = (snapshot.status(now), status(snapshot, settings, last_contact, now));
     let state = state(snapshot, node.as_ref());
     let mut page = new_page("", settings);
     page.put("patroni_version", "Version of Patroni whose interface the agent provides", version());
@@ -331,7 +330,7 @@ mod tests {
         let server = details.postmaster_start_time.clone();
         let pending = Some(PendingRestart { parameters: serde_json::json!({"a": {}}), revision: 0, server });
         let mut snapshot = Overview { details, pending, ..Overview::default() };
-        snapshot.activity = Some("starting");
+        snapshot.work.activity = Some("starting");
         let page = metrics(&snapshot, &settings("x"), 17, Time(1));
         let values = values(&page);
         let value = |name: &str| values.get(name).map(|(_, value)| *value);

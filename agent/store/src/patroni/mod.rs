@@ -7,8 +7,10 @@ mod page;
 mod status;
 mod sync_role;
 
+#[doc(hidden)]
+pub use crate::compat::candidacy;
 pub use cluster::{cluster, history, leader};
 pub use metrics::{backup_metrics, metrics, pgbouncer_metrics, warming_metrics, witness_metrics};
 pub use page::Page;
-pub use status::{member, role, state, status};
+pub use status::{member, member_status, role, state, status};
 pub use sync_role::is_quorum_mode;

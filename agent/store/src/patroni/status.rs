@@ -9,7 +9,7 @@ use crate::status::member::{Checksums, Extensions, Identity, Wal};
 use crate::status::upstream::{DELAYED_FIELD, ERROR_FIELD, UPSTREAM_FIELD};
 use crate::status::wait_reason::wait_reason;
 use crate::status::{MemberStatus, Overview, SOURCE_ADDRESSES_FIELD};
-use crate::store::directory::{Member, POSTGRES_MAJOR_FIELD, PROCEDURES_FIELD, WAITS_WITH_DATA_FIELD};
+use crate::store::directory::{Member, POSTGRES_MAJOR_FIELD, WAITS_WITH_DATA_FIELD};
 use primacy_core::instance::Instance;
 use primacy_core::status::{MemberRole, PostgresState, SyncRole};
 use primacy_core::{Lsn, Node, Status, Time};
@@ -21,7 +21,7 @@ pub(super) const VERSION: &str = "4.1.0";
 
 /// The `state` field of all documents: the operation in progress, or else the state of PostgreSQL.
 pub fn state(snapshot: &Overview, node: Option<&Status>) -> &'static str {
-    let state = match (snapshot.activity, node) {
+    let state = match (snapshot.work.activity, node) {
         (Some(_), Some(node)) if node.is_restarting => return "restarting",
         (Some(activity), _) => return activity,
         (None, Some(_)) if snapshot.details.rejects_connections => PostgresState::Starting,
@@ -68,7 +68,7 @@ pub fn member(snapshot: &Overview, settings: &Settings, now: Time) -> Member {
     more.flag("pause", node.as_ref().is_some_and(|node| node.is_paused));
     more.optional("needs_operator", snapshot.needs_operator());
     more.flag(WAITS_WITH_DATA_FIELD, snapshot.waits_with_data());
-    more.flag("diverged", snapshot.verdict().is_some_and(|verdict| verdict.needs_repair()));
+    more.flag("diverged", snapshot.work.source_verdict.is_some_and(|verdict| verdict.needs_repair()));
     let level = Some(snapshot.disk.level).filter(|level| *level != Default::default());
     more.optional(crate::status::disk::LEVEL_FIELD, level);
     more.optional("guard", snapshot.details.guard_weak.as_ref().map(|_| "weak"));
@@ -86,7 +86,6 @@ pub fn member(snapshot: &Overview, settings: &Settings, now: Time) -> Member {
     more.flag(DELAYED_FIELD, is_delayed);
     more.optional(ERROR_FIELD, error);
     more.flag(crate::status::upstream::WATCHES_STREAMS_FIELD, true);
-    more.flag(PROCEDURES_FIELD, true);
     more.optional(
         POSTGRES_MAJOR_FIELD,
         snapshot.details.server_version.map(|number| (number / 10_000).to_string()),
@@ -129,7 +128,12 @@ fn published_tags(tags: &Map<String, Value>) -> Map<String, Value> {
 
 /// The body of `GET /patroni` and of every health check. `last_contact` is the time of the last response from etcd, in Unix
 /// seconds.
-pub fn status(snapshot: &Overview, settings: &Settings, last_contact: u64, now: Time) -> MemberStatus {
+pub fn status(snapshot: &Overview, settings: &Settings, last_contact: u64, now: Time) -> Value {
+    json!(member_status(snapshot, settings, last_contact, now))
+}
+
+/// The same document as a struct.
+pub fn member_status(snapshot: &Overview, settings: &Settings, last_contact: u64, now: Time) -> MemberStatus {
     let (node, details) = (snapshot.status(now), &snapshot.details);
     let node = node.as_ref();
     let instance = snapshot.node.as_deref().map(Node::instance);
@@ -148,7 +152,7 @@ pub fn status(snapshot: &Overview, settings: &Settings, last_contact: u64, now: 
         role: role(node).to_owned(),
         server_version: details.server_version,
         progress: snapshot.progress.clone(),
-        archive: snapshot.archive.as_ref().map(|archive| archive.summary()),
+        archive: snapshot.archive.as_ref().map(|archive| archive.report()),
         start_error: snapshot.failed_start().cloned(),
         checksums: checksums.map(|it| Checksums {
             enabled: it.enabled,
@@ -275,7 +279,7 @@ mod tests {
             let logical_slots = slots.iter().map(|name| (name.to_string(), SlotHealth::Ready)).collect();
             let (node, unreplicated) = (Some(Arc::new(node.clone())), has_checked.then(Default::default));
             let overview = Overview { node, unreplicated, logical_slots, ..Overview::default() };
-            status(&overview, &settings, 0, Time(1)).losses().is_none()
+            member_status(&overview, &settings, 0, Time(1)).losses().is_none()
         };
         assert!(is_unknown(false, &["cdc"]) && is_unknown(true, &[]) && !is_unknown(true, &["cdc"]));
     }
@@ -290,8 +294,8 @@ mod tests {
         let expected = json!({"what": "copy", "seconds": 0, "percent": 42});
         for (progress, expected) in [(Some(progress), expected), (None, Value::Null)] {
             let mut snapshot = Overview { progress, ..Overview::default() };
-            snapshot.activity = Some("creating replica");
-            assert_eq!(json!(status(&snapshot, &settings, 0, Time(0)))["progress"], expected);
+            snapshot.work.activity = Some("creating replica");
+            assert_eq!(status(&snapshot, &settings, 0, Time(0))["progress"], expected);
             let mut contents = Contents::default();
             let key = serde_json::to_vec(&member(&snapshot, &settings, Time(0))).expect("a member");
             contents.update_member("b", &key);

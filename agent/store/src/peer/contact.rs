@@ -10,6 +10,8 @@ use crate::status::routing::MemberUrls;
 use crate::store::addresses::Addresses;
 use futures_util::future::join_all;
 use primacy_core::Position;
+use serde::Deserialize as _;
+use serde_json::Value;
 use std::fmt;
 use std::io::ErrorKind;
 use std::time::Duration;
@@ -49,8 +51,8 @@ pub struct Contact {
     pub agent: Port,
     /// The port of its PostgreSQL.
     pub postgres: Port,
-    /// Its `GET /patroni` document, if its agent has sent one.
-    pub status: Option<MemberStatus>,
+    /// Its `GET /patroni` document; null if its agent has sent none.
+    pub status: Value,
 }
 
 impl Contact {
@@ -65,14 +67,15 @@ impl Contact {
         let status =
             async { timeout(STATUS_TIMEOUT, http::status(&settings.rest, api.as_ref()?)).await.ok()? };
         let (agent, postgres, status) = tokio::join!(probe(&api), probe(&server), status);
-        if let Some(Identity { scope, name: other, .. }) = status.as_ref().map(|status| &status.patroni)
+        let report = status.as_ref().and_then(MemberStatus::from_json);
+        if let Some(Identity { scope, name: other, .. }) = report.as_ref().map(|report| &report.patroni)
             && !other.is_empty()
             && (scope, other) != (&settings.scope, &name)
         {
             let port = Port::Unknown(format!("its last address now belongs to {other} of cluster {scope}"));
-            return Contact { name, agent: port.clone(), postgres: port, status: None };
+            return Contact { name, agent: port.clone(), postgres: port, status: Value::Null };
         }
-        Contact { name, agent, postgres, status }
+        Contact { name, agent, postgres, status: report.and(status).unwrap_or_default() }
     }
 
     /// Whether its agent or its PostgreSQL accepts connections.
@@ -85,31 +88,36 @@ impl Contact {
         self.agent == Port::Closed && self.postgres == Port::Closed
     }
 
+    /// Its `GET /patroni` document as a struct, if its agent has sent one.
+    pub fn report(&self) -> Option<MemberStatus> {
+        MemberStatus::deserialize(&self.status).ok()
+    }
+
     /// Whether its agent reports that it is the primary.
     pub fn is_primary(&self) -> bool {
-        self.status.as_ref().is_some_and(|status| matches!(status.role.as_str(), "primary" | "master"))
+        self.report().is_some_and(|status| matches!(status.role.as_str(), "primary" | "master"))
     }
 
     /// The system identifier of its data, as its agent reports it.
     pub fn system(&self) -> Option<&str> {
-        self.status.as_ref()?.database_system_identifier.as_deref()
+        self.status["database_system_identifier"].as_str()
     }
 
     /// The end of its WAL, as its agent reports it.
     pub fn position(&self) -> Option<Position> {
-        self.status.as_ref()?.position()
+        self.report()?.position()
     }
 
     /// The state of its PostgreSQL, as its agent reports it.
     pub fn state(&self) -> Option<&str> {
-        Some(&self.status.as_ref()?.state)
+        self.status["state"].as_str()
     }
 }
 
 impl fmt::Display for Contact {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}: ", self.name)?;
-        if let Some(MemberStatus { role, state, .. }) = &self.status {
+        if let Some(MemberStatus { role, state, .. }) = self.report() {
             write!(f, "reached; {role}, {state}")?;
             return self.position().map_or(Ok(()), |end| write!(f, ", WAL ends at {end}"));
         }
@@ -204,7 +212,7 @@ mod tests {
     use tokio::net::{TcpListener, TcpSocket};
 
     fn contact(name: &str, agent: Port, postgres: Port) -> Contact {
-        Contact { name: name.to_owned(), agent, postgres, status: None }
+        Contact { name: name.to_owned(), agent, postgres, status: Value::Null }
     }
 
     #[tokio::test]
@@ -245,8 +253,7 @@ mod tests {
     fn reports_the_role_and_the_end_of_the_wal() {
         let xlog = json!({"received_location": 32, "replayed_location": 16});
         let status = json!({"role": "replica", "state": "running", "timeline": 3, "xlog": xlog});
-        let member =
-            Contact { status: serde_json::from_value(status).ok(), ..contact("b", Port::Open, Port::Open) };
+        let member = Contact { status, ..contact("b", Port::Open, Port::Open) };
         assert_eq!(member.to_string(), "b: reached; replica, running, WAL ends at 0/20 on timeline 3");
     }
 }

@@ -27,7 +27,7 @@ use tokio::sync::{Notify, watch};
 pub(crate) const WAITS_WITH_DATA_FIELD: &str = "waits_with_data";
 
 /// The flag in the key of a member whose agent takes part in procedures.
-pub(crate) const PROCEDURES_FIELD: &str = "procedures";
+pub(super) const PROCEDURES_FIELD: &str = "procedures";
 
 /// The field with the major version of a running PostgreSQL, by which a member without data chooses its programs.
 pub const POSTGRES_MAJOR_FIELD: &str = "postgres_major";
@@ -37,6 +37,15 @@ pub(super) const PROCEDURE_NOTE: &str = "procedure";
 
 /// How long a command that has changed the primary waits for it to enable archiving.
 pub const ARCHIVER_TIMEOUT: Duration = Duration::from_secs(8);
+
+/// The progress of a change of the leader. The receivers of the published state are notified when it changes.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub(super) struct LeaderChange {
+    /// The epoch of this member's lease, until it accepts clients.
+    pub promoting: Option<Epoch>,
+    /// Whether a leader has released the lease, or has taken it but has not been activated.
+    pub is_in_progress: bool,
+}
 
 /// A shared handle to the cache, which the store's watch keeps current.
 #[derive(Clone, Debug, Default)]
@@ -52,6 +61,8 @@ pub struct Directory {
     pub procedure_changed: Arc<Notify>,
     /// On the leader, the slots for Patroni's `status` key. They are not read from the store.
     pub slots: watch::Sender<SlotStatus>,
+    /// A change of the leader, as the node sees it.
+    pub(super) leader_change: Shared<LeaderChange>,
 }
 
 /// The cached values.

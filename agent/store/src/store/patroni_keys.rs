@@ -1,13 +1,14 @@
 //! The keys that Primacy maintains for Patroni's tools. No failover decision depends on them.
 
 use super::backend::{LeaseId, Write};
-use super::directory::Member;
+use super::directory::{Directory, LeaderChange, Member};
 use super::paths::Paths;
 use super::slot_status::SlotStatus;
 use crate::status::Notes;
 use primacy_core::store::{Key, QuorumRecord, Versioned};
-use primacy_core::{Epoch, Lsn, Name, Node, Revision, Role, Span, SystemId};
+use primacy_core::{Lsn, Name, Node, Revision, Role, Span, SystemId};
 use serde_json::{Value, json};
+use tokio::sync::watch;
 
 /// The reason that Patroni's `history` gives for a timeline that began with a promotion.
 pub const PROMOTED: &str = "no recovery target specified";
@@ -29,10 +30,6 @@ pub struct Published {
     pub notes: Notes,
     /// The node's TTL, which exceeds the configured one during a live upgrade. The keys must not expire then either.
     pub ttl: Span,
-    /// The epoch of this member's lease, until it accepts clients.
-    pub promoting: Option<Epoch>,
-    /// Whether a leader has released the lease, or has taken it but has not been activated.
-    pub is_changing_leader: bool,
 }
 
 impl Published {
@@ -46,15 +43,33 @@ impl Published {
             quorum: view.and_then(|view| view.rule.clone()),
             notes,
             ttl: node.config().ttl,
+        }
+    }
+
+    /// Passes this state and the progress of `node`'s change of the leader to the tasks that publish them.
+    pub fn send(self, node: &Node, sender: &watch::Sender<Published>, directory: &Directory) {
+        let change = LeaderChange::of(node);
+        let has_progressed = *directory.leader_change.get() != change;
+        if has_progressed {
+            directory.leader_change.set(change);
+        }
+        sender.send_if_modified(|published| {
+            let changed = has_progressed || *published != self;
+            *published = self;
+            changed
+        });
+    }
+}
+
+impl LeaderChange {
+    fn of(node: &Node) -> LeaderChange {
+        let records = node.view().reign.as_ref().zip(node.view().rule.as_ref());
+        LeaderChange {
             promoting: node
                 .lease()
                 .filter(|_| matches!(node.role(), Role::Promoting))
                 .map(|lease| lease.epoch),
-            is_changing_leader: node
-                .view()
-                .reign
-                .as_ref()
-                .zip(node.view().rule.as_ref())
+            is_in_progress: records
                 .is_some_and(|(lease, quorum)| lease.released.is_some() || quorum.epoch < lease.epoch),
         }
     }
@@ -99,4 +114,25 @@ pub(super) fn history(paths: &Paths, entries: &[Value]) -> Write {
     };
     let kept = entries.iter().rev().take_while(fits).count();
     Write::Put(paths.patroni("history"), json!(entries[entries.len() - kept..]).to_string().into())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_end_of_a_change_of_the_leader_is_sent_without_another_change() {
+        let config = primacy_core::Config::new("a".into(), Span::secs(5));
+        let node = Node::new(config.into(), primacy_core::Incarnation(1), Default::default());
+        let (directory, (sender, mut receiver)) =
+            (Directory::default(), watch::channel(Published::default()));
+        directory
+            .leader_change
+            .set(LeaderChange { promoting: Some(primacy_core::Epoch(2)), is_in_progress: true });
+        for is_sent in [true, false] {
+            Published::default().send(&node, &sender, &directory);
+            assert_eq!(receiver.borrow_and_update().has_changed(), is_sent);
+            assert_eq!(*directory.leader_change.get(), LeaderChange::default());
+        }
+    }
 }

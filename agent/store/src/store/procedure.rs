@@ -1,7 +1,7 @@
 //! The record of the cluster's [procedure](primacy_core::policy::procedure).
 
 use super::backend::{Backend, StoreError, Write};
-use super::directory::{Contents, PROCEDURE_NOTE, PROCEDURES_FIELD};
+use super::directory::{Contents, Member, PROCEDURE_NOTE, PROCEDURES_FIELD};
 use super::{hosts, patroni_keys, records, transaction};
 use primacy_core::policy::procedure::{Goal, Procedure};
 use primacy_core::store::{Record, Txn};
@@ -14,6 +14,12 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 /// The present or last procedure among the cached keys.
 pub fn find(contents: &Contents) -> Option<Procedure> {
     Procedure::deserialize(contents.notes.get(PROCEDURE_NOTE)?).ok()
+}
+
+/// Marks `key` as that of a member whose agent carries out procedures.
+pub fn with_support(mut key: Member) -> Member {
+    key.more.insert(PROCEDURES_FIELD.to_owned(), true.into());
+    key
 }
 
 /// The running members whose agents would ignore a procedure, because they are of an earlier release.

@@ -106,11 +106,12 @@ impl<B: Backend> Publisher<B> {
         let mut settings = self.settings.subscribe();
         let (yields, mut has_waited) =
             (matches!(self.settings.get().store.kind, StoreKind::Kubernetes(_)), true);
+        let change = self.directory.leader_change.clone();
         loop {
             if yields && !has_waited {
-                let _ = timeout(YIELD_TIME, state.wait_for(|it| !it.is_changing_leader)).await;
+                let _ = timeout(YIELD_TIME, state.wait_for(|_| !change.get().is_in_progress)).await;
             }
-            has_waited = state.borrow().is_changing_leader;
+            has_waited = change.get().is_in_progress;
             let desired = state.borrow_and_update().clone();
             self.node_ttl = desired.ttl;
             if self.last_write.is_some() {

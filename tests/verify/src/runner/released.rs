@@ -1,8 +1,7 @@
 //! Type-checks a released commit's own programs and tests against the current library crates.
 //!
 //! The commit is exported below `target`. Its library crates are emptied and made to depend on the current ones, so its
-//! agent, model checker, simulator, lab and integration tests become ordinary outside callers. The agent includes its
-//! [`LAYERS`].
+//! agent, model checker, simulator, lab and integration tests become ordinary outside callers.
 
 use std::fs;
 use std::path::Path;
@@ -14,10 +13,6 @@ use toml::{Table, Value};
 use crate::system::command::cargo;
 use crate::system::paths;
 use crate::system::released::{FIRST, FOURTH, Release, SECOND, THIRD};
-
-/// The crates into which the `primacy` program is split. Their documentation has said in every release that their interfaces
-/// can change, and a release's program needs the layers of the same release.
-pub(super) const LAYERS: [&str; 4] = ["primacy-base", "primacy-store", "primacy-instance", "primacy-service"];
 
 pub(super) fn check_first() -> Result<Command> {
     check(FIRST)
@@ -57,9 +52,7 @@ fn check(release: Release) -> Result<Command> {
     let mut manifest = export(release, &old)?;
     let workspace = table(&mut manifest, "workspace")?;
     for (name, dependency) in table(workspace, "dependencies")?.iter_mut() {
-        if let Some(Value::String(path)) = dependency.get_mut("path")
-            && !LAYERS.contains(&name.as_str())
-        {
+        if let Some(Value::String(path)) = dependency.get_mut("path") {
             replace_library(&old.join(&*path), name)?;
             *path = repository.join(&*path).display().to_string();
         }

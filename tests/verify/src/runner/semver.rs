@@ -1,4 +1,4 @@
-//! Runs cargo-semver-checks on the library crates of the released commits, except the program's [`LAYERS`].
+//! Runs cargo-semver-checks on every library crate of the released commits.
 //!
 //! The tool would build each crate's dependencies anew, so the script gives it rustdoc's JSON from the shared target directory.
 
@@ -8,7 +8,7 @@ use std::process::Command;
 
 use anyhow::{Context, Result};
 
-use super::released::{LAYERS, export};
+use super::released::export;
 use crate::system::command::cargo;
 use crate::system::paths;
 use crate::system::released::{ALL, FIRST, Release};
@@ -77,9 +77,7 @@ fn check_against(releases: &[Release]) -> Result<Command> {
     for &release in releases {
         let manifest = export(release, &directory.join(format!("source-{}", release.commit)))?;
         let dependencies = manifest["workspace"]["dependencies"].as_table().context("no dependencies")?;
-        let libraries = dependencies.iter().filter(|(name, dependency)| {
-            dependency.get("path").is_some() && !LAYERS.contains(&name.as_str())
-        });
+        let libraries = dependencies.iter().filter(|(_, dependency)| dependency.get("path").is_some());
         let names: Vec<_> = libraries.map(|(name, _)| name.replace('-', "_")).collect();
         command.arg(format!("{} {}", release.commit, names.join(" ")));
     }

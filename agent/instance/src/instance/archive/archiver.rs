@@ -54,10 +54,10 @@ impl Archiver {
         let state = Arc::new(Mutex::new(state));
         let archiver = Archiver {
             me: ctx.settings().name.clone(),
-            published: Arc::new(status.archive.claim()),
-            archived_timeline: Arc::new(status.archived_timeline.claim()),
-            opened: Arc::new(status.archiver_opened.claim()),
-            promoted_site: Arc::new(status.promoted_site.claim()),
+            published: Arc::new(status.archive.writer()),
+            archived_timeline: Arc::new(status.archived_timeline.writer()),
+            opened: Arc::new(status.archiver_opened.writer()),
+            promoted_site: Arc::new(status.promoted_site.writer()),
             postgres,
             status,
             directory,

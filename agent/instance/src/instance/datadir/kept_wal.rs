@@ -7,17 +7,18 @@ use crate::host::clock::{deadline, now, tick};
 use crate::instance::context::Context;
 use crate::instance::convert::wal_position;
 use crate::instance::replication::history_check::{LocalHistory, must_verify, parting_point};
-use crate::status::{KeptWal, Writer};
+use crate::status::Writer;
 use primacy_core::instance::Data;
 use primacy_core::policy::standby_cluster::Verdict;
-use primacy_core::{Finding, Message, Position};
+use primacy_core::{DataDirId, Finding, Message, Position};
 use std::time::Duration;
 
 const INTERVAL: Duration = Duration::from_secs(1);
 
 /// Keeps the status current. Never ends.
 pub async fn run(ctx: Context) {
-    let (found, mut examined) = (ctx.status.kept_wal.claim(), None);
+    let (found, mut examined) = (ctx.status.kept_wal.writer(), None);
+    let diverged = ctx.status.extra.diverged.writer();
     loop {
         tick(INTERVAL).await;
         let kept = ctx.with_node(|node| node.status(now()).kept_wal).flatten();
@@ -33,7 +34,7 @@ pub async fn run(ctx: Context) {
         let demoted = own.filter(|own| wal.from.is_none() && must_verify(&ctx, own));
         let from = match &demoted {
             None => wal.from,
-            Some(own) => match compare_with_leader(&ctx, own, &found).await {
+            Some(own) => match compare_with_leader(&ctx, own, &diverged).await {
                 Some(Verdict::Continues) => Some(wal.end),
                 Some(Verdict::Diverged(_) | Verdict::Unverified) => None,
                 Some(Verdict::Behind) | None => continue,
@@ -45,21 +46,27 @@ pub async fn run(ctx: Context) {
             Some(contents) => {
                 found.update(|found| found.commits = Some(report(&ctx, &contents, demoted.is_some())))
             }
-            None => from
-                .into_iter()
-                .for_each(|from| ctx.status.tell(Message::Found(Finding::CommitFreeWal(from, wal.end)))),
+            None => {
+                let Some(from) = from else { continue };
+                found.update(|found| found.commit_free = Some((from, wal.end)));
+                ctx.status.tell(Message::Found(Finding::CommitFreeWal(from, wal.end)));
+            }
         }
     }
 }
 
 /// Compares the WAL `own` with the leader's, and keeps the result for the loss report; `None` if that fails.
-async fn compare_with_leader(ctx: &Context, own: &Data, found: &Writer<KeptWal>) -> Option<Verdict> {
+async fn compare_with_leader(
+    ctx: &Context,
+    own: &Data,
+    diverged: &Writer<Option<(DataDirId, Verdict)>>,
+) -> Option<Verdict> {
     let leader = ctx.with_node(|node| Some(node.view().reign.as_ref()?.holder.clone()))??;
     let compared = LocalHistory::new(ctx, own).check_member(&ctx.upstream(&leader).ok()?).await;
     let verdict =
         compared.inspect_err(|error| tracing::debug!(%error, "could not compare the kept WAL")).ok()?;
     let data_dir = ctx.with_node(|node| node.persistent_state().copy).filter(|_| verdict.needs_repair());
-    found.update(|found| found.diverged = data_dir.zip(Some(verdict)));
+    diverged.set(data_dir.zip(Some(verdict)));
     Some(verdict)
 }
 

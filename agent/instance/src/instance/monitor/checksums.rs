@@ -20,7 +20,7 @@ pub struct ChecksumWatch {
 
 impl ChecksumWatch {
     pub fn new(ctx: &Context) -> ChecksumWatch {
-        ChecksumWatch { topic: ctx.status.checksums.claim().into(), due: Cell::default() }
+        ChecksumWatch { topic: ctx.status.checksums.writer().into(), due: Cell::default() }
     }
 
     /// Starts a query if one is due and the last probe, which found `instance`, shows that it can succeed.

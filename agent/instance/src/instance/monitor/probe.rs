@@ -19,7 +19,7 @@ use crate::instance::timing::{
     ADMISSION_PROBE_INTERVAL, FAST_PROBE_INTERVAL, PROBE_TIMEOUT, RETRY_INTERVAL, probe_deadline,
 };
 use crate::status::wait_reason::wait_reason;
-use crate::status::{Details, Writer};
+use crate::status::{Details, FieldWriter, Work, Writer};
 use crate::telemetry::rate_limit::LogRateLimiter;
 use primacy_core::instance::{Foreign, Instance, Observation, Op};
 use primacy_core::quorum::SyncStandbys;
@@ -61,7 +61,7 @@ pub struct Monitor {
     checksums: ChecksumWatch,
     coverage: CoverageWatch,
     details: Writer<Details>,
-    start_error: Writer<Option<String>>,
+    start_error: FieldWriter<Work, Option<String>>,
     exits: RefCell<Exits>,
     wal_writer: RefCell<Option<Rc<AsyncFd<OwnedFd>>>>,
     /// Notified when an operation begins.
@@ -89,8 +89,8 @@ impl Monitor {
             space: SpaceCheck::start(ctx.clone()),
             checksums: ChecksumWatch::new(&ctx),
             coverage: CoverageWatch::new(&ctx),
-            details: ctx.status.details.claim(),
-            start_error: ctx.status.start_error.claim(),
+            details: ctx.status.details.writer(),
+            start_error: ctx.status.work.field_writer(|it| &mut it.start_error),
             ctx,
             guard,
             follower,

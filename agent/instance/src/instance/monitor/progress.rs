@@ -67,7 +67,7 @@ impl RateMeter {
 /// Updates the progress in the status, and emits a `progress` event once a second. This is a separate task
 /// because no probe runs during an operation. `operations` is notified when one begins.
 pub async fn publish(postgres: Postgres, status: StatusHandle, operations: Arc<Notify>) {
-    let topic = status.progress.claim();
+    let topic = status.progress.writer();
     let (mut meter, mut emitted, mut busy_at) = (RateMeter::default(), None, Instant::now());
     loop {
         let report = postgres.progress().map(|progress| meter.read(&progress, Instant::now()));
@@ -76,7 +76,7 @@ pub async fn publish(postgres: Postgres, status: StatusHandle, operations: Arc<N
         {
             status.events.emit("progress", report, report);
         }
-        if report.is_some() || status.activity.get().is_some() {
+        if report.is_some() || status.work.get().activity.is_some() {
             busy_at = Instant::now();
         }
         topic.set(report);

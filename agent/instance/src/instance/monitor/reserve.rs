@@ -54,7 +54,7 @@ struct Volume {
 /// Runs until the agent exits.
 pub fn run(ctx: &Context, shared: &Shared) {
     let _permanent = crate::host::tasks::Permanent::here();
-    let (topic, mut volumes) = (ctx.status.disk.claim(), BTreeMap::<u64, Volume>::new());
+    let (topic, mut volumes) = (ctx.status.disk.writer(), BTreeMap::<u64, Volume>::new());
     loop {
         let (reserve, dirs) = (ctx.settings().postgres.disk_reserve, directories(ctx));
         volumes.retain(|device, _| dirs.contains_key(device));

@@ -77,7 +77,7 @@ async fn restrict(check: SpaceCheck) {
     let applied = (!ctx.postgres.has_write_limit()).then_some(Restriction::None);
     let mut limit =
         Limit { applied, terminated: Restriction::None, checkpointed: now(), locks: TableLocks::default() };
-    let topic = ctx.status.disk_limit.claim();
+    let topic = ctx.status.disk_limit.writer();
     let (warnings, mut logged) = (LogRateLimiter::default(), None);
     loop {
         shared.measured.notified().await;

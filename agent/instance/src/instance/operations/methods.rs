@@ -9,7 +9,7 @@ use crate::instance::context::Context;
 use crate::instance::convert::state_failure;
 use crate::instance::datadir::{state_file, volume};
 use crate::instance::timing::probe_deadline;
-use crate::status::{Creation, Writer};
+use crate::status::{FieldWriter, Work, Writer};
 use primacy_core::Name;
 use primacy_core::instance::{Data, Failure, Instance, Operation, PersistentState};
 use primacy_core::policy::copied;
@@ -29,7 +29,8 @@ pub enum Origin {
 pub struct ReplicaCreator {
     ctx: Context,
     failures: Failures,
-    creation: Writer<Creation>,
+    is_fresh_backup: FieldWriter<Work, bool>,
+    remote_error: Writer<Option<String>>,
     /// The method that restored the data directory, until the standby has streamed.
     unproven: RefCell<Option<String>>,
 }
@@ -38,7 +39,8 @@ impl ReplicaCreator {
     /// Creates the component without earlier failures.
     pub fn new(ctx: Context) -> ReplicaCreator {
         ReplicaCreator {
-            creation: ctx.status.creation.claim(),
+            is_fresh_backup: ctx.status.work.field_writer(|it| &mut it.is_fresh_backup),
+            remote_error: ctx.status.extra.remote_clone_error.writer(),
             ctx,
             failures: Failures::default(),
             unproven: RefCell::default(),
@@ -50,7 +52,7 @@ impl ReplicaCreator {
         let Instance::Standby { streaming, starved, ready, .. } = *instance else { return };
         let method = self.unproven.borrow_mut().take_if(|_| starved || (streaming && ready));
         if method.is_some() {
-            self.creation.update(|it| it.is_fresh_backup = false);
+            self.is_fresh_backup.set(false);
         }
         if let Some(method) = method.filter(|_| starved) {
             let reason = "its backup needs WAL that neither the leader nor the archive has; set restore_command, or \
@@ -61,7 +63,7 @@ impl ReplicaCreator {
 
     /// Publishes the result of a clone from the upstream of a standby cluster.
     pub fn record_remote(&self, result: &Result<(), Failure>) {
-        self.creation.update(|it| it.remote_error = result.as_ref().err().map(ToString::to_string));
+        self.remote_error.set(result.as_ref().err().map(ToString::to_string));
     }
 
     /// Creates a standby of `leader`, which is empty if there is none, with the configured methods.
@@ -91,7 +93,7 @@ impl ReplicaCreator {
         volume::check_mounted(ctx)?;
         state_file::end_rewind(&ctx.data_dir).map_err(state_failure)?;
         self.unproven.take();
-        self.creation.update(|it| it.is_fresh_backup = false);
+        self.is_fresh_backup.set(false);
         let mut errors = Vec::new();
         for method in methods.iter().filter(|method| source.is_some() || method.needs_no_leader()) {
             set_aside_leftovers(ctx, operation).await?;
@@ -148,7 +150,7 @@ impl ReplicaCreator {
         let finish = async |data| self.finish(&data, operation, origin).await;
         let result = script::restore(ctx, method, &argv, operation, finish).await;
         self.failures.record(ctx, &method.name, result.as_ref().err());
-        self.creation.update(|it| it.is_fresh_backup = result.is_ok());
+        self.is_fresh_backup.set(result.is_ok());
         match &result {
             Ok(()) => drop(self.unproven.replace(Some(method.name.clone()))),
             Err(error) => tracing::error!("the replica method {} failed: {error}", method.name),

@@ -29,7 +29,7 @@ pub(super) struct Router {
 impl Router {
     pub fn new(ctx: Context) -> Router {
         Router {
-            topic: ctx.status.upstream.claim(),
+            topic: ctx.status.upstream.writer(),
             ctx,
             fallback: RefCell::default(),
             errors: LogRateLimiter::default(),

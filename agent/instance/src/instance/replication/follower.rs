@@ -14,7 +14,7 @@ use crate::host::clock::now;
 use crate::instance::context::Context;
 use crate::instance::convert::failure;
 use crate::instance::timing::probe_deadline;
-use crate::status::Writer;
+use crate::status::{FieldWriter, Work};
 use primacy_core::instance::{Failure, Instance};
 use primacy_core::policy::standby_cluster::Verdict;
 use primacy_core::policy::standby_cluster::{REMOTE, is_standby_cluster};
@@ -32,7 +32,7 @@ const SPARSE_PERIOD: Span = Span::secs(2);
 pub struct Follower {
     ctx: Context,
     /// Written by the check of the source that is in use.
-    verdict: Rc<Writer<Option<Verdict>>>,
+    verdict: Rc<FieldWriter<Work, Option<Verdict>>>,
     /// The leader and epoch being followed. It is `None` after a restart of the agent, which makes the core
     /// issue its instruction to follow again.
     source: RefCell<Option<(Name, Epoch)>>,
@@ -64,7 +64,7 @@ impl Follower {
 
     /// Creates a follower without a source.
     pub fn new(ctx: Context) -> Follower {
-        let verdict = Rc::new(ctx.status.source_verdict.claim());
+        let verdict = Rc::new(ctx.status.work.field_writer(|it| &mut it.source_verdict));
         Follower {
             router: Router::new(ctx.clone()),
             remote: Remote::new(ctx.clone(), verdict.clone()),

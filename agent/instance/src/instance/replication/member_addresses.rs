@@ -82,7 +82,7 @@ pub fn track(ctx: Context) {
         format::decode(&std::fs::read(&cache).unwrap_or_default()).unwrap_or_default();
     let tracker = Tracker { ctx, cache, known, urls, routes: Routes::default() };
     tracker.ctx.postgres.set_member_addresses(tracker.addresses());
-    let topic = tracker.ctx.status.addresses.claim();
+    let topic = tracker.ctx.status.addresses.writer();
     topic.update(|known| known.others = tracker.addresses());
     spawn_permanent(tracker.run(topic));
 }

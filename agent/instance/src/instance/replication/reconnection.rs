@@ -137,5 +137,5 @@ async fn terminate_blockers(ctx: &Context) {
 
 async fn status_of(ctx: &Context, member: &str) -> Option<MemberStatus> {
     let endpoint = ctx.directory.get().last_seen.get(member)?.api_endpoint()?;
-    timeout(STATUS_TIMEOUT, http::status(&ctx.settings().rest, &endpoint)).await.ok()?
+    timeout(STATUS_TIMEOUT, http::member_status(&ctx.settings().rest, &endpoint)).await.ok()?
 }

@@ -16,7 +16,7 @@ const INTERVAL: Duration = Duration::from_secs(3);
 
 /// Keeps the status current. Never ends.
 pub async fn run(ctx: Context) {
-    let (topic, mut last, mut was_found) = (ctx.status.replay_conflict.claim(), None, false);
+    let (topic, mut last, mut was_found) = (ctx.status.extra.replay_conflict.writer(), None, false);
     let mut flushed = None;
     loop {
         tick(INTERVAL).await;

@@ -27,7 +27,7 @@ impl DelayWatch {
         let settings = ctx.settings();
         let parameters = [&settings.postgres.replica.parameters, &settings.postgres.parameters];
         let delay = parameters.into_iter().find_map(|parameters| parameters.get("recovery_min_apply_delay"));
-        let topic = ctx.status.delay.claim();
+        let topic = ctx.status.delay.writer();
         topic.update(|it| {
             it.delayed = delay.is_some_and(|delay| delay.contains(|it| matches!(it, '1'..='9')))
         });

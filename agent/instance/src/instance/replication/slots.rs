@@ -103,7 +103,7 @@ impl SlotManager {
     pub fn new(ctx: Context) -> SlotManager {
         spawn_permanent(unreplicated::run(ctx.clone()));
         SlotManager {
-            health: ctx.status.logical_slots.claim().into(),
+            health: ctx.status.logical_slots.writer().into(),
             ctx,
             retention: RefCell::default(),
             rounds: RefCell::default(),

@@ -167,8 +167,8 @@ async fn ask(
     };
     let (mut status, diagnostics) = tokio::join!(status, diagnostics);
     if let (Ok(status), Ok((.., (memory, copies)))) = (&mut status, &diagnostics) {
-        status.primacy.diagnostics[ServerMemory::FIELD] = memory.clone();
-        status.primacy.diagnostics["copies"] = copies.clone();
+        status.set_diagnostic(ServerMemory::FIELD, memory.clone());
+        status.set_diagnostic("copies", copies.clone());
     }
     let clock_offset_ms = diagnostics.clone().map(|(_, offset, _)| offset);
     let host = Host { name: name.clone(), report: diagnostics.map(|(report, ..)| report), clock_offset_ms };

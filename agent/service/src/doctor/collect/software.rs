@@ -46,7 +46,7 @@ async fn ask(rest: &Rest, member: &directory::Member) -> Option<Fact<SoftwareRep
 pub(super) fn attach(members: &mut [Member], reports: &Reports) {
     for Member { name, status, .. } in members {
         if let Ok(status) = status {
-            status.primacy.diagnostics[FIELD] = json!(reports.get(name));
+            status.set_diagnostic(FIELD, json!(reports.get(name)));
         }
     }
 }

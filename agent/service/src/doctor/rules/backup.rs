@@ -10,7 +10,7 @@ use serde::Deserialize as _;
 const NOT_SET_UP: &str = "there are no managed backups; `primacy backup setup` sets them up";
 
 fn report(status: &MemberStatus) -> Option<Report> {
-    status.primacy.backup.clone()
+    status.extensions().backup
 }
 
 /// Judges the report of the member that knows the newest backup.
@@ -97,7 +97,7 @@ pub(super) fn repository(facts: &Facts) -> Vec<Outcome> {
 
 pub(super) fn copies(facts: &Facts) -> Vec<Outcome> {
     each_member(facts, |name, status| {
-        match Fact::<Vec<Description>>::deserialize(&status.primacy.diagnostics["copies"]) {
+        match Fact::<Vec<Description>>::deserialize(status.diagnostic("copies")) {
             Err(_) => Outcome::skipped("its agent could not be asked, or is of an older release"),
             Ok(Err(reason)) => Outcome::unknown(reason),
             Ok(Ok(copies)) if copies.is_empty() => Outcome::ok("it has no restored copy"),

@@ -150,13 +150,13 @@ fn member(member: &Member) -> Outcome {
             format!("PostgreSQL is not ready (state: {})", status.state),
             format!("wait if `primacy list` shows progress; otherwise {events} and its PostgreSQL log"),
         )
-    } else if status.xlog.as_ref().is_some_and(|wal| wal.paused == Some(true)) {
+    } else if status.wal().paused == Some(true) {
         Outcome::warning("WAL replay is paused", "run `SELECT pg_wal_replay_resume()` on it")
     } else if let Some(error) = &status.topology_error {
         Outcome::warning(error.clone(), "see docs/operations/topology.md")
-    } else if status.upstream.as_ref().is_some_and(|it| it.archive) {
+    } else if status.following().is_some_and(|it| it.archive) {
         Outcome::ok("restoring from the archive (nostream)")
-    } else if status.upstream.as_ref().is_some_and(|it| it.awaits_replay) {
+    } else if status.following().is_some_and(|it| it.awaits_replay) {
         Outcome::ok("replaying delayed WAL; it streams again afterwards")
     } else if is_primary(status) || is_streaming(status) {
         Outcome::ok(if is_primary(status) { status.role.replace('_', " ") } else { "streaming".to_owned() })
@@ -170,9 +170,7 @@ fn member(member: &Member) -> Outcome {
 
 pub(super) fn redundancy(facts: &Facts) -> Vec<Outcome> {
     let is_candidate = |status: &MemberStatus| {
-        is_streaming(status)
-            && !tags::forbids_failover(&status.tags.clone().into())
-            && !status.watchdog_failed
+        is_streaming(status) && !tags::forbids_failover(&status.tags) && !status.watchdog_failed
     };
     let candidates: Vec<_> =
         answering(facts).filter(|(_, it)| is_candidate(it)).map(|(name, _)| name).collect();
@@ -232,7 +230,7 @@ pub(super) fn versions(facts: &Facts) -> Vec<Outcome> {
         let version = member
             .status
             .clone()
-            .and_then(|status| status.primacy.version.clone().ok_or("it does not run Primacy".to_owned()));
+            .and_then(|status| status.extensions().version.ok_or("it does not run Primacy".to_owned()));
         (member.name.as_str(), version)
     });
     let own = answering(facts).next().map(|_| ("this command", Ok(facts.version.clone())));

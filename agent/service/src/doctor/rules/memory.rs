@@ -13,7 +13,7 @@ const LARGE_PAGE_TABLES: u64 = 256 << 20;
 
 pub(super) fn huge_pages(facts: &Facts) -> Vec<Outcome> {
     each_member(facts, |_, status| {
-        match Fact::<ServerMemory>::deserialize(&status.primacy.diagnostics[ServerMemory::FIELD]) {
+        match Fact::<ServerMemory>::deserialize(status.diagnostic(ServerMemory::FIELD)) {
             Ok(Ok(memory)) => judge(&memory),
             Ok(Err(reason)) => Outcome::unknown(format!("cannot measure PostgreSQL's memory: {reason}")),
             Err(_) => Outcome::skipped("PostgreSQL is stopped, or its agent does not report its memory"),

@@ -47,10 +47,9 @@ pub(super) fn fencing(facts: &Facts) -> Vec<Outcome> {
 pub(super) fn archive(facts: &Facts) -> Vec<Outcome> {
     each_member(facts, |_, status| {
         if let Some(role) = status
-            .primacy
+            .extensions()
             .archiving
-            .as_ref()
-            .and_then(|it| it.recorded_in_role.as_ref())
+            .and_then(|it| it.recorded_in_role)
             .filter(|_| status.role == "primary")
         {
             return Outcome::warning(
@@ -92,7 +91,7 @@ pub(super) fn unarchived(facts: &Facts) -> Vec<Outcome> {
             return Outcome::skipped("it is not a primary that archives");
         }
         let seconds =
-            status.primacy.archiving.as_ref().and_then(|it| it.unarchived_seconds.zip(it.timeout_seconds));
+            status.extensions().archiving.and_then(|it| it.unarchived_seconds.zip(it.timeout_seconds));
         let Some((age, timeout)) = seconds else {
             return if_running(
                 status,
@@ -166,7 +165,7 @@ pub(super) fn versions(facts: &Facts) -> Vec<Outcome> {
 
 pub(super) fn software(facts: &Facts) -> Vec<Outcome> {
     let report = |status: &MemberStatus| {
-        serde_json::from_value::<Fact<SoftwareReport>>(status.primacy.diagnostics[FIELD].clone()).ok()
+        serde_json::from_value::<Fact<SoftwareReport>>(status.diagnostic(FIELD).clone()).ok()
     };
     let primary = answering(facts)
         .find(|(_, status)| super::cluster::is_primary(status))

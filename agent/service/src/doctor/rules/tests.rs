@@ -3,7 +3,6 @@
 use super::{CHECKS, Skip, judge};
 use crate::doctor::facts::*;
 use crate::doctor::outcome::{Outcome, Verdict};
-use crate::status::member::{Archive, Checksums};
 use serde_json::json;
 use std::time::Duration;
 
@@ -157,8 +156,8 @@ fn commits_may_wait_a_minute_longer_than_archive_timeout() {
     let waited = |age: u64, timeout: u64| {
         findings(|facts| {
             status(facts, 0).archive = Some(Archive::default());
-            status(facts, 0).primacy.archiving =
-                serde_json::from_value(json!({"unarchived_seconds": age, "timeout_seconds": timeout})).ok();
+            status(facts, 0).primacy["archiving"] =
+                json!({"unarchived_seconds": age, "timeout_seconds": timeout});
         })
     };
     assert_eq!([waited(60, 0), waited(360, 300)], [""; 2]);
@@ -244,10 +243,7 @@ fn member_problems_are_found() {
     assert_eq!(findings(|it| status(it, 1).needs_operator = text()), "CRITICAL cluster.members");
     assert_eq!(findings(|it| status(it, 0).waits = text()), "CRITICAL cluster.members");
     assert_eq!(findings(|it| status(it, 1).role = "primary".into()), "CRITICAL cluster.leader");
-    assert_eq!(
-        findings(|it| drop(status(it, 1).tags.insert("nofailover".into(), true.into()))),
-        "WARNING cluster.redundancy"
-    );
+    assert_eq!(findings(|it| status(it, 1).tags = json!({"nofailover": true})), "WARNING cluster.redundancy");
     assert_eq!(
         findings(|it| status(it, 1).replication_state = None),
         "WARNING cluster.members, WARNING cluster.redundancy"
@@ -415,11 +411,9 @@ fn skip_selects_checks_groups_and_members() {
 fn backups_are_judged_by_the_member_that_knows_the_newest() {
     let with = |own: serde_json::Value| {
         findings(|facts| {
-            status(facts, 0).primacy.backup = serde_json::from_value(
-                json!({"is_checked": true, "newest": NOW - 9 * DAY, "is_overdue": true}),
-            )
-            .ok();
-            status(facts, 1).primacy.backup = serde_json::from_value(own).ok();
+            status(facts, 0).primacy["backup"] =
+                json!({"is_checked": true, "newest": NOW - 9 * DAY, "is_overdue": true});
+            status(facts, 1).primacy["backup"] = own;
         })
     };
     assert_eq!(with(json!({"is_checked": true, "newest": NOW})), "");
@@ -428,7 +422,7 @@ fn backups_are_judged_by_the_member_that_knows_the_newest() {
     let all = json!({"newest": NOW, "repository_error": "gone", "backups": failed, "verifications": failed});
     assert_eq!(with(all), "CRITICAL backup.repository, WARNING backup.results, CRITICAL backup.verification");
     assert_eq!(
-        findings(|facts| status(facts, 1).primacy.diagnostics["copies"] = json!({"Ok": [{"name": "1"}]})),
+        findings(|facts| status(facts, 1).set_diagnostic("copies", json!({"Ok": [{"name": "1"}]}))),
         "WARNING backup.copies"
     );
 }
@@ -492,7 +486,7 @@ fn a_version_that_differs_from_the_primarys_is_a_finding() {
     let with_standby = |version: &str| {
         findings(|facts| {
             for (index, version) in ["2.36", version].into_iter().enumerate() {
-                status(facts, index).primacy.diagnostics["software"] = json!({"Ok": {"problems": {}, "versions": {"collation de_DE": version}, "unchecked": []}});
+                status(facts, index).set_diagnostic("software", json!({"Ok": {"problems": {}, "versions": {"collation de_DE": version}, "unchecked": []}}));
             }
         })
     };
@@ -503,8 +497,8 @@ fn a_version_that_differs_from_the_primarys_is_a_finding() {
 fn large_page_tables_need_huge_pages() {
     let with = |tables: u64, uses_huge_pages: bool, page: u64| {
         after(|facts| {
-            status(facts, 0).primacy.diagnostics["memory"] = json!({"Ok": {"processes": 200, "page_table_bytes": tables,
-                "shared_bytes": 3 * GB + 1, "uses_huge_pages": uses_huge_pages, "huge_page_bytes": page, "huge_pages_taken": 100}});
+            status(facts, 0).set_diagnostic("memory", json!({"Ok": {"processes": 200, "page_table_bytes": tables,
+                "shared_bytes": 3 * GB + 1, "uses_huge_pages": uses_huge_pages, "huge_page_bytes": page, "huge_pages_taken": 100}}));
         })
     };
     let remedy = with(GB, false, 2 << 20).remove(0).remedy.expect("a remedy");

@@ -36,7 +36,7 @@ pub async fn run(
     let is_same = |other: &Goal| matches!(other, Goal::Restart(it) if it.selection == goal.selection && !goal.is_automatic);
     if !too_old(contents).is_empty() {
         return match command::require_none(contents) {
-            Ok(()) => run_over_rest(store, settings, contents, goal, report).await,
+            Ok(()) => run_over_rest(store, settings, contents, goal, report).await.0,
             Err(failure) => Outcome { goal, result: Err(failure) },
         };
     }
@@ -53,16 +53,17 @@ pub async fn run(
     }
 }
 
-/// Agents of release 0.2.0 and earlier ignore procedures. The caller then chooses each step, and sends it to the member.
-async fn run_over_rest(
+/// Agents of release 0.2.0 and earlier ignore procedures. The caller then chooses each step, and sends it to the member. Also returns
+/// the number of steps.
+pub(crate) async fn run_over_rest(
     store: &StoreClient,
     settings: &Settings,
     contents: &Contents,
     goal: Restart,
     report: impl Fn(&str),
-) -> Outcome {
+) -> (Outcome, usize) {
     let (began, limit) = (Instant::now(), Duration::from_secs(goal.timeout.into()) + RESPONSE_MARGIN);
-    let mut chooser = Chooser::new(goal, began, true);
+    let (mut chooser, mut steps) = (Chooser::new(goal, began, true), 0);
     let last = loop {
         let stage = chooser.poll(store, settings).await;
         chooser.log.drain(..).for_each(|line| report(&line));
@@ -99,7 +100,7 @@ async fn run_over_rest(
                 is_uncertain: outcome == http::Outcome::Unknown,
             };
         }
-        chooser = Chooser::new(chooser.goal, began, false);
+        (chooser, steps) = (Chooser::new(chooser.goal, began, false), steps + 1);
     };
-    Outcome { goal: chooser.goal, result: result(&last) }
+    (Outcome { goal: chooser.goal, result: result(&last) }, steps)
 }

@@ -26,7 +26,7 @@ impl Observation {
     pub async fn read(store: &StoreClient, rest: &Rest) -> Result<Observation, ReadError> {
         let snapshot = Snapshot::read(store).await?;
         let requests = snapshot.contents.members.iter().map(|(name, member)| async move {
-            let status = async { http::status(rest, &member.api_endpoint()?).await };
+            let status = async { http::member_status(rest, &member.api_endpoint()?).await };
             (name.clone(), status.await)
         });
         let statuses = join_all(requests).await.into_iter().collect();

@@ -123,8 +123,8 @@ impl Member<'_> {
             bail!("archiving fails: {error}. Repair that first; see `primacy doctor`");
         }
         let archive = self.postgres.archive(environment(), Instant::now() + SURVEY_TIMEOUT).await?;
-        let has_backup =
-            Option::as_ref(&self.agent.status.backup.get()).is_some_and(|report| report.newest.is_some());
+        let has_backup = Option::as_ref(&self.agent.status.extra.backup.get())
+            .is_some_and(|report| report.newest.is_some());
         Ok(match settings.backup() {
             Some(_) if has_backup => None,
             None if archive.is_enabled() && archive.command().contains("pgbackrest") => Some(format!(

@@ -148,7 +148,7 @@ impl Playground {
                 self.agents.start(&config, &self.dir)?;
             }
             for Installed { settings, .. } in &self.members {
-                let status = http::status(&settings.rest, &settings.rest.endpoint()).await;
+                let status = http::member_status(&settings.rest, &settings.rest.endpoint()).await;
                 if status.is_some_and(|status| status.role == "primary") && primary != settings.name.as_str()
                 {
                     primary = settings.name.to_string();

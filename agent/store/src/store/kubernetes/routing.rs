@@ -49,9 +49,9 @@ struct Wanted {
 
 impl Wanted {
     /// `None` leaves the objects as they are. The agent is then starting or exiting, and its PostgreSQL may still be the primary.
-    fn new(roles: &RoleLabels, published: &Published) -> Option<Wanted> {
+    fn new(roles: &RoleLabels, published: &Published, directory: &Directory) -> Option<Wanted> {
         // kube-proxy applies the EndpointSlice during the promotion. Until then, the Service has no better address.
-        if let Some(lease) = published.promoting.zip(published.lease_revision) {
+        if let Some(lease) = directory.leader_change.get().promoting.zip(published.lease_revision) {
             return Some(Wanted { labels: Map::new(), lease: Some(lease) });
         }
         let (state, role) = (published.member.state.as_str(), published.member.role.as_str());
@@ -241,7 +241,7 @@ pub async fn run(
     let mut router = Router { client, me, node: None, may_be_listed: true, unlabelled_for: None };
     let (mut applied, mut due, errors) = (None, Instant::now(), LogRateLimiter::default());
     loop {
-        let wanted = Wanted::new(&settings.roles, &state.borrow_and_update());
+        let wanted = Wanted::new(&settings.roles, &state.borrow_and_update(), &directory);
         if wanted != applied || Instant::now() >= due {
             let mut delay = REFRESH_INTERVAL;
             if let Some(new) = &wanted
@@ -262,7 +262,7 @@ pub async fn run(
             changed = state.changed() => if changed.is_err() { break },
         }
     }
-    let Some(last) = Wanted::new(&settings.roles, &state.borrow()) else { return };
+    let Some(last) = Wanted::new(&settings.roles, &state.borrow(), &directory) else { return };
     let has_successor = || directory.get().leader_name().is_some_and(|name| name != router.me.as_str());
     if router.may_be_listed && !has_successor() {
         sleep(SUCCESSOR_WAIT).await;

@@ -79,7 +79,7 @@ impl Supervision {
                 voters.inspect(|voters| client.set_others(voters));
             }
         });
-        let (mut report, shared) = (self.report(), status.etcd.claim());
+        let (mut report, shared) = (self.report(), status.etcd.writer());
         spawn_permanent(async move {
             while report.changed().await.is_ok() {
                 shared.set(Some(report.borrow_and_update().clone()));
@@ -157,7 +157,7 @@ async fn supervise(local: &LocalEtcd, mut outputs: Outputs) {
     };
     spawn_permanent(super::restart::end_short_log(local.clone()));
     spawn_permanent(super::versions::watch_program(local.clone()));
-    spawn_permanent(log_rotation::run(local.path(LOG_FILE), || false));
+    spawn_permanent(log_rotation::run(local.path(LOG_FILE)));
     outputs.roster.send_replace(load_roster(local));
     let timeouts =
         Options::load(&local.config.data_dir).map_or(Timeouts::DEFAULT, |options| options.timeouts());

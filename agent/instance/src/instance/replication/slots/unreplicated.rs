@@ -38,7 +38,7 @@ struct Findings {
 
 /// Runs until the agent exits. A check that fails leaves its last result in place, as does a restart of the server.
 pub async fn run(ctx: Context) {
-    let (topic, mut found) = (ctx.status.unreplicated.claim(), Findings::default());
+    let (topic, mut found) = (ctx.status.unreplicated.writer(), Findings::default());
     loop {
         tick(IDLE_TICK).await;
         let role = ctx
