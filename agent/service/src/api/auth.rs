@@ -2,14 +2,16 @@
 //! certificate, then the password.
 
 use super::origin;
-use super::request::{CLIENT_TIMEOUT, ClientInfo};
+use super::request::{CLIENT_TIMEOUT, ClientInfo, RequiredBody};
 use super::response::ApiResponse;
 use super::state::Api;
 use crate::config::{Allowlist, Rest};
 use crate::host::secret::{self, BEARER_DIGEST_FIELD};
 use crate::store::directory::Directory;
+use crate::store::permits::Permit;
 use crate::telemetry::rate_limit;
-use axum::extract::{Request, State};
+use axum::body::Bytes;
+use axum::extract::{FromRequest as _, Request, State};
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, Method, StatusCode, header};
 use axum::middleware::Next;
@@ -18,12 +20,20 @@ use primacy_tls::ClientAuth;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::{Arc, OnceLock};
+use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
+
+/// Limits the connections to the store that unauthenticated requests can open.
+static PERMIT_CHECKS: Semaphore = Semaphore::const_new(2);
 
 /// An extension of a request, which is set once its client has passed a control that not every client passes.
 #[derive(Clone, Default)]
 pub(super) struct Identified(pub(super) Arc<OnceLock<()>>);
+
+/// An extension of a request whose client has shown a password or a certificate.
+#[derive(Clone, Copy)]
+struct Authenticated;
 
 pub(super) fn is_mutating(method: &Method) -> bool {
     [Method::POST, Method::PATCH, Method::PUT, Method::DELETE].contains(method)
@@ -37,7 +47,7 @@ pub(super) fn first_segment(path: &str) -> &str {
 /// Middleware that rejects such a request from an unauthorized client before its body is read.
 pub(super) async fn authorize(
     State(api): State<Api>,
-    request: Request,
+    mut request: Request,
     next: Next,
 ) -> Result<Response, ApiResponse> {
     if is_mutating(request.method()) {
@@ -48,7 +58,9 @@ pub(super) async fn authorize(
         let client = request.extensions().get::<ClientInfo>().cloned().unwrap_or_default();
         let is_exempt =
             request.uri().path() == "/failsafe" && may_be_leader(&api, &client, request.headers());
-        if let Err(refusal) = check(&api, &client, request.headers(), is_exempt).await {
+        // A reload must not change the settings between the check and the conclusion from it.
+        let settings = api.settings.get();
+        if let Err(refusal) = check(&api, &settings.rest, &client, request.headers(), is_exempt).await {
             let mut response = refusal.into_response();
             // A challenge would make the browser show its own password prompt, and cache the answer.
             if origin::is_from_dashboard(request.headers()) {
@@ -56,10 +68,11 @@ pub(super) async fn authorize(
             }
             return Ok(response);
         }
-        if let Some(Identified(mark)) =
-            request.extensions().get().filter(|_| !api.settings.get().rest.is_open())
-        {
+        if let Some(Identified(mark)) = request.extensions().get().filter(|_| !settings.rest.is_open()) {
             mark.get_or_init(|| ());
+        }
+        if settings.rest.authenticates() {
+            request.extensions_mut().insert(Authenticated);
         }
     }
     Ok(next.run(request).await)
@@ -68,16 +81,47 @@ pub(super) async fn authorize(
 /// Whether the client passes the controls for requests that change something.
 pub(super) async fn is_authorized(api: &Api, request: &Parts) -> bool {
     let client = request.extensions.get::<ClientInfo>().cloned().unwrap_or_default();
-    check(api, &client, &request.headers, false).await.is_ok()
+    check(api, &api.settings.get().rest, &client, &request.headers, false).await.is_ok()
+}
+
+/// The body of a request to `path` that gives full control. If the API has no authentication, the request needs a [`Permit`]; otherwise
+/// [`authorize`] has checked its credentials.
+pub(super) async fn trusted_body(api: &Api, path: &str, request: Request) -> Result<Bytes, ApiResponse> {
+    let is_authenticated = request.extensions().get::<Authenticated>().is_some();
+    let authorization = request.headers().get(header::AUTHORIZATION).cloned();
+    let RequiredBody(body) = RequiredBody::from_request(request, &()).await?;
+    if is_authenticated {
+        return Ok(body);
+    }
+    let authorization = authorization.as_ref().and_then(|value| value.to_str().ok()).unwrap_or_default();
+    let Some(permit) = Permit::presented(authorization, path, &body) else {
+        return Err(ApiResponse::text(
+            StatusCode::FORBIDDEN,
+            "without restapi.authentication or restapi.verify_client, this request is accepted only from a primacy command or agent \
+             that can write to the store; if you have used one, upgrade it",
+        ));
+    };
+    let _turn = PERMIT_CHECKS.acquire().await;
+    match permit.redeem(&api.connect_to_store()?).await {
+        Ok(true) => Ok(body),
+        Ok(false) => Err(ApiResponse::text(
+            StatusCode::FORBIDDEN,
+            "the request's permit is not in this member's store; check that both use the same store, namespace and scope, and repeat \
+             the command",
+        )),
+        Err(error) => Err(ApiResponse::unavailable(format!(
+            "it cannot check the request's permit in the store: {error}"
+        ))),
+    }
 }
 
 async fn check(
     api: &Api,
+    rest: &Rest,
     client: &ClientInfo,
     headers: &HeaderMap,
     skips_allowlist: bool,
 ) -> Result<(), ApiResponse> {
-    let rest = &api.settings.get().rest;
     if !skips_allowlist && !is_allowed(&rest.allowlist, &api.directory, client.address).await {
         return Err(ApiResponse::text(StatusCode::FORBIDDEN, "Access is denied"));
     }

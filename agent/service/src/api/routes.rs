@@ -99,6 +99,7 @@ mod tests {
     use crate::api::state::test_api;
     use crate::config::Settings;
     use crate::store::dynamic_config::Stored;
+    use crate::store::permits::Permit;
     use crate::store::testing::TestStore;
     use axum::body::{Body, to_bytes};
     use hyper::service::Service as _;
@@ -109,13 +110,22 @@ mod tests {
 
     /// Sends `"METHOD /path"` with the password of [`CLOSED`] if `authenticated` is set.
     async fn call(api: &Api, line: &str, body: Option<&str>, authenticated: bool) -> (u16, String) {
+        call_with(api, line, body, authenticated.then_some("Basic dTpw")).await
+    }
+
+    async fn call_with(
+        api: &Api,
+        line: &str,
+        body: Option<&str>,
+        authorization: Option<&str>,
+    ) -> (u16, String) {
         let (method, path) = line.split_once(' ').expect("a method and a path");
         let mut request = Request::builder().method(method).uri(path);
         if let Some(body) = body {
             request = request.header("content-length", body.len());
         }
-        if authenticated {
-            request = request.header("authorization", "Basic dTpw");
+        if let Some(authorization) = authorization {
+            request = request.header("authorization", authorization);
         }
         let request = request.body(Body::from(body.unwrap_or_default().to_owned())).expect("a request");
         let Ok(response) = TowerToHyperService::new(router(api.clone())).call(request).await;
@@ -208,6 +218,41 @@ mod tests {
             let body = Some(r#"{"procedure":1}"#);
             assert_eq!(call(&test_api(restapi), "POST /upgrade-bundle", body, authenticated).await.0, code);
         }
+    }
+
+    /// The status of a request for `/backup` that has reached the handler, which finds no database.
+    const ADMITTED: u16 = 503;
+
+    const LIST: &str = r#""list""#;
+
+    #[tokio::test]
+    async fn backup_requests_need_credentials() {
+        for path in ["/backup", "/backup/", "/backup/any", "/backup?any"] {
+            let line = format!("POST {path}");
+            assert_eq!(call(&test_api(""), &line, Some(LIST), false).await.0, 403, "{path}");
+            assert_eq!(call(&test_api(""), &line, Some(LIST), true).await.0, 403, "{path}");
+            assert_eq!(call(&test_api(CLOSED), &line, Some(LIST), false).await.0, 401, "{path}");
+            assert_eq!(call(&test_api(CLOSED), &line, Some(LIST), true).await.0, ADMITTED, "{path}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_permit_admits_its_own_request_once() {
+        let store = TestStore::start().await;
+        let open = Api { store: store.client(), ..test_api("") };
+        let permit = Permit::issue(&open.store, "/backup", LIST.as_bytes()).await.expect("a permit");
+        let post = async |api: &Api, body, authorization| {
+            call_with(api, "POST /backup", Some(body), Some(authorization)).await
+        };
+        assert_eq!(post(&open, LIST, "Permit 0123").await.0, 403, "another secret");
+        assert_eq!(post(&open, r#"{"mark":"x"}"#, permit.authorization()).await.0, 403, "another request");
+        let closed = Api { store: store.client(), ..test_api(CLOSED) };
+        assert_eq!(post(&closed, LIST, permit.authorization()).await.0, 401, "it replaces no password");
+        let listed = Api { store: store.client(), ..test_api("allowlist: 10.0.0.0/8") };
+        assert_eq!(post(&listed, LIST, permit.authorization()).await.0, 403, "it replaces no allowlist");
+        let (code, text) = post(&open, LIST, permit.authorization()).await;
+        assert_eq!((code, text.as_str()), (ADMITTED, "it has no database"));
+        assert_eq!(post(&open, LIST, permit.authorization()).await.0, 403, "a second use");
     }
 
     #[tokio::test]

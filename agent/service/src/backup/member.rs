@@ -23,6 +23,8 @@ pub(super) const QUERY_TIMEOUT: Duration = Duration::from_secs(15);
 
 pub const NOT_SET_UP: &str = "this cluster has no managed backups; see `primacy backup setup --help`";
 
+const NO_ANSWER: &str = "the repository does not answer";
+
 /// The parts of the agent that a request needs.
 pub(crate) struct Member {
     pub settings: Arc<Settings>,
@@ -60,6 +62,38 @@ pub(super) fn check_system(status: &StatusHandle, backup: &Backup, stanza: &Stan
     Ok(())
 }
 
+/// Reads the repository with this member's configuration of pgBackRest. `timeline` is the cluster's, if that is known.
+///
+/// # Errors
+/// If backups are not set up, or the repository cannot be read in time.
+pub async fn list(settings: &Settings, timeline: Option<u32>) -> anyhow::Result<Listing> {
+    let tool = PgBackRest::of_member(settings, settings.backup().context(NOT_SET_UP)?);
+    let listing = tokio::time::timeout(TIME_LIMIT, read_listing(tool, timeline)).await;
+    listing.context(NO_ANSWER)?
+}
+
+async fn read_listing(tool: PgBackRest, timeline: Option<u32>) -> anyhow::Result<Listing> {
+    let stanza = tool.stanza().await?.with_context(|| format!("it finds no {}", tool.backup.location()))?;
+    let archive = tool.archive(&stanza).await?;
+    let backups = stanza.backups.iter().map(|backup| Listed {
+        label: backup.label.clone(),
+        kind: backup.kind.clone(),
+        began: backup.began,
+        ended: backup.ended,
+        timeline: backup.timeline,
+        bytes: backup.bytes,
+        stored_bytes: backup.stored_bytes,
+        has_page_errors: backup.has_page_errors,
+    });
+    let recoverable = Lineage::choose(&archive, &stanza.backups, timeline, &Target::Latest).ranges();
+    Ok(Listing {
+        repository: tool.backup.repository,
+        stanza: tool.backup.stanza,
+        backups: backups.collect(),
+        recoverable,
+    })
+}
+
 impl Member {
     /// Carries out a request, and returns the response. This blocks.
     pub(crate) fn serve(&self, request: Request) -> anyhow::Result<Value> {
@@ -67,15 +101,14 @@ impl Member {
             match request {
                 Request::Setup(step, proposal) => self.set_up(step, proposal).await.map(|()| Value::Null),
                 Request::Mark(name) => Ok(json!(self.mark(name).await?)),
-                Request::List => Ok(json!(self.list().await?)),
+                Request::List => {
+                    let timeline = Some(self.status.view().epoch().0).filter(|epoch| *epoch > 0);
+                    Ok(json!(list(&self.settings, timeline).await?))
+                }
             }
         };
         let limited = async { tokio::time::timeout(TIME_LIMIT, work).await };
-        Builder::new_current_thread()
-            .enable_all()
-            .build()?
-            .block_on(limited)
-            .context("the repository does not answer")?
+        Builder::new_current_thread().enable_all().build()?.block_on(limited).context(NO_ANSWER)?
     }
 
     async fn mark(&self, name: String) -> anyhow::Result<Mark> {
@@ -83,31 +116,6 @@ impl Member {
         let mark = async move { postgres.mark_wal(&name, Instant::now() + QUERY_TIMEOUT).await };
         let (point, end) = self.sessions.spawn(mark).await??;
         Ok(Mark { point, end, time })
-    }
-
-    async fn list(&self) -> anyhow::Result<Listing> {
-        let tool = PgBackRest::of_member(&self.settings, self.settings.backup().context(NOT_SET_UP)?);
-        let stanza =
-            tool.stanza().await?.with_context(|| format!("it finds no {}", tool.backup.location()))?;
-        let (archive, current) =
-            (tool.archive(&stanza).await?, Some(self.status.view().epoch().0).filter(|it| *it > 0));
-        let backups = stanza.backups.iter().map(|backup| Listed {
-            label: backup.label.clone(),
-            kind: backup.kind.clone(),
-            began: backup.began,
-            ended: backup.ended,
-            timeline: backup.timeline,
-            bytes: backup.bytes,
-            stored_bytes: backup.stored_bytes,
-            has_page_errors: backup.has_page_errors,
-        });
-        let recoverable = Lineage::choose(&archive, &stanza.backups, current, &Target::Latest).ranges();
-        Ok(Listing {
-            repository: tool.backup.repository,
-            stanza: tool.backup.stanza,
-            backups: backups.collect(),
-            recoverable,
-        })
     }
 
     async fn set_up(&self, step: Step, proposal: Proposal) -> anyhow::Result<()> {

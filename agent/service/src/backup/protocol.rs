@@ -3,8 +3,11 @@
 use super::plan::Range;
 use super::secrets::Secrets;
 use crate::config::{Endpoint, Rest};
-use crate::http;
+use crate::http::{self, Answer};
+use crate::store::permits::Permit;
+use crate::store::{StoreClient, StoreError};
 use anyhow::{Context as _, bail};
+use axum::http::StatusCode;
 use primacy_postgres::Position;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -97,24 +100,76 @@ pub struct Listed {
     pub has_page_errors: bool,
 }
 
+/// The context of an error by which a request was not sent, because the store did not take its permit.
+#[derive(Debug, thiserror::Error)]
+#[error("without REST authentication, the request needs write access to the store")]
+#[non_exhaustive]
+pub struct NoPermit;
+
 impl Request {
-    /// Sends the request to a member.
+    /// Sends the request to a member whose REST API has authentication. Any other refuses it; see [`Request::send_to_any`].
     ///
     /// # Errors
     /// If the member does not answer, or reports an error.
     pub async fn send<T: DeserializeOwned>(&self, rest: &Rest, endpoint: &Endpoint) -> anyhow::Result<T> {
+        let body = serde_json::to_string(self)?;
+        decode(&self.post(rest, endpoint, &body).await?)
+    }
+
+    /// Sends the request to a member, with a [`Permit`] if its REST API has no authentication. `open_store` is called only for that.
+    ///
+    /// # Errors
+    /// If the member does not answer or reports an error, or with [`NoPermit`].
+    pub async fn send_to_any<T: DeserializeOwned>(
+        &self,
+        rest: &Rest,
+        endpoint: &Endpoint,
+        open_store: impl FnOnce() -> Result<StoreClient, StoreError>,
+    ) -> anyhow::Result<T> {
+        let body = serde_json::to_string(self)?;
+        if has_credentials(rest) {
+            let answer = self.post(rest, endpoint, &body).await?;
+            // That member may lack the authentication that this host has.
+            if answer.code != StatusCode::FORBIDDEN {
+                return decode(&answer);
+            }
+        }
+        let store = open_store().context(NoPermit)?;
+        let permit = Permit::issue(&store, PATH, body.as_bytes()).await.context(NoPermit)?;
+        let mut permitted = rest.clone();
+        permitted.client_authorization = Some(permit.authorization().to_owned());
+        let answer = self.post(&permitted, endpoint, &body).await;
+        // The member has left the permit in the store if it was not reached, did not need it, or is of an earlier release.
+        if let Err(error) = permit.redeem(&store).await {
+            tracing::debug!(%error, "could not remove the permit of a request from the store");
+        }
+        decode(&answer?)
+    }
+
+    async fn post(&self, rest: &Rest, endpoint: &Endpoint, body: &str) -> anyhow::Result<Answer> {
         let limit = if matches!(self, Request::Mark(_)) {
             http::RESPONSE_TIMEOUT
         } else {
             TIME_LIMIT + http::RESPONSE_TIMEOUT
         };
-        let answer = http::command(rest, endpoint, PATH, &serde_json::to_string(self)?, limit).await;
-        let answer = answer.with_context(|| format!("cannot reach its agent at {endpoint}"))?;
-        match answer.code.as_u16() {
-            200 => serde_json::from_str(&answer.text)
-                .context("its response is unreadable; install the same release"),
-            501 => bail!("its agent is of an earlier release; upgrade it"),
-            _ => bail!("{}", answer.text),
+        let answer = http::command(rest, endpoint, PATH, body, limit).await;
+        answer.with_context(|| format!("cannot reach its agent at {endpoint}"))
+    }
+}
+
+/// Whether this host has a password or a certificate that the members probably ask for. A server's certificate also serves as the
+/// client's, so it counts only if that server verifies clients.
+fn has_credentials(rest: &Rest) -> bool {
+    let has_client_certificate = rest.tls.is_none() && rest.client_tls.certificate.is_some();
+    rest.authenticates() || rest.client_authorization.is_some() || has_client_certificate
+}
+
+fn decode<T: DeserializeOwned>(answer: &Answer) -> anyhow::Result<T> {
+    match answer.code.as_u16() {
+        200 => {
+            serde_json::from_str(&answer.text).context("its response is unreadable; install the same release")
         }
+        501 => bail!("its agent is of an earlier release; upgrade it"),
+        _ => bail!("{}", answer.text),
     }
 }

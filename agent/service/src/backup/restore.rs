@@ -11,6 +11,7 @@ use super::target::{Target, time_text};
 use super::{Progress, origin, process};
 use crate::config::Settings;
 use crate::config::backup::{Backup, strict_restore_command};
+use crate::store::StoreClient;
 use crate::store::directory::Contents;
 use anyhow::{Context as _, anyhow, bail, ensure};
 use primacy_postgres::{Bytes, Version, programs, segment_name};
@@ -190,7 +191,7 @@ impl<'a> Site<'a> {
         let (leader, endpoint) = leader.context("the cluster has no known primary")?;
         let request = Request::Mark(format!("primacy {:.0}", jiff::Timestamp::now()));
         request
-            .send(&self.settings.rest, &endpoint)
+            .send_to_any(&self.settings.rest, &endpoint, || StoreClient::for_command(self.settings))
             .await
             .with_context(|| format!("{leader} has created no restore point"))
     }

@@ -4,8 +4,8 @@ use super::Progress;
 use super::protocol::{Proposal, Request, Step};
 use super::secrets::Secrets;
 use crate::config::{Endpoint, Settings};
-use crate::store::addresses;
 use crate::store::snapshot::Snapshot;
+use crate::store::{StoreClient, addresses};
 use anyhow::{Context as _, ensure};
 use futures_util::future::join_all;
 use serde_json::Value;
@@ -47,7 +47,9 @@ pub async fn prepare(
     let (primary, standbys): (Vec<_>, Vec<_>) = members.iter().cloned().partition(|(name, _)| name == leader);
     let ask = async |step, members: &[(String, Endpoint)]| {
         let request = Request::Setup(step, proposal.clone());
-        let answers = join_all(members.iter().map(|(_, endpoint)| request.send::<()>(&rest, endpoint))).await;
+        let open_store = || StoreClient::for_command(settings);
+        let sent = members.iter().map(|(_, endpoint)| request.send_to_any::<()>(&rest, endpoint, open_store));
+        let answers = join_all(sent).await;
         let errors = members
             .iter()
             .zip(answers)

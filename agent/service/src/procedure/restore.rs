@@ -92,6 +92,7 @@ async fn mark(agent: &Handles) {
     {
         let (request, settings) =
             (Request::Mark("primacy before a restore".to_owned()), agent.settings.get());
-        let _ = timeout(MARK_TIMEOUT, request.send::<Mark>(&settings.rest, &endpoint)).await;
+        let sent = request.send_to_any::<Mark>(&settings.rest, &endpoint, || Ok(agent.client.clone()));
+        let _ = timeout(MARK_TIMEOUT, sent).await;
     }
 }

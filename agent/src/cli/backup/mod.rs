@@ -1,6 +1,8 @@
 //! `primacy backup` and `primacy restore`.
 
 pub(super) mod accept;
+mod list;
+mod local;
 mod progress;
 pub mod restore;
 mod setup;
@@ -10,11 +12,8 @@ use super::backup_args::BackupCommand;
 use super::cluster::{read_cluster, settings, source, store_client};
 use super::etcd_args::Config;
 use super::failure::{Code, Failure};
-use super::provision::Format;
-use super::terminal::{notify, print, print_line, table};
+use super::terminal::print_line;
 use crate::backup::member::NOT_SET_UP;
-use crate::backup::protocol::{Listing, Request};
-use crate::backup::target::time_text;
 use crate::config::backup::Backup;
 use crate::config::{Section, Settings, patch};
 use crate::http;
@@ -23,7 +22,6 @@ use crate::store::StoreClient;
 use crate::store::directory::Contents;
 use crate::store::jobs::Queue;
 use crate::store::snapshot::Snapshot;
-use primacy_postgres::Bytes;
 use progress::Steps;
 use serde_json::Value;
 use std::time::{Duration, Instant};
@@ -43,7 +41,7 @@ pub async fn run(command: &BackupCommand) -> Result<(), Failure> {
             let store = store_client(&settings)?;
             await_backup(&settings, &store, request(&store, *full).await?).await
         }
-        BackupCommand::List { config, output } => list(&cluster(config), *output).await,
+        BackupCommand::List { config, output } => list::run(&cluster(config), *output).await,
         BackupCommand::Verify { config, dir } => restore::verify(&cluster(config), dir.as_deref()).await,
         BackupCommand::Bootstrap { config, stanza, to, timeline } => {
             let request =
@@ -120,64 +118,4 @@ async fn await_backup(settings: &Settings, store: &StoreClient, number: u64) -> 
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
-}
-
-/// Asks this host's agent, and then the others.
-async fn list(cluster: &Cluster, output: Format) -> Result<(), Failure> {
-    let settings = settings(cluster)?;
-    let own = settings
-        .own_endpoint()
-        .filter(|_| !settings.witness)
-        .map(|endpoint| (settings.name.to_string(), endpoint));
-    let contents = match read_cluster(&settings).await {
-        Ok(snapshot) if section(&snapshot.contents).is_null() => return Err(Failure::not_done(NOT_SET_UP)),
-        Err(failure) if own.is_none() => return Err(failure),
-        read => read.map(|snapshot| snapshot.contents).unwrap_or_default(),
-    };
-    let others = contents.members.iter().filter(|(name, _)| own.as_ref().is_none_or(|(own, _)| own != *name));
-    for (name, endpoint) in own
-        .clone()
-        .into_iter()
-        .chain(others.filter_map(|(name, key)| Some((name.clone(), key.api_endpoint()?))))
-    {
-        match Request::List.send::<Listing>(&settings.rest, &endpoint).await {
-            Ok(listing) if output == Format::Json => {
-                return print(&format!("{:#}", serde_json::json!(listing)));
-            }
-            Ok(listing) => return print(&listing_text(&listing)),
-            Err(error) => notify(&format!("{name}: {error:#}")),
-        }
-    }
-    Err(Failure::not_done("no member can read the repository"))
-}
-
-fn listing_text(listing: &Listing) -> String {
-    let rows = listing.backups.iter().map(|backup| {
-        let kind =
-            format!("{}{}", backup.kind, if backup.has_page_errors { ", checksum errors" } else { "" });
-        let sizes = [backup.bytes, backup.stored_bytes].map(|bytes| Bytes(bytes).to_string());
-        let took = format!("{} s", backup.ended - backup.began);
-        [backup.label.clone(), kind, time_text(backup.ended), took, backup.timeline.to_string()]
-            .into_iter()
-            .chain(sizes)
-            .collect()
-    });
-    let table = table(&["Backup", "Type", "Ended", "Took", "TL", "Data", "Stored"], rows);
-    let mut lines = vec![format!("Stanza {} in {}", listing.stanza, listing.repository), table.to_string()];
-    for range in &listing.recoverable {
-        let gap = range.missing_segment.as_ref().map(|name| format!("; then segment {name} is missing"));
-        lines.push(format!(
-            "Recoverable from {} to {}{}",
-            time_text(range.from),
-            time_text(range.to),
-            gap.unwrap_or_default()
-        ));
-    }
-    lines.extend(
-        listing
-            .recoverable
-            .is_empty()
-            .then(|| "Nothing can be restored; run `primacy backup run`".to_owned()),
-    );
-    lines.join("\n")
 }

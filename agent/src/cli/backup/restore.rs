@@ -1,67 +1,21 @@
 //! `primacy restore` and `primacy backup verify`, which restore a copy on this host.
 
+use super::local::Local;
 use super::progress::Steps;
 use crate::backup::copy::{self, NotPossibleHere, PORT};
-use crate::backup::member::NOT_SET_UP;
 use crate::backup::restore::{Restored, Site};
 use crate::cli::args::Cluster;
 use crate::cli::backup_args::RestoreArgs;
-use crate::cli::cluster::{read_store, settings, source, store_client};
+use crate::cli::cluster::{read_store, settings, store_client};
 use crate::cli::failure::Failure;
 use crate::cli::provision::{Format, quoted};
 use crate::cli::terminal::{notify, print, print_line};
-use crate::config::Settings;
-use crate::config::backup::Backup;
 use crate::host::service_user::become_owner_of;
-use crate::store::directory::Contents;
-use crate::store::dynamic_config::read_copy;
 use crate::store::jobs::Queue;
-use crate::store::snapshot::Snapshot;
 use anyhow::{Context as _, anyhow};
 use serde_json::json;
 use std::path::Path;
 use tokio::signal::unix::{SignalKind, signal};
-
-/// This host's member.
-struct Local {
-    /// With the dynamic configuration.
-    settings: Settings,
-    document: serde_json::Value,
-    /// Empty if the store is unreachable.
-    contents: Contents,
-    /// The highest timeline number that the store shows.
-    used: u32,
-    /// The agent's user, if the command was started by root.
-    user: Option<String>,
-}
-
-impl Local {
-    /// Changes to the agent's user.
-    async fn read(cluster: &Cluster) -> Result<Local, Failure> {
-        let (file, source) = (settings(cluster)?, source(cluster).snapshot());
-        if file.witness || file.client_only {
-            return Err(Failure::not_done(
-                "a copy needs PostgreSQL's programs; run this command on a database member",
-            ));
-        }
-        let Snapshot { contents, view, .. } = read_store(&file).await.unwrap_or_default();
-        let user = become_owner_of(&file.postgres.data_dir)?;
-        let dynamic =
-            contents.section().cloned().or_else(|| read_copy(&file.prefix, &file.postgres.run_dir()));
-        let (settings, document) = source.read(dynamic.as_ref()).map_err(Failure::not_done)?;
-        Ok(Local {
-            settings,
-            document,
-            contents,
-            used: primacy_core::policy::restore::highest_used(&view).0,
-            user,
-        })
-    }
-
-    fn backup(&self) -> Result<Backup, Failure> {
-        self.settings.backup().ok_or_else(|| Failure::not_done(NOT_SET_UP))
-    }
-}
 
 /// Runs `work` until it ends or the operator interrupts it. Dropping it discards the copy.
 async fn unless_interrupted<T>(work: impl Future<Output = T>) -> Result<T, Failure> {

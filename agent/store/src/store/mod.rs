@@ -26,6 +26,7 @@ mod membership;
 mod overtaken;
 pub mod paths;
 pub mod patroni_keys;
+pub mod permits;
 pub mod procedure;
 mod publisher;
 mod record_store;

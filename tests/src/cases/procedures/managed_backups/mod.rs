@@ -3,6 +3,7 @@
 mod changes;
 pub(crate) mod fixture;
 mod mistakes;
+mod open_api;
 mod recovery;
 mod speed;
 mod whole_cluster;
@@ -12,6 +13,10 @@ use anyhow::Result;
 
 pub const CASES: &[Case] = &[
     Case::quick("backup-restore", |cluster| run(cluster, recovery::dropped_table)),
+    Case::quick("backup-open-api", |cluster| run(cluster, open_api::commands)),
+    Case::full("backup-open-api-consul", |cluster| run(cluster, open_api::commands)).on(Store::Consul),
+    Case::full("backup-open-api-zookeeper", |cluster| run(cluster, open_api::commands)).on(Store::ZooKeeper),
+    Case::full("backup-open-api-no-store", |cluster| run(cluster, open_api::without_store)),
     Case::full("backup-directory", |cluster| run(cluster, |it| recovery::by_the_manual(it, false))),
     Case::full("backup-s3", |cluster| run(cluster, |it| recovery::by_the_manual(it, true))),
     Case::full("backup-schedule", |cluster| run(cluster, recovery::schedule)),

@@ -1,0 +1,55 @@
+//! The member on whose host a command runs pgBackRest.
+
+use crate::backup::member::NOT_SET_UP;
+use crate::cli::args::Cluster;
+use crate::cli::cluster::{read_store, settings, source};
+use crate::cli::failure::Failure;
+use crate::config::Settings;
+use crate::config::backup::Backup;
+use crate::host::service_user::become_owner_of;
+use crate::store::directory::Contents;
+use crate::store::dynamic_config::read_copy;
+use crate::store::snapshot::Snapshot;
+
+/// This host's member.
+pub(super) struct Local {
+    /// With the dynamic configuration.
+    pub settings: Settings,
+    pub document: serde_json::Value,
+    /// Empty if the store is unreachable.
+    pub contents: Contents,
+    /// The highest timeline number that the store shows.
+    pub used: u32,
+    /// The agent's user, if the command was started by root.
+    pub user: Option<String>,
+}
+
+impl Local {
+    /// Reads the store, and changes to the agent's user.
+    pub async fn read(cluster: &Cluster) -> Result<Local, Failure> {
+        let file = settings(cluster)?;
+        if file.witness || file.client_only {
+            return Err(Failure::not_done(
+                "a copy needs PostgreSQL's programs; run this command on a database member",
+            ));
+        }
+        Local::with(cluster, read_store(&file).await.unwrap_or_default())
+    }
+
+    /// Changes to the agent's user. `cluster` must describe a database member.
+    pub fn with(cluster: &Cluster, snapshot: Snapshot) -> Result<Local, Failure> {
+        let file = settings(cluster)?;
+        let source = source(cluster).snapshot();
+        let Snapshot { contents, view, .. } = snapshot;
+        let user = become_owner_of(&file.postgres.data_dir)?;
+        let dynamic =
+            contents.section().cloned().or_else(|| read_copy(&file.prefix, &file.postgres.run_dir()));
+        let (settings, document) = source.read(dynamic.as_ref()).map_err(Failure::not_done)?;
+        let used = primacy_core::policy::restore::highest_used(&view).0;
+        Ok(Local { settings, document, contents, used, user })
+    }
+
+    pub fn backup(&self) -> Result<Backup, Failure> {
+        self.settings.backup().ok_or_else(|| Failure::not_done(NOT_SET_UP))
+    }
+}
