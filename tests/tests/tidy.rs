@@ -9,5 +9,6 @@ mod tidy {
     mod invariants;
     mod modules;
     mod repository;
+    mod shell_blocks;
     mod sizes;
 }

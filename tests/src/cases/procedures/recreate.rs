@@ -17,7 +17,7 @@ fn save_config(node: &Node) -> Result<()> {
     node.sh(&format!("{} show-config -c primacy.yml > dynamic.yml", node.program())).map(drop)
 }
 
-/// The end of step 2 of "Recreating the cluster from one member".
+/// The end of step 3, and step 4, of "Recreating the cluster from one member".
 fn start_first(node: &Node) -> Result<()> {
     node.start()?;
     restore_config(node)
@@ -29,7 +29,7 @@ fn restore_config(node: &Node) -> Result<()> {
     node.cli(&["edit-config", "--replace", "dynamic.yml", "--force"])?.checked().map(drop)
 }
 
-/// Step 3 of that procedure.
+/// Step 5 of that procedure.
 fn start_other(node: &Node) -> Result<()> {
     node.sh("mv -T data data.old && mv -T data.run data.run.old")?;
     node.start()
@@ -68,7 +68,7 @@ pub fn from_stale_member(cluster: &Cluster) -> Result<()> {
     ensure!(lost.is_subset(&at_risk), "rows are lost that the chosen member had");
     start_other(&b)?;
 
-    println!("  step 3 is skipped on the last primary");
+    println!("  step 5 is skipped on the last primary");
     a.start()?;
     wait_status(&a, "needs_operator", "has WAL that the primary lacks")?;
     a.cli(&["reinit", "--accept-loss"])?.checked()?;
