@@ -30,7 +30,8 @@ fn versions() -> Result<Option<[String; 2]>> {
         println!("  skipped: no version follows PostgreSQL {old}");
         return Ok(None);
     };
-    let directories = [postgres::bin_dir()?, Choice::Major(major).provide()?];
+    let new = Choice::Major(major).provide()?;
+    let directories = [postgres::upgradable_to(&new)?, new];
     Ok(Some(directories.map(|dir| dir.display().to_string())))
 }
 
@@ -41,6 +42,7 @@ pub fn after_failure(cluster: &Cluster) -> Result<()> {
     a.configure(
         json!({"bootstrap": {"initdb": ["data-checksums", {"encoding": "UTF8"}, {"locale": "C.UTF-8"}]}}),
     );
+    a.configure(json!({"postgresql": {"bin_dir": old_bin}}));
     let attempts = [
         ("early", FAILS_CHECK.to_owned()),
         ("late", format!("DROP TABLE obstacle; {FAILS_RESTORE}")),

@@ -15,7 +15,7 @@ use crate::client::{Ack, Clients};
 use crate::cluster::{Cluster, Node};
 use crate::lab::shell::{Shell, retry, wait_until};
 use crate::lab::{Lab, provision};
-use crate::system::postgres::Choice;
+use crate::system::postgres::{self, Choice};
 
 /// Seconds that a maintenance command, a check, or the catching up of a copy may take.
 const TIMEOUT: u64 = 300;
@@ -47,7 +47,14 @@ impl Soak {
         let cluster = Cluster::attach(lab)?;
         // The agents are running already, but a cluster examines only the nodes that it has started.
         cluster.nodes::<3>().iter().try_for_each(Node::start)?;
-        upgrade_to.map(|major| Choice::Major(major).provide()).transpose()?;
+        if let Some(major) = upgrade_to {
+            let old = postgres::upgradable_to(&Choice::Major(major).provide()?)?;
+            ensure!(
+                old == postgres::bin_dir()?,
+                "the lab's minor release is too new for an upgrade to the installed PostgreSQL {major}; pass --postgres {}",
+                old.display()
+            );
+        }
         application::install(&cluster)?;
         if has_managed_backups {
             backups::set_up(&cluster)?;

@@ -96,6 +96,38 @@ pub fn major() -> Result<u32> {
     number.with_context(|| format!("no version number in {version:?}"))
 }
 
+/// The programs of the selected major version from which `pg_upgrade` can upgrade to those in `new`.
+///
+/// Since 15.20 and its counterparts, PostgreSQL gives new columns the option `pg_attver`, which earlier minor releases of any version
+/// reject. If only the selected installation has it, the old programs come from conda-forge, as the new ones usually do.
+pub fn upgradable_to(new: &Path) -> Result<PathBuf> {
+    let selected = bin_dir()?;
+    if versions_columns(new)? || !versions_columns(&selected)? {
+        return Ok(selected);
+    }
+    let major = major()?;
+    let prefix = Path::new(CACHE).join(major.to_string());
+    if !prefix.join("complete").exists() {
+        install(major)?;
+    }
+    let installed = prefix.join("bin");
+    ensure!(
+        !versions_columns(&installed)?,
+        "{} has an earlier minor release than PostgreSQL {major}, so pg_upgrade would fail: update it, or remove {CACHE} and try again",
+        new.display()
+    );
+    Ok(installed)
+}
+
+/// Whether the server in `directory` knows the column option `pg_attver`.
+fn versions_columns(directory: &Path) -> Result<bool> {
+    let path = directory.join("postgres");
+    let mut grep = Command::new("grep");
+    let status = grep.args(["-qF", "pg_attver"]).arg(&path).status().context("run grep")?;
+    ensure!(matches!(status.code(), Some(0 | 1)), "cannot read {}", path.display());
+    Ok(status.success())
+}
+
 fn has_server(directory: &Path) -> bool {
     ["postgres", "initdb"].iter().all(|program| directory.join(program).is_file())
 }

@@ -21,7 +21,8 @@ pub fn run(cluster: &Cluster, case: fn(&Cluster) -> Result<()>) -> Result<()> {
         println!("  skipped: this needs a version before PostgreSQL {NEW}, and that version or micromamba");
         return Ok(());
     }
-    new_programs()?;
+    let old_programs = postgres::upgradable_to(&Choice::Major(NEW).provide()?)?;
+    cluster.configure(json!({"postgresql": {"bin_dir": old_programs}}));
     cluster.mode("quorum");
     cluster.configure(json!({"restapi": {"authentication": {"username": "lab", "password": "lab-rest"}}}));
     case(cluster)
