@@ -233,6 +233,17 @@ pub async fn download(
     .await
 }
 
+/// Sends an authenticated `GET` to a member, and waits up to `limit` for the status code and body.
+pub async fn query(
+    rest: &Rest,
+    endpoint: &Endpoint,
+    path: &str,
+    limit: Duration,
+) -> Result<(u16, String), Error> {
+    let connection = Connection::to_member(rest, endpoint).await?;
+    with_timeout(limit, connection.fetch(Method::GET, path, rest.client_authorization.as_deref(), "")).await
+}
+
 /// Sends an authenticated `DELETE` to a member and returns the status code and body.
 pub async fn delete(rest: &Rest, endpoint: &Endpoint, path: &str) -> Result<(u16, String), Error> {
     let connection = Connection::to_member(rest, endpoint).await?;

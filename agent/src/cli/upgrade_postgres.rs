@@ -4,13 +4,17 @@ use super::args::UpgradePostgresArgs;
 use super::backup::accept::{await_standbys, show_waits};
 use super::cluster::{read_cluster, settings, store_client};
 use super::failure::{Code, Failure};
+use super::provision::quoted;
 use super::terminal::{confirm, confirm_loss, notify, print, print_line};
+use crate::config::Settings;
 use crate::procedure::command::{begin, follow, require_none, result};
+use crate::procedure::old_directories;
 use crate::store::StoreClient;
 use crate::store::directory::{Contents, POSTGRES_MAJOR_FIELD};
 use crate::store::procedure::{find, too_old};
 use primacy_core::policy::procedure::{Goal, Procedure, Upgrade};
 use primacy_postgres::Version;
+use std::collections::BTreeSet;
 
 const CONSEQUENCES: &str = "Writes pause while pg_upgrade runs, and all sessions end, except those through PgBouncer in transaction mode.
 A failure before the switch returns to the old version with every commit. After the switch, the old data directories cannot be \
@@ -58,9 +62,34 @@ pub async fn run(args: &UpgradePostgresArgs) -> Result<(), Failure> {
     };
     outcome(&ended, "The upgrade was aborted; the cluster continues on the old version, with every commit")?;
     await_standbys(&settings).await?;
-    print_line(&format!(
-        "upgraded the cluster to PostgreSQL {to}; you may delete the old directories, *.aside-NUMBER, which each member's log names"
-    ))
+    print_line(&format!("upgraded the cluster to PostgreSQL {to}"))?;
+    print(&old_paths(&settings).await)
+}
+
+/// Tells the operator exactly what may be deleted on each member. The upgrade is complete, so this does not fail.
+async fn old_paths(settings: &Settings) -> String {
+    let see_manual = "see \"Deleting the old directories\" in docs/operations/upgrades.md";
+    let Ok(snapshot) = read_cluster(settings).await else {
+        return format!("The members could not be asked for the old version's directories; {see_manual}.");
+    };
+    let mut text = "You may delete these paths of the old version, and only these. Other directories named *.aside-* can hold the only \
+                    copy of some commits.\n"
+        .to_owned();
+    let mut names: BTreeSet<&str> = snapshot.view.members.keys().map(|name| name.as_str()).collect();
+    names.extend(snapshot.contents.members.keys().map(String::as_str));
+    for name in names {
+        let paths = match snapshot.contents.members.get(name) {
+            Some(member) => old_directories::ask(&settings.rest, member).await,
+            None => Err(anyhow::anyhow!("it is not running")),
+        };
+        let line = match paths {
+            Ok(paths) if paths.is_empty() => "none".to_owned(),
+            Ok(paths) => paths.iter().map(|path| quoted(path)).collect::<Vec<_>>().join(" "),
+            Err(error) => format!("unknown ({error:#}); {see_manual}"),
+        };
+        text += &format!("\n  {name}: {line}");
+    }
+    text
 }
 
 /// Has the agents check the upgrade, and returns its goal with their findings.

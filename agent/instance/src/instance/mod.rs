@@ -50,4 +50,5 @@ pub use context::CloneRequest;
 pub use datadir::{losses, offline, previous_cluster, space, state_file};
 pub use fencing::{GuardClient, environment};
 pub use manager::InstanceManager;
+pub use operations::REPLACED_BY_UPGRADE;
 pub use parameters::{skipped_by, skipped_parameters};

@@ -89,6 +89,15 @@ impl QuarantinedDir {
         modified(self.path.join("global/pg_control")) > modified(manifest_path(&self.path))
     }
 
+    /// The directory, its external directories that exist, and its manifest.
+    pub fn paths(&self) -> Vec<PathBuf> {
+        let mut paths = vec![self.path.clone()];
+        let external = self.manifest.elsewhere.iter().map(|part| part.to.clone());
+        paths.extend(external.filter(|path| path.exists()));
+        paths.push(manifest_path(&self.path));
+        paths
+    }
+
     /// Returns the estimated age, and a lower bound that holds even if the system time was changed.
     pub(crate) fn ages(&self) -> (Duration, Duration) {
         let wall_age = Duration::from_secs(unix_seconds().saturating_sub(self.seconds));

@@ -1,15 +1,20 @@
 //! `GET /diagnostics`: the report on this host from which `primacy doctor` checks it. With `?software`, the report on its
-//! locales and extensions, which needs a session in each database.
+//! locales and extensions, which needs a session in each database. With `?old-directories`, what a major upgrade has left.
 
 use super::response::ApiResponse;
 use super::state::Api;
 use crate::doctor::collect::{host, routes, software};
+use crate::host::tasks::blocking;
 use crate::memory::ServerMemory;
+use crate::procedure::old_directories;
 use axum::extract::State;
 use axum::http::{StatusCode, Uri};
 use primacy_postgres::Instant;
 
 pub(super) async fn get(State(api): State<Api>, uri: Uri) -> ApiResponse {
+    if uri.query() == Some(old_directories::QUERY) {
+        return left_by_upgrade(&api).await;
+    }
     if let Some((postgres, runtime)) = api.rotator.postgres().filter(|_| uri.query() == Some("software")) {
         let deadline = Instant::now() + software::EXAMINATION_TIME;
         let check = runtime.spawn(async move {
@@ -38,5 +43,16 @@ pub(super) async fn get(State(api): State<Api>, uri: Uri) -> ApiResponse {
             ApiResponse::json(StatusCode::OK, &document)
         }
         Err(error) => ApiResponse::text(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()),
+    }
+}
+
+async fn left_by_upgrade(api: &Api) -> ApiResponse {
+    let has_switched = api.status.node_is(|node| !node.is_store_stale() && !node.is_replaced());
+    let Some((postgres, _)) = api.rotator.postgres().filter(|_| has_switched) else {
+        return ApiResponse::unavailable("it may not have replaced its data directory yet");
+    };
+    match blocking(move || old_directories::find(&postgres)).await {
+        Ok(report) => ApiResponse::json(StatusCode::OK, &serde_json::json!(report)),
+        Err(error) => ApiResponse::text(StatusCode::INTERNAL_SERVER_ERROR, format!("{error:#}")),
     }
 }

@@ -13,3 +13,4 @@ mod runner;
 mod upgrade;
 
 pub use runner::run;
+pub use upgrade::old_directories;

@@ -18,3 +18,4 @@ mod stop_lease;
 
 pub use crash::examine;
 pub use executor::Executor;
+pub use set_aside::REPLACED_BY_UPGRADE;

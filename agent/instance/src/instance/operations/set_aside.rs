@@ -14,6 +14,11 @@ use primacy_postgres::QuarantineInfo;
 
 const EMPTIED: &str = "these files were left when the data directory was deleted";
 
+const REPLACED_BY_RESTORE: &str = "`primacy restore --accept` has replaced it";
+
+/// The reason in the manifest of the old version's data directory. Stored manifests are recognized by it, so it must not change.
+pub const REPLACED_BY_UPGRADE: &str = "`primacy upgrade-postgres` has replaced it";
+
 /// Moves the WAL and the tablespaces of a deleted data directory aside, so that a new one can use their locations.
 pub async fn set_aside_leftovers(ctx: &Context, operation: &Operation) -> Result<(), Failure> {
     if let Some(system) = ctx.with_node(|node| node.view().initialize.as_ref()?.system).flatten() {
@@ -78,12 +83,8 @@ pub async fn set_aside(ctx: &Context, operation: &Operation, instance: &Instance
         _ if was_emptied => EMPTIED.to_owned(),
         _ if ctx.with_node(Node::is_replaced) == Some(true) => {
             let system = ctx.with_node(|node| node.view().initialize.as_ref()?.system).flatten();
-            let command = if instance.data().map(|data| data.system) == system {
-                "restore --accept"
-            } else {
-                "upgrade-postgres"
-            };
-            format!("`primacy {command}` has replaced it")
+            let is_restore = instance.data().map(|data| data.system) == system;
+            if is_restore { REPLACED_BY_RESTORE.to_owned() } else { REPLACED_BY_UPGRADE.to_owned() }
         }
         _ if abandoned_rewind => "recovery for an abandoned rewind wrote local WAL".to_owned(),
         (Instance::Incomplete, _) => "incomplete: a clone, a restore or a rewind was interrupted".to_owned(),

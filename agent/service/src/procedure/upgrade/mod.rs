@@ -5,8 +5,10 @@
 //! | `stages` | the work of each stage, and the removal of what it leaves |
 //! | `check` | the checks while the cluster serves, and what the operator is told |
 //! | `transfer` | a standby's end of `POST /upgrade-bundle` |
+//! | `old_directories` | what the operator may delete afterwards |
 
 mod check;
+pub mod old_directories;
 mod stages;
 mod transfer;
 

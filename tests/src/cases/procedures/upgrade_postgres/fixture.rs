@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, ensure};
+use anyhow::{Context, Result, ensure};
 use serde_json::json;
 
 use crate::cases::harness::{Cluster, Job, Node, Output, TIMEOUT, wait_until};
@@ -92,7 +92,7 @@ pub fn is_linked(node: &Node) -> Result<bool> {
     let path = node.sql("SELECT pg_relation_filepath('ledger')")?;
     let is_linked = node.sh(&format!("stat -c %h data/{path}"))? == "2";
     if is_linked {
-        let start = node.try_run(&["sh", "-c", "postgres --single -D data.aside-*[0-9] </dev/null"])?;
+        let start = node.try_run(&["sh", "-c", "postgres --single -D data.aside-*[0-9][0-9] </dev/null"])?;
         ensure!(
             !start.success && start.text.contains("pg_control"),
             "the old directory of {node:?} starts: {}",
@@ -100,4 +100,21 @@ pub fn is_linked(node: &Node) -> Result<bool> {
         );
     }
     Ok(is_linked)
+}
+
+/// Gives `node` a directory from an earlier quarantine, which [`delete_old_directories`] expects to remain.
+pub fn add_earlier_quarantine(node: &Node) -> Result<()> {
+    let manifest = json!({"from": node.data(), "why": "it diverged from the leader's history at 0/3000000"});
+    node.sh("mkdir data.aside-1; touch data.aside-1/PG_VERSION")?;
+    Ok(std::fs::write(node.home().join("data.aside-1.json"), manifest.to_string())?)
+}
+
+/// Deletes the paths that the command has `printed` for `node`, and checks that exactly the old version's files are gone.
+pub fn delete_old_directories(node: &Node, printed: &str) -> Result<()> {
+    let prefix = format!("  {}: ", node.name());
+    let paths = printed.lines().find_map(|line| line.strip_prefix(&prefix));
+    node.sh(&format!("rm -r {}", paths.with_context(|| format!("no paths for {node:?} in {printed}"))?))?;
+    let left = node.sh("find . /dev/shm -maxdepth 1 -name '*.aside-*' | sort")?;
+    ensure!(left == "./data.aside-1\n./data.aside-1.json", "{node:?} now has these directories: {left}");
+    Ok(())
 }

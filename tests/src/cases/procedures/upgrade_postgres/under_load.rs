@@ -4,11 +4,12 @@ use anyhow::{Context, Result, ensure};
 use serde_json::json;
 
 use super::fixture::{
-    NEW, UPGRADE_TIMEOUT, await_stage, check, is_linked, new_programs, remove, spawn, start, upgrade,
+    NEW, UPGRADE_TIMEOUT, add_earlier_quarantine, await_stage, check, delete_old_directories, is_linked,
+    new_programs, remove, spawn, start, upgrade,
 };
 use crate::cases::harness::{Cluster, Node, TIMEOUT, wait_for, wait_until};
 use crate::cases::pgbouncer::{Pooler, section};
-use crate::cases::procedures::ledger::{self, Ledger};
+use crate::cases::procedures::ledger::{self, Ledger, Rows};
 use crate::cases::procedures::managed_backups::fixture::{Copy, Repository, now, types};
 use crate::network::CLIENT;
 use crate::system::postgres;
@@ -41,12 +42,14 @@ pub fn briefly(cluster: &Cluster) -> Result<()> {
     let (ledger, nodes) = start::<2>(cluster)?;
     let [a, b] = &nodes;
     a.run(&["pgbench", "-iq", "-I", "dtGp"])?;
+    nodes.iter().try_for_each(add_earlier_quarantine)?;
     pooler.wait_serves(a.host)?;
     let (load, command) = (pooler.pgbench("-c 2 -R 20")?, spawn(b, &["--force", "--no-rehearsal"])?);
     await_stage(b, 0, "running pg_upgrade")?;
     let query = "SELECT current_setting('server_version_num')::int / 10000, current_setting('synchronous_standby_names')";
     let held = b.spawn_sql("host=127.0.0.1 port=5000 user=postgres connect_timeout=300", &[query])?;
-    println!("{}", command.wait(UPGRADE_TIMEOUT)?.checked()?);
+    let printed = command.wait(UPGRADE_TIMEOUT)?.checked()?;
+    println!("{printed}");
     let first = held.wait(TIMEOUT)?.checked()?;
     ensure!(
         first.starts_with(&format!("{NEW}|")) && first.contains("h2"),
@@ -57,6 +60,7 @@ pub fn briefly(cluster: &Cluster) -> Result<()> {
         check(cluster, &ledger, &nodes, NEW)? == *a && is_linked(a)? && is_linked(b)?,
         "another member leads, or one was cloned"
     );
+    nodes.iter().try_for_each(|node| delete_old_directories(node, &printed))?;
     ensure!(
         a.sql(TRANSACTIONS)? == transactions.to_string(),
         "pgbench has counted {transactions} transactions"
@@ -85,7 +89,9 @@ pub fn completely(cluster: &Cluster) -> Result<()> {
     let (loads, writer) =
         ([pooler.pgbench("-c 4 -R 100")?, pooler.pgbench("-c 2 -R 4 -C")?], ledger.keep_writing(&[a])?);
     let (mixed, old_rows) = (a.sql("SELECT sum(hashtext(x::text)) FROM mixed x")?, ledger::rows(a)?);
-    println!("{}", upgrade(b, &["--accept-loss"])?.checked()?);
+    nodes.iter().try_for_each(add_earlier_quarantine)?;
+    let printed = upgrade(b, &["--accept-loss"])?.checked()?;
+    println!("{printed}");
     let transactions = loads.into_iter().map(|load| load.finish()).sum::<Result<u64>>()?;
     drop(writer);
     println!(
@@ -116,6 +122,8 @@ pub fn completely(cluster: &Cluster) -> Result<()> {
         ensure!(archive["error"].is_null(), "{archive}");
     }
     let primary = fail_over(cluster, &ledger, &nodes)?;
+    nodes.iter().try_for_each(|node| delete_old_directories(node, &printed))?;
+    compare(&primary, &nodes)?;
     if !has_backups {
         println!("  no restore: PostgreSQL {NEW} needs pgBackRest 2.55");
         return Ok(());
@@ -127,9 +135,14 @@ pub fn completely(cluster: &Cluster) -> Result<()> {
         "the copy differs"
     );
     copy.discard()?;
+    go_back(cluster, &nodes, &repository, &old_rows)
+}
 
+/// Creates a new cluster from a backup of the old version, which must have the `old_rows`.
+fn go_back(cluster: &Cluster, nodes: &[Node], repository: &Repository, old_rows: &Rows) -> Result<()> {
     println!("  the way back");
-    remove(cluster, &nodes)?;
+    let a = &nodes[0];
+    remove(cluster, nodes)?;
     a.sh("mkdir /dev/shm/space")?;
     let refusal = repository.init(a, &["--stanza", "lab"])?;
     ensure!(!refusal.success && refusal.text.contains("in the stanza lab-pg18"), "{}", refusal.text);
@@ -140,7 +153,7 @@ pub fn completely(cluster: &Cluster) -> Result<()> {
         a.sql("SHOW server_version")?.starts_with(&postgres::major()?.to_string()),
         "the old backup has another version"
     );
-    ensure!(ledger::rows(a)?.is_superset(&old_rows), "the old version's archive lacks commits");
+    ensure!(ledger::rows(a)?.is_superset(old_rows), "the old version's archive lacks commits");
     Ok(())
 }
 
@@ -178,10 +191,12 @@ pub fn with_delayed_standby(cluster: &Cluster) -> Result<()> {
     c.start()?;
     c.wait_sql("SELECT count(*) FROM ledger", "20")?;
     ledger.write(a)?;
+    add_earlier_quarantine(&c)?;
     let output = upgrade(a, &["--force"])?.checked()?;
     ensure!(output.contains("h3 delays its replay") && output.contains("h3 has not replayed"), "{output}");
     c.wait_sql("SELECT count(*) FROM ledger", "40")?;
     ensure!(is_linked(b)? && !is_linked(&c)?, "the wrong member was cloned");
+    delete_old_directories(&c, &output)?;
 
     println!("  a restart and a re-clone");
     c.stop()?;
