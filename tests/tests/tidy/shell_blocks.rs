@@ -3,7 +3,7 @@
 use super::repository::{assert_none, files, name, read, root};
 
 /// The words of commands that delete or move data.
-const DESTRUCTIVE: [&str; 3] = ["rm", "mv", "delete"];
+const DESTRUCTIVE: [&str; 5] = ["rm", "mv", "move_away", "delete", "--discard"];
 
 #[test]
 fn nothing_is_deleted_or_moved_after_a_failed_command() {
@@ -31,6 +31,11 @@ fn unguarded_lines(page: &str) -> Vec<String> {
     for block in page.split("```sh\n").skip(1) {
         let mut ignores_a_result = false;
         for line in block.lines().map(str::trim).take_while(|line| *line != "```") {
+            // The body of a function does not run when it is pasted.
+            if line.ends_with("() {") {
+                ignores_a_result = false;
+                continue;
+            }
             let command = line.split(" #").next().unwrap_or_default().trim_end();
             if ignores_a_result && command.split_whitespace().any(|word| DESTRUCTIVE.contains(&word)) {
                 found.push(line.to_owned());

@@ -8,7 +8,7 @@ use super::state::Api;
 use crate::config::{Allowlist, Rest};
 use crate::host::secret::{self, BEARER_DIGEST_FIELD};
 use crate::store::directory::Directory;
-use crate::store::permits::Permit;
+use crate::store::permits::{self, Permit};
 use crate::telemetry::rate_limit;
 use axum::body::Bytes;
 use axum::extract::{FromRequest as _, Request, State};
@@ -97,8 +97,11 @@ pub(super) async fn trusted_body(api: &Api, path: &str, request: Request) -> Res
     let Some(permit) = Permit::presented(authorization, path, &body) else {
         return Err(ApiResponse::text(
             StatusCode::FORBIDDEN,
-            "without restapi.authentication or restapi.verify_client, this request is accepted only from a primacy command or agent \
-             that can write to the store; if you have used one, upgrade it",
+            format!(
+                "{}: without restapi.authentication or restapi.verify_client, this request is accepted only from a primacy command \
+             or agent that can write to the store; if you have used one, upgrade it",
+                permits::REQUIRED
+            ),
         ));
     };
     let _turn = PERMIT_CHECKS.acquire().await;

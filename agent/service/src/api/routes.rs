@@ -97,7 +97,8 @@ async fn add_extra_headers(State(api): State<Api>, mut response: Response) -> Re
 mod tests {
     use super::*;
     use crate::api::state::test_api;
-    use crate::config::Settings;
+    use crate::backup::protocol::Request as BackupRequest;
+    use crate::config::{Endpoint, Settings};
     use crate::store::dynamic_config::Stored;
     use crate::store::permits::Permit;
     use crate::store::testing::TestStore;
@@ -233,6 +234,37 @@ mod tests {
             assert_eq!(call(&test_api(""), &line, Some(LIST), true).await.0, 403, "{path}");
             assert_eq!(call(&test_api(CLOSED), &line, Some(LIST), false).await.0, 401, "{path}");
             assert_eq!(call(&test_api(CLOSED), &line, Some(LIST), true).await.0, ADMITTED, "{path}");
+        }
+    }
+
+    /// Serves `api` on a free port.
+    fn serve(api: Api) -> Endpoint {
+        let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
+        listener.set_nonblocking(true).expect("a socket that doesn't block");
+        let address = listener.local_addr().expect("an address");
+        crate::api::start(listener, api, tokio::sync::watch::channel(None).1).expect("a thread").open();
+        format!("http://{address}").parse().expect("an endpoint")
+    }
+
+    #[tokio::test]
+    async fn a_client_with_a_password_uses_the_store_only_if_the_member_asks_for_a_permit() {
+        let store = TestStore::start().await;
+        let client = test_api(CLOSED).settings.get().rest.clone();
+        let denying = format!("{CLOSED}, allowlist: 10.0.0.0/8");
+        for (restapi, expected, needs_store) in [
+            ("", "it has no database", true),
+            (CLOSED, "it has no database", false),
+            (&denying, "Access is denied", false),
+        ] {
+            let endpoint = serve(Api { store: store.client(), ..test_api(restapi) });
+            let mut has_used_store = false;
+            let open_store = || {
+                has_used_store = true;
+                Ok(store.client())
+            };
+            let result = BackupRequest::List.send_to_any::<()>(&client, &endpoint, open_store).await;
+            assert_eq!(result.expect_err("there is no database").to_string(), expected, "{restapi}");
+            assert_eq!(has_used_store, needs_store, "{restapi}");
         }
     }
 

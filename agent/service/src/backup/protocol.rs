@@ -4,7 +4,7 @@ use super::plan::Range;
 use super::secrets::Secrets;
 use crate::config::{Endpoint, Rest};
 use crate::http::{self, Answer};
-use crate::store::permits::Permit;
+use crate::store::permits::{self, Permit};
 use crate::store::{StoreClient, StoreError};
 use anyhow::{Context as _, bail};
 use axum::http::StatusCode;
@@ -130,7 +130,7 @@ impl Request {
         if has_credentials(rest) {
             let answer = self.post(rest, endpoint, &body).await?;
             // That member may lack the authentication that this host has.
-            if answer.code != StatusCode::FORBIDDEN {
+            if answer.code != StatusCode::FORBIDDEN || !answer.text.starts_with(permits::REQUIRED) {
                 return decode(&answer);
             }
         }

@@ -121,7 +121,8 @@ impl<'a> Site<'a> {
         let mark = if is_own { self.mark().await.map(Some) } else { Ok(None) };
         let mark = mark.unwrap_or_else(|error| {
             (self.progress)(&format!(
-                "warning: only what is archived already can be restored, because {error:#}"
+                "warning: only what is archived already can be restored, because {error:#}. If a primary is running, \
+                 run `SELECT pg_current_xact_id()` and then `SELECT pg_switch_wal()` there, and repeat the command"
             ));
             None
         });

@@ -7,8 +7,9 @@
 //! Reading the store does not reveal the secret. A secret that is overheard is valid for no other request, and not a second time.
 
 use super::backend::{Backend, StoreError};
-use super::hosts::{read, write};
+use super::hosts::{REQUEST_TIMEOUT, write};
 use crate::host::secret;
+use primacy_postgres::format;
 use serde::{Deserialize, Serialize};
 
 /// The key, below `primacy/`.
@@ -16,6 +17,9 @@ const KEY: &str = "permits";
 
 /// The scheme of the `Authorization` header, with the space that follows it.
 const SCHEME: &str = "Permit ";
+
+/// The beginning of the response to a request that lacks its permit. Clients recognize the refusal by it, so it must not change.
+pub const REQUIRED: &str = "permit required";
 
 /// The oldest permits beyond this number are dropped. They are left by clients that were killed.
 const PERMITS_MAX: usize = 64;
@@ -25,6 +29,20 @@ const PERMITS_MAX: usize = 64;
 struct Record {
     /// The oldest comes first.
     digests: Vec<String>,
+}
+
+struct Stored {
+    record: Record,
+    /// 0 if the key does not exist.
+    revision: i64,
+}
+
+/// A damaged record counts as empty, so that the next permit replaces it.
+async fn read(store: &impl Backend) -> Result<Stored, StoreError> {
+    let Some(entry) = store.get(store.paths().note(KEY), REQUEST_TIMEOUT).await? else {
+        return Ok(Stored { record: Record::default(), revision: 0 });
+    };
+    Ok(Stored { record: format::decode(&entry.value).unwrap_or_default(), revision: entry.revision })
 }
 
 /// The permit for one request.
@@ -44,8 +62,7 @@ impl Permit {
         let permit = Permit::new(authorization, path, body);
         let key = store.paths().note(KEY);
         loop {
-            let (record, revision) = read::<Record>(store, key.clone()).await?;
-            let mut record = record.unwrap_or_default();
+            let Stored { mut record, revision } = read(store).await?;
             // A write that was reported as refused may have been applied by an earlier attempt.
             if record.digests.contains(&permit.digest) {
                 return Ok(permit);
@@ -83,8 +100,7 @@ impl Permit {
     pub async fn redeem(&self, store: &impl Backend) -> Result<bool, StoreError> {
         let key = store.paths().note(KEY);
         loop {
-            let (record, revision) = read::<Record>(store, key.clone()).await?;
-            let mut record = record.unwrap_or_default();
+            let Stored { mut record, revision } = read(store).await?;
             if !record.digests.contains(&self.digest) {
                 return Ok(false);
             }
@@ -99,6 +115,7 @@ impl Permit {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::store::backend::Write;
     use crate::store::testing::TestStore;
 
     #[tokio::test]
@@ -114,12 +131,22 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn a_damaged_record_is_replaced() {
+        let server = TestStore::start().await;
+        let store = server.client();
+        let damage = Write::Put(store.paths().note(KEY), b"[".to_vec());
+        assert_eq!(store.compare_and_swap(Vec::new(), vec![damage], REQUEST_TIMEOUT).await, Ok(true));
+        let permit = Permit::issue(&store, "/path", b"body").await.expect("a permit");
+        assert_eq!(permit.redeem(&store).await, Ok(true));
+    }
+
+    #[tokio::test]
     async fn the_stored_record_is_no_credential() {
         let server = TestStore::start().await;
         let store = server.client();
         let permit = Permit::issue(&store, "/path", b"body").await.expect("a permit");
-        let (record, _) = read::<Record>(&store, store.paths().note(KEY)).await.expect("a read");
-        let stored = &record.expect("a record").digests[0];
+        let record = read(&store).await.expect("a read").record;
+        let stored = &record.digests[0];
         assert!(!permit.authorization().contains(stored.as_str()));
         let guessed = Permit::presented(&format!("{SCHEME}{stored}"), "/path", b"body").expect("a permit");
         assert_eq!(guessed.redeem(&store).await, Ok(false));
