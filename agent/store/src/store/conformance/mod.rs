@@ -7,6 +7,7 @@ mod server;
 use self::server::TestServer;
 use super::StoreClient;
 use super::backend::{Backend, Cause, Entry, News, Outcome, Write};
+use super::permits::Permit;
 use futures_util::future::join_all;
 use primacy_core::Span;
 use primacy_verify::system::stores::Store;
@@ -213,11 +214,19 @@ async fn an_edited_document_is_not_used(server: &TestServer, client: &StoreClien
     assert_eq!(get(client, LEASE).await.expect("the record").value, b"saved");
 }
 
+async fn one_of_concurrent_clients_redeems_a_permit(connect: &impl Fn() -> StoreClient) {
+    let permit = Permit::issue(&connect(), "/path", b"body").await.expect("a permit");
+    let redeem = async |_| permit.redeem(&connect()).await.expect("an outcome");
+    let results = join_all((0..3).map(redeem)).await;
+    assert_eq!(results.iter().filter(|is_redeemed| **is_redeemed).count(), 1);
+}
+
 async fn shares_the_behavior_of_etcd(client: &StoreClient, connect: impl Fn() -> StoreClient) {
     transactions_are_atomic_and_ordered(client).await;
     only_a_changed_condition_refuses(&connect).await;
     a_watch_converges(client).await;
     keys_move_between_leases(&connect).await;
+    one_of_concurrent_clients_redeems_a_permit(&connect).await;
     a_deleted_cluster_refuses_old_conditions(client).await;
 }
 
