@@ -7,6 +7,7 @@
 //! A `host` is a name or an IP address.
 
 mod connect;
+mod lookup;
 mod name_servers;
 mod names;
 #[cfg(test)]
@@ -14,4 +15,4 @@ mod tests;
 
 pub use connect::{connect, connect_responsive, connect_within, race};
 pub use name_servers::NameServers;
-pub use names::{demote, dns_problem, is_withdrawn, known, refresh, resolve, timed_out};
+pub use names::{demote, dns_problem, is_withdrawn, known, refresh, resolve, resolve_for_access, timed_out};

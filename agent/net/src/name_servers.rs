@@ -1,7 +1,9 @@
-//! Queries to the name servers, for SRV records and for addresses that the C library is slow to find.
+//! Queries to the name servers, for SRV records, for addresses that the C library is slow to find, and to confirm deletions.
 
 use anyhow::{Context as _, anyhow, ensure};
+use futures_util::StreamExt as _;
 use futures_util::future::{join, select_ok};
+use futures_util::stream::{FuturesOrdered, FuturesUnordered};
 use simple_dns::rdata::RData;
 use simple_dns::{CLASS, Name, Packet, PacketFlag, Question, RCODE, TYPE};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr};
@@ -13,6 +15,9 @@ use tokio::time::timeout;
 /// The time limit for one query to one server.
 const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// The C library ignores further servers (`MAXNS` in resolv.conf(5)).
+const MAX_SERVERS: usize = 3;
+
 /// The name servers and search domains.
 #[derive(Debug)]
 pub struct NameServers {
@@ -23,13 +28,18 @@ pub struct NameServers {
 }
 
 impl NameServers {
-    /// Reads `/etc/resolv.conf`. As in the C library, invalid lines are skipped.
+    /// Reads `/etc/resolv.conf`. As in the C library, invalid lines are skipped, and only the first three servers are used.
     pub fn system() -> NameServers {
         let text = std::fs::read("/etc/resolv.conf").unwrap_or_default();
-        let (config, _) = resolv_conf::Config::parse_with_errors(&text);
-        let servers = config.get_nameservers_or_local().into_iter();
+        NameServers::parse(&text, 53)
+    }
+
+    /// Reads `text` in the format of `resolv.conf`, for servers that listen on `port`.
+    pub(crate) fn parse(text: &[u8], port: u16) -> NameServers {
+        let (config, _) = resolv_conf::Config::parse_with_errors(text);
+        let servers = config.get_nameservers_or_local().into_iter().take(MAX_SERVERS);
         NameServers {
-            servers: servers.map(|server| SocketAddr::new(server.into(), 53)).collect(),
+            servers: servers.map(|server| SocketAddr::new(server.into(), port)).collect(),
             search: config.get_last_search_or_domain().cloned().collect(),
             ndots: config.ndots as usize,
         }
@@ -68,6 +78,24 @@ impl NameServers {
         Some(timeout(QUERY_TIMEOUT, searches).await.ok()?.ok()?.0)
     }
 
+    /// Whether DNS states that `host` has no address. All servers are asked at once, but as in the C library, a server's answer
+    /// counts only if those before it have failed.
+    pub(crate) async fn confirm_absence(&self, host: &str) -> bool {
+        let names = self.candidates(host);
+        let mut answers = FuturesOrdered::new();
+        for server in &self.servers {
+            answers.push_back(timeout(QUERY_TIMEOUT, presence(*server, &names)));
+        }
+        while let Some(answer) = answers.next().await {
+            match answer {
+                Ok(Presence::Present) => return false,
+                Ok(Presence::Absent) => return true,
+                Ok(Presence::Unknown) | Err(_) => {}
+            }
+        }
+        false
+    }
+
     /// The full names that `name` may stand for, in the C library's order.
     fn candidates(&self, name: &str) -> Vec<String> {
         let search = self.search.iter().filter(|_| !name.ends_with('.'));
@@ -95,6 +123,34 @@ impl NameServers {
     }
 }
 
+/// What one server says about the addresses of a host.
+enum Presence {
+    /// It has an address.
+    Present,
+    /// Every query is answered with NXDOMAIN or without addresses.
+    Absent,
+    /// There is no address, but a query has failed or is refused.
+    Unknown,
+}
+
+/// Asks `server` for the IPv4 and IPv6 addresses of all `names` at once.
+async fn presence(server: SocketAddr, names: &[String]) -> Presence {
+    let mut answers = FuturesUnordered::new();
+    for name in names {
+        answers.push(ask(server, name, TYPE::A, address));
+        answers.push(ask(server, name, TYPE::AAAA, address));
+    }
+    let mut presence = Presence::Absent;
+    while let Some(answer) = answers.next().await {
+        match answer {
+            Ok(Some(found)) if found.is_empty() => {}
+            Ok(Some(_)) => return Presence::Present,
+            Ok(None) | Err(_) => presence = Presence::Unknown,
+        }
+    }
+    presence
+}
+
 /// The priority, host and port of an SRV record.
 type Target = (u16, String, u16);
 
@@ -113,7 +169,7 @@ fn address(record: &RData<'_>) -> Option<IpAddr> {
     }
 }
 
-/// Returns `None` if the server refuses the query, as one without recursion does for a foreign name.
+/// Returns `None` if the server refuses the query or refers to other servers, as one without recursion does for a foreign name.
 async fn ask<T>(
     server: SocketAddr,
     name: &str,
@@ -133,7 +189,10 @@ async fn ask<T>(
         response = over_tcp(server, &query).await?;
     }
     let response = Packet::parse(&response).context("invalid response")?;
+    let is_informed = response.has_flags(PacketFlag::AUTHORITATIVE_ANSWER)
+        || response.has_flags(PacketFlag::RECURSION_AVAILABLE);
     match response.rcode() {
+        RCODE::NoError if response.answers.is_empty() && !is_informed => return Ok(None),
         RCODE::NoError | RCODE::NameError => {}
         RCODE::Refused => return Ok(None),
         other => return Err(anyhow!("error {other:?} for {name}")),

@@ -1,9 +1,10 @@
 //! The table of names.
 
+use crate::lookup::{self, Outcome};
 use crate::name_servers::NameServers;
 use std::collections::BTreeMap;
 use std::io;
-use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _};
+use std::net::{IpAddr, SocketAddr};
 use std::sync::{Mutex, PoisonError};
 use std::thread;
 use std::time::{Duration, Instant};
@@ -15,6 +16,12 @@ pub(crate) const FRESH: Duration = Duration::from_secs(1);
 
 /// How long a lookup is awaited before the previous result is used. It leaves time for a handshake within a store's request timeout.
 const PATIENCE: Duration = Duration::from_millis(100);
+
+/// How long after its start a lookup is awaited for an access decision.
+pub(crate) const ACCESS_PATIENCE: Duration = Duration::from_secs(1);
+
+/// For this long after a lookup has exceeded [`ACCESS_PATIENCE`], access decisions await the next one only for [`PATIENCE`].
+pub(crate) const OUTAGE_MEMORY: Duration = Duration::from_secs(60);
 
 /// How long the C library may take for a name without addresses, before all name servers are asked.
 const DIRECT_QUERY_DELAY: Duration = Duration::from_millis(200);
@@ -35,6 +42,12 @@ pub(crate) struct Name {
     demoted: Vec<SocketAddr>,
     /// Why the last lookup has failed.
     error: Option<String>,
+    /// Whether the hosts file listed one of the addresses when they were found.
+    is_from_hosts_file: bool,
+    /// Whether the name is deleted. Only a lookup that finds addresses resets it.
+    is_withdrawn: bool,
+    /// Whether the last finished lookup has exceeded [`ACCESS_PATIENCE`].
+    was_late: bool,
     /// The start of the running lookup. There is at most one, because the C library cannot be interrupted.
     started: Option<Instant>,
     finished: Option<Instant>,
@@ -46,17 +59,51 @@ impl Name {
         self.finished.is_some() || !self.addresses.is_empty()
     }
 
+    /// Whether a lookup is running.
+    pub(crate) fn is_running(&self) -> bool {
+        self.started.is_some()
+    }
+
+    /// How long after its start a lookup is awaited for an access decision that is made at `now`.
+    pub(crate) fn access_patience(&self, now: Instant) -> Duration {
+        let is_recent = self.finished.is_some_and(|at| now.duration_since(at) < OUTAGE_MEMORY);
+        if self.was_late && is_recent { PATIENCE } else { ACCESS_PATIENCE }
+    }
+
+    /// Records that the hosts file does not list the name. Returns whether that withdraws it.
+    pub(crate) fn withdraw_if_from_hosts_file(&mut self) -> bool {
+        let is_removed = self.is_from_hosts_file && !self.is_withdrawn;
+        self.is_withdrawn |= is_removed;
+        is_removed
+    }
+
+    /// Replaces the addresses with `found`.
+    fn replace_addresses(&mut self, found: Vec<SocketAddr>) {
+        self.addresses.retain(|address| found.contains(address));
+        self.demoted.retain(|address| found.iter().any(|it| it.ip() == address.ip()));
+        for address in found {
+            if !self.addresses.contains(&address) {
+                self.addresses.push(address);
+            }
+        }
+    }
+
     /// Records the result of a lookup. Returns a problem that is due to be logged; callers report a name without addresses.
-    fn finish(&mut self, result: io::Result<Vec<SocketAddr>>) -> Option<String> {
+    fn finish(&mut self, outcome: Outcome) -> Option<String> {
         let took = self.started.take().map(|at| at.elapsed()).unwrap_or_default();
-        (self.finished, self.error) = (Some(Instant::now()), result.as_ref().err().map(ToString::to_string));
-        if let Ok(found) = result {
-            self.addresses.retain(|address| found.contains(address));
-            self.demoted.retain(|address| found.iter().any(|it| it.ip() == address.ip()));
-            for address in found {
-                if !self.addresses.contains(&address) {
-                    self.addresses.push(address);
-                }
+        self.finished = Some(Instant::now());
+        self.was_late = took >= ACCESS_PATIENCE;
+        match outcome {
+            Outcome::Found { addresses, is_from_hosts_file } => {
+                self.replace_addresses(addresses);
+                self.is_from_hosts_file = is_from_hosts_file;
+                self.is_withdrawn = false;
+                self.error = None;
+            }
+            Outcome::Failed(error) => self.error = Some(error.to_string()),
+            Outcome::Deleted(error) => {
+                self.is_withdrawn = true;
+                self.error = Some(error.to_string());
             }
         }
         let slow = (took >= SLOW).then(|| format!("the lookup took {} s", took.as_secs()));
@@ -76,8 +123,7 @@ pub(crate) fn entry(host: &str) -> watch::Sender<Name> {
 
 /// Starts a lookup of `host` in the background, unless one is running or has just finished.
 pub fn refresh(host: &str) {
-    let system = |host: &str| (host.trim_matches(['[', ']']), 0).to_socket_addrs().map(Iterator::collect);
-    if literal(host).is_none() && start_lookup(host, system) && known(host, 0).is_empty() {
+    if literal(host).is_none() && start_lookup(host, lookup::system) && known(host, 0).is_empty() {
         let host = host.to_owned();
         // Without this thread, the C library's answer is awaited.
         drop(thread::Builder::new().name("dns".to_owned()).spawn(move || ask_name_servers(&host)));
@@ -86,10 +132,7 @@ pub fn refresh(host: &str) {
 
 /// Returns whether a lookup was due. It has its own thread, because the caller's runtime may end first, or have all its threads
 /// blocked by storage.
-pub(crate) fn start_lookup(
-    host: &str,
-    look_up: impl FnOnce(&str) -> io::Result<Vec<SocketAddr>> + Send + 'static,
-) -> bool {
+pub(crate) fn start_lookup(host: &str, look_up: impl FnOnce(&str) -> Outcome + Send + 'static) -> bool {
     let is_due = entry(host).send_if_modified(|name| {
         let is_due = name.started.is_none() && name.finished.is_none_or(|at| at.elapsed() >= FRESH);
         name.started = name.started.or(is_due.then(Instant::now));
@@ -100,15 +143,15 @@ pub(crate) fn start_lookup(
         let spawned =
             thread::Builder::new().name("dns".to_owned()).spawn(move || finish(&name, look_up(&name)));
         if let Err(error) = spawned {
-            finish(host, Err(error));
+            finish(host, Outcome::Failed(error));
         }
     }
     is_due
 }
 
-fn finish(host: &str, result: io::Result<Vec<SocketAddr>>) {
+fn finish(host: &str, outcome: Outcome) {
     let mut problem = None;
-    entry(host).send_modify(|name| problem = name.finish(result));
+    entry(host).send_modify(|name| problem = name.finish(outcome));
     if let Some(problem) = problem {
         tracing::warn!(
             host,
@@ -143,10 +186,44 @@ pub async fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
         return Ok(vec![(ip, port).into()]);
     }
     refresh(host);
+    await_addresses(host, port, PATIENCE).await
+}
+
+/// The addresses of `host` that may be granted access; none if the name [is withdrawn](is_withdrawn).
+///
+/// A result that is older than 1 s is renewed first. The last known addresses count if that lookup fails, or is still running 1 s
+/// after its start. For a minute after such a late lookup, the next one gets only 100 ms, so that an outage does not delay every
+/// request. Only the first lookup of a name is awaited for longer, so the caller sets a timeout.
+///
+/// # Errors
+/// If no lookup has ever found an address.
+pub async fn resolve_for_access(host: &str) -> io::Result<Vec<IpAddr>> {
+    if let Some(ip) = literal(host) {
+        return Ok(vec![ip]);
+    }
+    refresh(host);
+    await_access(host).await
+}
+
+/// Like [`resolve_for_access`], for a name whose lookup has been started.
+pub(crate) async fn await_access(host: &str) -> io::Result<Vec<IpAddr>> {
+    let entry = entry(host);
+    let patience = entry.borrow().access_patience(Instant::now());
+    await_addresses(host, 0, patience).await?;
+    // One borrow reads both fields, so that they belong to the same lookup.
+    let name = entry.borrow();
+    if name.is_withdrawn {
+        return Ok(Vec::new());
+    }
+    Ok(name.addresses.iter().map(SocketAddr::ip).collect())
+}
+
+/// Awaits the running lookup until it is `patience` old, or for longer if there is no earlier result.
+async fn await_addresses(host: &str, port: u16, patience: Duration) -> io::Result<Vec<SocketAddr>> {
     let mut name = entry(host).subscribe();
-    let patience = name.borrow().started.and_then(|at| PATIENCE.checked_sub(at.elapsed()));
-    if let Some(patience) = patience {
-        drop(timeout(patience, name.wait_for(|name| name.started.is_none())).await);
+    let remaining = name.borrow().started.and_then(|at| patience.checked_sub(at.elapsed()));
+    if let Some(remaining) = remaining {
+        drop(timeout(remaining, name.wait_for(|name| !name.is_running())).await);
     }
     drop(name.wait_for(Name::has_result).await);
     Some(known(host, port)).filter(|addresses| !addresses.is_empty()).ok_or_else(|| {
@@ -184,12 +261,12 @@ pub fn dns_problem(host: &str) -> Option<String> {
     Some(format!("DNS does not resolve {host}: {reason}"))
 }
 
-/// Whether the last lookup has failed for another reason than unavailable name servers. The last known addresses are then worth a
-/// connection attempt, but must grant no access.
+/// Whether `host` had addresses and has been deleted. They are then worth a connection attempt, but must grant no access.
+///
+/// A name is deleted if the C library does not find it and the name servers confirm that, or if it came from `/etc/hosts` and is no
+/// longer listed there. It stays withdrawn, also during an outage, until a lookup finds it again.
 pub fn is_withdrawn(host: &str) -> bool {
-    // The standard library exposes `EAI_AGAIN` only as the message of glibc or musl.
-    let is_temporary = |error: &str| error.contains("Temporary failure") || error.contains("Try again");
-    entry(host).borrow().error.as_deref().is_some_and(|error| !is_temporary(error))
+    entry(host).borrow().is_withdrawn
 }
 
 /// The error for a connection to `host` that has exceeded its time limit.

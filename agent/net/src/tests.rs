@@ -1,5 +1,8 @@
 //! Each test supplies the lookups of its own name.
 
+mod access;
+
+use crate::lookup::Outcome;
 use crate::names::{FRESH, entry, start_lookup};
 use crate::*;
 use std::future::pending;
@@ -18,7 +21,12 @@ fn at(octet: u8) -> SocketAddr {
 async fn lookup(host: &str) -> mpsc::Sender<Answer> {
     loop {
         let (sender, answer) = mpsc::channel();
-        if start_lookup(host, move |_| answer.recv().map_err(io::Error::other)?) {
+        let look_up = move |_: &str| match answer.recv() {
+            Ok(Ok(addresses)) => Outcome::Found { addresses, is_from_hosts_file: false },
+            Ok(Err(error)) => Outcome::Failed(error),
+            Err(error) => Outcome::Failed(io::Error::other(error)),
+        };
+        if start_lookup(host, look_up) {
             return sender;
         }
         sleep(FRESH / 10).await;
@@ -37,14 +45,10 @@ async fn a_late_answer_is_kept_through_failures() {
     let first = lookup(host).await;
     let error = connect_within(host, 0, FRESH / 5).await.expect_err("no address");
     assert!(error.to_string().contains("DNS does not resolve late.invalid"), "{error}");
-    assert!(!start_lookup(host, |_| Ok(Vec::new())), "only one lookup may run");
+    assert!(!start_lookup(host, |_| Outcome::Failed(io::Error::other("unused"))), "only one lookup may run");
     answer(host, first, Ok(vec![at(1)])).await;
-    for (text, is_final) in
-        [("Temporary failure in name resolution", false), ("Name or service not known", true)]
-    {
-        answer(host, lookup(host).await, Err(io::Error::other(text))).await;
-        assert_eq!(is_withdrawn(host), is_final);
-    }
+    answer(host, lookup(host).await, Err(io::Error::other("Name or service not known"))).await;
+    assert!(!is_withdrawn(host), "the deletion is not confirmed");
     let _hanging = lookup(host).await;
     assert_eq!(resolve(host, 0).await.expect("the last answer"), [at(1)]);
     let error = connect(host, 1).await.expect_err("a closed port");
