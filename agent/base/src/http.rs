@@ -5,6 +5,7 @@
 
 mod outcome;
 mod pool;
+pub mod privacy;
 
 pub use outcome::{Answer, Outcome};
 pub use pool::Pool;
@@ -188,6 +189,17 @@ pub async fn get(rest: &Rest, endpoint: &Endpoint, path: &str) -> Result<Respons
     with_timeout(RESPONSE_TIMEOUT, connection.send(Method::GET, path, None, "")).await
 }
 
+/// Like [`get`], with the credentials, without which a member hides the errors of other programs.
+pub async fn get_as_operator(
+    rest: &Rest,
+    endpoint: &Endpoint,
+    path: &str,
+) -> Result<Response<Incoming>, Error> {
+    let connection = Connection::to_member(rest, endpoint).await?;
+    let authorization = rest.client_authorization.as_deref();
+    with_timeout(RESPONSE_TIMEOUT, connection.send(Method::GET, path, authorization, "")).await
+}
+
 /// Returns a member's `GET /patroni` document, or `None` if the member does not respond with JSON.
 pub async fn status(rest: &Rest, endpoint: &Endpoint) -> Option<serde_json::Value> {
     let body = get(rest, endpoint, "/patroni").await.ok()?.into_body().collect();
@@ -197,6 +209,12 @@ pub async fn status(rest: &Rest, endpoint: &Endpoint) -> Option<serde_json::Valu
 /// Like [`status`], but `None` also if the JSON is not a status document.
 pub async fn member_status(rest: &Rest, endpoint: &Endpoint) -> Option<MemberStatus> {
     MemberStatus::from_json(&status(rest, endpoint).await?)
+}
+
+/// Like [`member_status`], with the credentials.
+pub async fn status_for_operator(rest: &Rest, endpoint: &Endpoint) -> Option<MemberStatus> {
+    let (_, body) = query(rest, endpoint, "/patroni", RESPONSE_TIMEOUT).await.ok()?;
+    MemberStatus::from_json(&serde_json::from_str(&body).ok()?)
 }
 
 /// Sends an authenticated `POST` to a member, and waits up to `limit` for its answer.

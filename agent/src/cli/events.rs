@@ -54,7 +54,7 @@ pub async fn for_each(
         error @ http::Error::NotSent(_) => Failure::request_failed(address, error),
         http::Error::Unknown(why) => Failure::not_done(format!("{address}: {why}")),
     };
-    let response = http::get(rest, address, &format!("/events?{query}")).await.map_err(failed)?;
+    let response = http::get_as_operator(rest, address, &format!("/events?{query}")).await.map_err(failed)?;
     let code = response.status();
     let (mut body, mut lines) = (response.into_body(), Lines::default());
     if !code.is_success() {

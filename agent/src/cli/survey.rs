@@ -165,7 +165,7 @@ fn snapshot(scope: &str, answers: Vec<(String, Member, Option<Answer>)>) -> Snap
 
 async fn get(rest: &Rest, endpoint: &Endpoint, path: &str) -> Option<Answer> {
     let request = async {
-        let response = http::get(rest, endpoint, path).await.ok()?;
+        let response = http::get_as_operator(rest, endpoint, path).await.ok()?;
         let passed = response.status() == 200;
         Some((passed, serde_json::from_slice(&response.into_body().collect().await.ok()?.to_bytes()).ok()?))
     };

@@ -7,16 +7,15 @@ use serde_json::Value;
 /// Replaces a hidden value.
 pub const MASK: &str = "(hidden by restapi.mask_config)";
 
-/// The top-level keys that hold only numbers, names, times and modes, or that `GET /patroni` shows anyway.
-const PUBLIC_KEYS: &[&str] = &[
-    "synchronous_mode",
-    "slots",
-    "ignore_slots",
-    "member_slots_ttl",
-    "primacy",
-    "pause_reason",
-    "pause_until",
-];
+/// The top-level keys that hold only names, times and modes, or that `GET /patroni` shows anyway.
+const PUBLIC_KEYS: &[&str] = &["synchronous_mode", "member_slots_ttl", "pause_reason", "pause_until"];
+
+/// The same for an entry of `slots` or `ignore_slots`.
+const PUBLIC_SLOT_KEYS: &[&str] = &["name", "type", "database", "plugin", "cluster_type"];
+
+/// The same for `primacy.backup`.
+const PUBLIC_BACKUP_KEYS: &[&str] =
+    &["stanza", "s3_region", "start", "full_every", "incremental_every", "verify_every", "retention"];
 
 /// Parts of names and options that announce a secret.
 const SECRET_WORDS: &[&str] = &["passw", "passphrase", "secret", "token", "key=", "_key ", "-pass="];
@@ -54,9 +53,34 @@ pub fn exposure(settings: &Settings) -> Option<String> {
 pub const REMEDY: &str =
     "set restapi.authentication and `restapi.mask_config: true` on all members (docs/operations/security.md)";
 
+/// An error for each key that exists only to hold a secret. Earlier releases have stored such keys, so only a change is refused.
+pub(super) fn secret_keys(section: &Section) -> Vec<String> {
+    const PROBLEM: &str = "the dynamic configuration is not private";
+    let primacy = section.get("primacy").unwrap_or(&Value::Null);
+    let mut errors = Vec::new();
+    if !primacy["backup_secrets"].is_null() {
+        errors.push(format!(
+            "primacy.backup_secrets: {PROBLEM}; pass the secrets to `primacy backup setup`, or put this section into each member's file"
+        ));
+    }
+    let options = primacy["backup"]["options"].as_object().into_iter().flat_map(|options| options.keys());
+    for name in options.filter(|name| name.ends_with("-passphrase")) {
+        let variable = name.to_ascii_uppercase().replace('-', "_");
+        errors.push(format!(
+            "primacy.backup.options.{name}: {PROBLEM}; set PGBACKREST_{variable} in each agent's environment"
+        ));
+    }
+    errors
+}
+
 fn is_public(path: &[&str], text: &str) -> bool {
     match path {
-        [first, ..] if PUBLIC_KEYS.contains(first) => true,
+        [key] => PUBLIC_KEYS.contains(key),
+        ["slots", _, key] | ["ignore_slots", key] => PUBLIC_SLOT_KEYS.contains(key),
+        ["primacy", "stale_route_timeout"] => true,
+        // A URL can contain a password.
+        ["primacy", "backup", "repository" | "s3_endpoint"] => !text.contains(['@', '?']),
+        ["primacy", "backup", key] => PUBLIC_BACKUP_KEYS.contains(key),
         ["standby_cluster", "host" | "port" | "primary_slot_name" | "create_replica_methods"] => true,
         // Only the options of an authentication method can be secret.
         ["postgresql", key] if key.starts_with("pg_hba") => !text.contains(['=', '#']),
@@ -107,6 +131,38 @@ mod tests {
         let mut section = with("a=b");
         mask(&mut section);
         assert_eq!(section, with(MASK));
+    }
+
+    #[test]
+    fn an_unlisted_key_is_hidden_in_every_section() {
+        let with = |text: &str| -> Section {
+            let backup = json!({"repository": "/mnt/b", "retention": "14d", "options": {"cmd-ssh": text}, "own": text});
+            let primacy = json!({"backup": backup, "backup_secrets": {"s3_secret": text}, "own": text});
+            let slot = json!({"type": "logical", "database": "shop", "own": text});
+            let all = json!({"primacy": primacy, "slots": {"a": slot}, "ignore_slots": [slot], "pause_reason": {"own": text}});
+            serde_json::from_value(all).expect("an object")
+        };
+        let mut section = with("x");
+        mask(&mut section);
+        assert_eq!(section, with(MASK));
+    }
+
+    #[test]
+    fn a_change_must_not_add_a_secret_key_but_may_keep_one() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let path = dir.path().join("primacy.yml");
+        let file = "{scope: x, name: a, restapi: {listen: '127.0.0.1:8008'}, etcd3: {host: '127.0.0.1'}, \
+                    postgresql: {listen: '127.0.0.1:5432', data_dir: /data}}";
+        std::fs::write(&path, file).expect("a file");
+        let source = crate::config::Source::of(Some(&path));
+        let option =
+            json!({"backup": {"repository": "/b", "options": {"repo1-sftp-private-key-passphrase": "x"}}});
+        for primacy in [option, json!({"backup_secrets": {"s3_secret": "x"}})] {
+            let with_secret = Section::from_iter([("primacy".to_owned(), primacy)]);
+            let error = source.validate_dynamic(&Section::new(), &with_secret).expect_err("a secret");
+            assert!(error.contains("is not private"), "{error}");
+            source.validate_dynamic(&with_secret, &with_secret).expect("it is stored already");
+        }
     }
 
     #[test]

@@ -5,8 +5,8 @@ use super::files::text_at;
 use super::raw::Parameters;
 use super::section::Section;
 use super::settings::Settings;
-use super::unsupported;
 use super::yaml::read;
+use super::{masking, unsupported};
 use serde_json::Value;
 use std::path::{Path, PathBuf};
 use std::{env, fs};
@@ -108,6 +108,9 @@ impl Source {
         if let Some(key) = new_keys.iter().find(|key| !old_keys.contains(key)) {
             return Err(relative(key.to_string()));
         }
+        let stored_secrets = masking::secret_keys(before);
+        let new_secrets = masking::secret_keys(after).into_iter().filter(|key| !stored_secrets.contains(key));
+        super::refuse(new_secrets).map_err(|error| error.to_string())?;
         let (mut settings, document) = self.read(Some(after)).map_err(relative)?;
         // Reject only the warnings that this change introduces. If the old configuration is invalid, its
         // warnings are unknown, so reject none: the change may be the repair.

@@ -242,6 +242,12 @@ pub struct Addresses {
     pub others: BTreeSet<IpAddr>,
 }
 
+const START_FAILS: &str = "PostgreSQL does not start: ";
+const UPSTREAM_FAILS: &str = "no data arrives from the upstream: ";
+
+/// The beginnings of those results of [`Overview::local_wait`] that can go on to quote another program.
+pub const QUOTING_WAITS: [&str; 2] = [START_FAILS, UPSTREAM_FAILS];
+
 impl Overview {
     /// The parameters that need a restart, or JSON null if there are none; `None` until this server has been queried. While
     /// PostgreSQL is down, the answer of its last server stays.
@@ -301,12 +307,13 @@ impl Overview {
 
     /// The local reason for which this member cannot proceed, if there is one.
     pub fn local_wait(&self) -> Option<String> {
-        let start = || Some(format!("PostgreSQL does not start: {}", self.failed_start()?));
+        let start = || Some(format!("{START_FAILS}{}", self.failed_start()?));
+        let remote = || Some(format!("{UPSTREAM_FAILS}{}", self.work.remote_problem.as_ref()?));
         self.work
             .space_wait
             .clone()
             .or_else(|| self.disk_limit.problem(&self.disk))
-            .or_else(|| self.work.remote_problem.clone())
+            .or_else(remote)
             .or_else(start)
     }
 
@@ -473,7 +480,7 @@ mod tests {
         status.extra.replay_conflict.writer().set(Some("conflict".to_owned()));
         status.extra.remote_clone_error.writer().set(Some("refused".to_owned()));
         assert_eq!(status.overview().needs_operator().as_deref(), Some("conflict"));
-        assert_eq!(status.overview().local_wait().as_deref(), Some("refused"));
+        assert_eq!(status.overview().local_wait(), Some(format!("{UPSTREAM_FAILS}refused")));
 
         status.work.field_writer(|it| &mut it.source_verdict).set(Some(Verdict::Behind));
         let diverged = status.extra.diverged.writer();

@@ -2,7 +2,7 @@
 //! failover until the standbys have it.
 
 use super::context::Context;
-use crate::config::{Endpoint, Settings};
+use crate::config::Settings;
 use crate::status::StatusHandle;
 use anyhow::{Context as _, ensure};
 use primacy_base::http;
@@ -56,7 +56,7 @@ pub(super) async fn send(
     let settings = ctx.settings();
     let endpoint = ctx.directory.get().last_seen.get(member.as_str()).and_then(|key| key.api_endpoint());
     let endpoint = endpoint.context("its REST address is unknown")?;
-    ensure!(is_as_private(&settings, &endpoint), "replication uses TLS, but its REST API does not");
+    http::privacy::check_client(&settings, &endpoint)?;
     let nonce = ctx.with_node(|node| Some(node.lease()?.nonce)).flatten().context("the lease has ended")?;
     let wal = ctx.postgres.unsent_wal(lsn, end, by).await?;
     let body = serde_json::to_string(&Delivery {
@@ -70,16 +70,4 @@ pub(super) async fn send(
             .await??;
     ensure!(answer.code.is_success(), "{} {}", answer.code, answer.text);
     Ok(())
-}
-
-/// Whether the request is encrypted if replication is.
-fn is_as_private(settings: &Settings, endpoint: &Endpoint) -> bool {
-    let is_on = |value: &String| !["off", "false", "no", "0"].contains(&value.to_lowercase().as_str());
-    let requires_tls = |(name, value): &(&str, String)| {
-        *name == "sslmode" && (value == "require" || value.starts_with("verify"))
-    };
-    let postgres = &settings.postgres;
-    endpoint.tls
-        || !(postgres.parameters.get("ssl").is_some_and(is_on)
-            || postgres.replication.connection.iter().any(requires_tls))
 }

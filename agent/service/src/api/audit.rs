@@ -1,6 +1,6 @@
 //! Logs each request that changes something, with its client and its status.
 
-use super::auth::{Identified, first_segment, is_mutating};
+use super::access::{Identified, first_segment, is_mutating};
 use super::request::ClientInfo;
 use super::state::Api;
 use crate::host::clock::now;

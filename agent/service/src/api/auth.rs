@@ -1,82 +1,19 @@
-//! Access control for requests that change something or describe the host: the browser's origin, the allowlist, the client
-//! certificate, then the password.
+//! The controls that an operator can configure: the allowlist, the client certificate, then the password.
 
-use super::origin;
-use super::request::{CLIENT_TIMEOUT, ClientInfo, RequiredBody};
+use super::request::{CLIENT_TIMEOUT, ClientInfo};
 use super::response::ApiResponse;
 use super::state::Api;
 use crate::config::{Allowlist, Rest};
 use crate::host::secret::{self, BEARER_DIGEST_FIELD};
 use crate::store::directory::Directory;
-use crate::store::permits::{self, Permit};
 use crate::telemetry::rate_limit;
-use axum::body::Bytes;
-use axum::extract::{FromRequest as _, Request, State};
 use axum::http::request::Parts;
-use axum::http::{HeaderMap, Method, StatusCode, header};
-use axum::middleware::Next;
-use axum::response::{IntoResponse as _, Response};
+use axum::http::{HeaderMap, StatusCode, header};
 use primacy_tls::ClientAuth;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
-use std::sync::{Arc, OnceLock};
-use tokio::sync::Semaphore;
 use tokio::task::JoinSet;
 use tokio::time::timeout;
-
-/// Limits the connections to the store that unauthenticated requests can open.
-static PERMIT_CHECKS: Semaphore = Semaphore::const_new(2);
-
-/// An extension of a request, which is set once its client has passed a control that not every client passes.
-#[derive(Clone, Default)]
-pub(super) struct Identified(pub(super) Arc<OnceLock<()>>);
-
-/// An extension of a request whose client has shown a password or a certificate.
-#[derive(Clone, Copy)]
-struct Authenticated;
-
-pub(super) fn is_mutating(method: &Method) -> bool {
-    [Method::POST, Method::PATCH, Method::PUT, Method::DELETE].contains(method)
-}
-
-/// The part of a path that selects the resource.
-pub(super) fn first_segment(path: &str) -> &str {
-    path.split('/').nth(1).unwrap_or_default()
-}
-
-/// Middleware that rejects such a request from an unauthorized client before its body is read.
-pub(super) async fn authorize(
-    State(api): State<Api>,
-    mut request: Request,
-    next: Next,
-) -> Result<Response, ApiResponse> {
-    if is_mutating(request.method()) {
-        origin::check(&api.settings.get().rest, request.headers())?;
-    }
-    let describes_host = matches!(first_segment(request.uri().path()), "diagnostics" | "warming");
-    if (is_mutating(request.method()) || describes_host) && !is_signed(&request) {
-        let client = request.extensions().get::<ClientInfo>().cloned().unwrap_or_default();
-        let is_exempt =
-            request.uri().path() == "/failsafe" && may_be_leader(&api, &client, request.headers());
-        // A reload must not change the settings between the check and the conclusion from it.
-        let settings = api.settings.get();
-        if let Err(refusal) = check(&api, &settings.rest, &client, request.headers(), is_exempt).await {
-            let mut response = refusal.into_response();
-            // A challenge would make the browser show its own password prompt, and cache the answer.
-            if origin::is_from_dashboard(request.headers()) {
-                response.headers_mut().remove(header::WWW_AUTHENTICATE);
-            }
-            return Ok(response);
-        }
-        if let Some(Identified(mark)) = request.extensions().get().filter(|_| !settings.rest.is_open()) {
-            mark.get_or_init(|| ());
-        }
-        if settings.rest.authenticates() {
-            request.extensions_mut().insert(Authenticated);
-        }
-    }
-    Ok(next.run(request).await)
-}
 
 /// Whether the client passes the controls for requests that change something.
 pub(super) async fn is_authorized(api: &Api, request: &Parts) -> bool {
@@ -84,41 +21,7 @@ pub(super) async fn is_authorized(api: &Api, request: &Parts) -> bool {
     check(api, &api.settings.get().rest, &client, &request.headers, false).await.is_ok()
 }
 
-/// The body of a request to `path` that gives full control. If the API has no authentication, the request needs a [`Permit`]; otherwise
-/// [`authorize`] has checked its credentials.
-pub(super) async fn trusted_body(api: &Api, path: &str, request: Request) -> Result<Bytes, ApiResponse> {
-    let is_authenticated = request.extensions().get::<Authenticated>().is_some();
-    let authorization = request.headers().get(header::AUTHORIZATION).cloned();
-    let RequiredBody(body) = RequiredBody::from_request(request, &()).await?;
-    if is_authenticated {
-        return Ok(body);
-    }
-    let authorization = authorization.as_ref().and_then(|value| value.to_str().ok()).unwrap_or_default();
-    let Some(permit) = Permit::presented(authorization, path, &body) else {
-        return Err(ApiResponse::text(
-            StatusCode::FORBIDDEN,
-            format!(
-                "{}: without restapi.authentication or restapi.verify_client, this request is accepted only from a primacy command \
-             or agent that can write to the store; if you have used one, upgrade it",
-                permits::REQUIRED
-            ),
-        ));
-    };
-    let _turn = PERMIT_CHECKS.acquire().await;
-    match permit.redeem(&api.connect_to_store()?).await {
-        Ok(true) => Ok(body),
-        Ok(false) => Err(ApiResponse::text(
-            StatusCode::FORBIDDEN,
-            "the request's permit is not in this member's store; check that both use the same store, namespace and scope, and repeat \
-             the command",
-        )),
-        Err(error) => Err(ApiResponse::unavailable(format!(
-            "it cannot check the request's permit in the store: {error}"
-        ))),
-    }
-}
-
-async fn check(
+pub(super) async fn check(
     api: &Api,
     rest: &Rest,
     client: &ClientInfo,
@@ -136,7 +39,7 @@ async fn check(
 
 /// Whether a failsafe request is exempt from the allowlist, which need not name the members, and may need DNS, which can fail
 /// together with etcd. The request's nonce is no secret: that of an adopted cluster follows from its public history.
-fn may_be_leader(api: &Api, client: &ClientInfo, headers: &HeaderMap) -> bool {
+pub(super) fn may_be_leader(api: &Api, client: &ClientInfo, headers: &HeaderMap) -> bool {
     let rest = &api.settings.get().rest;
     if rest.authenticates() {
         return true;
@@ -153,11 +56,6 @@ fn may_be_leader(api: &Api, client: &ClientInfo, headers: &HeaderMap) -> bool {
     let lacks_digest =
         leader.and_then(|name| contents.last_seen.get(name.as_str())?.text(BEARER_DIGEST_FIELD)).is_none();
     lacks_digest && client.address.is_some_and(|address| api.status.addresses.get().others.contains(&address))
-}
-
-/// The handlers of these requests check a signature from the CA's key instead. A joining host has no other credential yet.
-fn is_signed(request: &Request) -> bool {
-    request.method() == Method::POST && ["/join", "/rotation"].contains(&request.uri().path())
 }
 
 fn check_password(rest: &Rest, headers: &HeaderMap) -> Result<(), ApiResponse> {
@@ -191,9 +89,8 @@ async fn is_allowed(allowlist: &Allowlist, directory: &Directory, address: Optio
 /// Whether one of `hosts` has `address`. The lookups run in parallel, so a slow one does not delay a match.
 async fn any_resolves_to(hosts: BTreeSet<String>, address: IpAddr) -> bool {
     let matches = |host: String| async move {
-        match primacy_net::resolve(&host, 0).await {
-            Ok(_) if primacy_net::is_withdrawn(&host) => false,
-            Ok(resolved) => resolved.iter().any(|socket| socket.ip().to_canonical() == address),
+        match primacy_net::resolve_for_access(&host).await {
+            Ok(resolved) => resolved.iter().any(|it| it.to_canonical() == address),
             Err(error) => {
                 if rate_limit::is_due("allowlist") {
                     tracing::warn!(%host, %error, "could not resolve a host of restapi.allowlist; its requests are denied");

@@ -1,20 +1,17 @@
 //! `POST /backup`: the requests of `primacy backup` and `primacy restore`.
 
-use super::auth;
+use super::request::RequiredBody;
 use super::response::{ApiResponse, ApiResult};
 use super::state::Api;
 use crate::backup::member::Member;
-use crate::backup::protocol::PATH;
-use axum::extract::{Request, State};
+use axum::extract::State;
 use axum::http::StatusCode;
 use tokio::sync::Semaphore;
 
 /// Limits the threads that a hanging repository can occupy.
 static REQUESTS: Semaphore = Semaphore::const_new(4);
 
-pub(super) async fn post(State(api): State<Api>, request: Request) -> ApiResult {
-    // The options of pgBackRest in a request can name any program.
-    let body = auth::trusted_body(&api, PATH, request).await?;
+pub(super) async fn post(State(api): State<Api>, RequiredBody(body): RequiredBody) -> ApiResult {
     // The parser's message could quote a secret.
     let request = serde_json::from_slice(&body)
         .map_err(|_| ApiResponse::bad_request("the body is not a request of `primacy backup`"))?;

@@ -4,7 +4,7 @@ use super::auth;
 use super::request::RequiredBody;
 use super::response::{ApiResponse, ApiResult};
 use super::state::Api;
-use crate::config::{Section, masking, pause};
+use crate::config::{Section, masking};
 use crate::control::validate_dynamic;
 use crate::store::dynamic_config::{self, Change, ChangeError};
 use axum::extract::State;
@@ -37,13 +37,6 @@ pub(super) async fn change(
     RequiredBody(body): RequiredBody,
 ) -> ApiResult {
     let section = serde_json::from_slice::<Section>(&body).unwrap_or_default();
-    if !api.settings.get().rest.authenticates() && !only_changes_pause(&method, &section) {
-        return Err(ApiResponse::text(
-            StatusCode::FORBIDDEN,
-            "the configuration includes commands that all members run, so changing it requires authentication: set \
-             restapi.authentication or restapi.verify_client, or use primacy edit-config",
-        ));
-    }
     if section.is_empty() {
         return Err(ApiResponse::bad_request("expected a non-empty JSON object"));
     }
@@ -80,29 +73,10 @@ async fn applied(api: &Api, revision: i64) {
     let _ = api.status.config_revision.subscribe().wait_for(|processed| *processed >= revision).await;
 }
 
-/// Whether the request only starts or ends maintenance mode, which needs no more trust than a switchover.
-fn only_changes_pause(method: &Method, section: &Section) -> bool {
-    method == Method::PATCH && !section.is_empty() && pause::without(section.clone()).is_empty()
-}
-
 fn status_code(error: &ChangeError) -> StatusCode {
     match error {
         ChangeError::Missing | ChangeError::Store(_) => StatusCode::SERVICE_UNAVAILABLE,
         ChangeError::Conflict => StatusCode::CONFLICT,
         ChangeError::Invalid(_) => StatusCode::BAD_REQUEST,
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_a_patch_of_pause_keys_is_exempt_from_authentication() {
-        let exempt =
-            |method, body| only_changes_pause(&method, &serde_json::from_str(body).expect("an object"));
-        assert!(exempt(Method::PATCH, r#"{"pause": true}"#));
-        assert!(!exempt(Method::PUT, r#"{"pause": true}"#), "PUT would remove all other keys");
-        assert!(!exempt(Method::PATCH, r#"{"pause": true, "ttl": 9}"#) && !exempt(Method::PATCH, "{}"));
     }
 }

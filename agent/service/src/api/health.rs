@@ -3,7 +3,7 @@
 use super::request::{Params, parameter};
 use super::response::ApiResponse;
 use super::state::Api;
-use super::status;
+use super::{error_texts, status};
 use crate::config::{Settings, parse_bytes};
 use crate::host::clock::now;
 use crate::patroni;
@@ -57,11 +57,15 @@ pub(super) async fn await_confirmation(api: &Api, path: &str, query: &[(String, 
 pub(super) fn check(api: &Api, path: &str, query: &[(String, String)], with_document: bool) -> ApiResponse {
     let (now, snapshot) = (now(), status::snapshot(api));
     let response = ApiResponse::check(Facts::at(now, &snapshot, &api.settings.get()).healthy(path, query));
-    if with_document {
-        ApiResponse::json(response.code, &status::document(api, &snapshot, now))
-    } else {
-        response
+    if !with_document {
+        return response;
     }
+    let mut document = status::document(api, &snapshot, now);
+    // A health check must not wait for a check of its client.
+    if !api.settings.get().rest.is_open() {
+        error_texts::hide_in_member(&mut document);
+    }
+    ApiResponse::json(response.code, &document)
 }
 
 pub(super) async fn readiness(State(api): State<Api>, Query(query): Params) -> ApiResponse {

@@ -1,14 +1,16 @@
 //! The REST API, with Patroni's paths, status codes and documents.
 //!
-//! `serve` accepts connections, `routes` maps requests to handlers, and `auth` guards every request that changes something.
-//! `ui` is the dashboard.
+//! `serve` accepts connections, `routes` maps requests to handlers, and `access` enforces the rule that each route
+//! declares. `ui` is the dashboard.
 
+mod access;
 mod audit;
 mod auth;
 mod backup;
 mod connections;
 mod diagnostics;
 mod dynamic;
+mod error_texts;
 mod events;
 mod failover;
 mod failsafe;

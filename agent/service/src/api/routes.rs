@@ -1,78 +1,156 @@
-//! Maps paths and methods to handlers.
+//! Maps paths and methods to handlers, and declares who may call each one.
 //!
 //! As in Patroni, only the first path segment selects a resource. The dashboard has a few exact paths. Every other `GET`,
 //! and every `HEAD` and `OPTIONS`, is a health check.
 
+use super::access::{self, Callers, Rule};
 use super::request::{OptionalBody, Params};
 use super::response::{ApiResponse, ApiResult};
 use super::state::Api;
 use super::{
-    audit, auth, backup, diagnostics, dynamic, events, failover, failsafe, health, join, reinitialize,
-    reload, restart, rotation, routing, status, switchover, ui, upgrade, wal, warming,
+    audit, backup, diagnostics, dynamic, events, failover, failsafe, health, join, reinitialize, reload,
+    restart, rotation, routing, status, switchover, ui, upgrade, wal, warming,
 };
 use crate::http::Outcome;
 use axum::Router;
 use axum::extract::{FromRequest as _, Query, Request, State};
-use axum::handler::Handler as _;
+use axum::handler::Handler;
 use axum::http::{Method, StatusCode, header};
-use axum::middleware::{from_fn_with_state, map_response, map_response_with_state};
-use axum::response::Response;
-use axum::routing::any;
+use axum::middleware::{Next, from_fn, from_fn_with_state, map_response, map_response_with_state};
+use axum::response::{IntoResponse as _, Response};
+use axum::routing::{MethodRouter, any, on};
+use std::collections::BTreeMap;
+
+/// A method of a resource, with the rule for its clients.
+pub(super) struct Route {
+    #[cfg_attr(not(test), expect(dead_code, reason = "a test compares it with the manual"))]
+    pub(super) method: Method,
+    pub(super) path: &'static str,
+    rule: Rule,
+    handler: MethodRouter<Api>,
+}
+
+impl Route {
+    fn new<T: 'static>(
+        method: Method,
+        path: &'static str,
+        callers: Callers,
+        handler: impl Handler<T, Api>,
+    ) -> Route {
+        let filter = method.clone().try_into().expect("a standard method");
+        Route { method, path, rule: Rule::new(callers), handler: on(filter, handler) }
+    }
+
+    /// Declares that the request or the response has contents of the database.
+    fn carries_data(mut self) -> Route {
+        self.rule.carries_data = true;
+        self
+    }
+
+    /// Makes the responses state the outcome of a command.
+    fn states_outcome(mut self) -> Route {
+        self.handler = self.handler.route_layer(map_response(add_outcome));
+        self
+    }
+
+    /// The handler, which only the admitted requests reach.
+    fn guarded(self, api: &Api) -> MethodRouter<Api> {
+        let api = api.clone();
+        let rule = self.rule;
+        let guard = move |request: Request, next: Next| {
+            let api = api.clone();
+            async move {
+                match access::admit(&api, rule, request).await {
+                    Ok(request) => next.run(request).await,
+                    Err(refusal) => *refusal,
+                }
+            }
+        };
+        self.handler.route_layer(from_fn(guard))
+    }
+}
+
+/// All routes besides the health checks and the dashboard. `docs/reference/rest-api.md` must list each one.
+pub(super) fn routes() -> Vec<Route> {
+    use Callers::{
+        Anyone, Authenticated, AuthenticatedOrPause, AuthenticatedOrPermit, Leader, Operators, Signed,
+    };
+    vec![
+        Route::new(Method::GET, "/patroni", Anyone, status::patroni),
+        Route::new(Method::GET, "/cluster", Anyone, status::cluster),
+        Route::new(Method::GET, "/history", Anyone, status::history),
+        Route::new(Method::GET, "/metrics", Anyone, status::metrics),
+        Route::new(Method::GET, "/routing", Anyone, routing::get),
+        Route::new(Method::GET, "/liveness", Anyone, health::liveness),
+        Route::new(Method::GET, "/readiness", Anyone, health::readiness),
+        Route::new(Method::GET, "/events", Anyone, events::get),
+        Route::new(Method::GET, "/config", Anyone, dynamic::get),
+        Route::new(Method::GET, "/failsafe", Anyone, failsafe::get),
+        Route::new(Method::GET, "/join", Anyone, join::get),
+        Route::new(Method::GET, "/diagnostics", Operators, diagnostics::get),
+        Route::new(Method::GET, "/warming", Operators, warming::get),
+        Route::new(Method::POST, "/warming", Operators, warming::post),
+        Route::new(Method::POST, "/switchover", Operators, switchover::post).states_outcome(),
+        Route::new(Method::DELETE, "/switchover", Operators, switchover::delete),
+        Route::new(Method::POST, "/failover", Operators, failover::post).states_outcome(),
+        Route::new(Method::POST, "/restart", Operators, restart::post).states_outcome(),
+        Route::new(Method::DELETE, "/restart", Operators, restart::delete),
+        Route::new(Method::POST, "/reinitialize", Operators, reinitialize::post).states_outcome(),
+        Route::new(Method::POST, "/reload", Operators, reload::post).states_outcome(),
+        Route::new(Method::POST, "/failsafe", Leader, failsafe::post),
+        // The configuration includes commands that all members run.
+        Route::new(Method::PATCH, "/config", AuthenticatedOrPause, dynamic::change),
+        Route::new(Method::PUT, "/config", Authenticated, dynamic::change),
+        // The options of pgBackRest in a request can name any program.
+        Route::new(Method::POST, "/backup", AuthenticatedOrPermit, backup::post),
+        Route::new(Method::POST, "/wal", Authenticated, wal::post).carries_data(),
+        Route::new(Method::POST, "/upgrade-bundle", Authenticated, upgrade::post).carries_data(),
+        Route::new(Method::POST, "/join", Signed, join::post),
+        Route::new(Method::POST, "/rotation", Signed, rotation::post),
+    ]
+}
 
 pub(super) fn router(api: Api) -> Router {
     // Without the explicit `head`, axum would pass `HEAD` to the `GET` handler.
-    let resource = || any(unrouted).head(unrouted);
-    let typed = || map_response(add_outcome);
-    let resources = [
-        ("/patroni", resource().get(status::patroni)),
-        ("/cluster", resource().get(status::cluster)),
-        ("/history", resource().get(status::history)),
-        ("/metrics", resource().get(status::metrics)),
-        ("/routing", resource().get(routing::get)),
-        ("/liveness", resource().get(health::liveness)),
-        ("/readiness", resource().get(health::readiness)),
-        ("/diagnostics", resource().get(diagnostics::get)),
-        ("/events", resource().get(events::get)),
-        ("/config", resource().get(dynamic::get).patch(dynamic::change).put(dynamic::change)),
-        ("/failsafe", resource().get(failsafe::get).post(failsafe::post)),
-        ("/switchover", resource().post(switchover::post.layer(typed())).delete(switchover::delete)),
-        ("/failover", resource().post(failover::post.layer(typed()))),
-        ("/restart", resource().post(restart::post.layer(typed())).delete(restart::delete)),
-        ("/reinitialize", resource().post(reinitialize::post.layer(typed()))),
-        ("/reload", resource().post(reload::post.layer(typed()))),
-        ("/join", resource().get(join::get).post(join::post)),
-        ("/rotation", resource().post(rotation::post)),
-        ("/warming", resource().get(warming::get).post(warming::post)),
-        ("/backup", resource().post(backup::post)),
-        ("/wal", resource().post(wal::post)),
-        ("/upgrade-bundle", resource().post(upgrade::post)),
-    ];
+    let other_methods = any(unrouted).head(unrouted);
+    let mut resources = BTreeMap::new();
+    for route in routes() {
+        let methods = resources.remove(route.path).unwrap_or_else(|| other_methods.clone());
+        resources.insert(route.path, methods.merge(route.guarded(&api)));
+    }
     let mut router = Router::new();
     for (path, methods) in resources {
         for suffix in ["", "/", "/{*ignored}"] {
             router = router.route(&format!("{path}{suffix}"), methods.clone());
         }
     }
-    ui::mount(router, &resource(), ui::Host::Member(Box::new(api.clone())))
+    ui::mount(router, &other_methods, ui::Host::Member(Box::new(api.clone())))
         .fallback(unrouted)
-        .layer(from_fn_with_state(api.clone(), auth::authorize))
         .layer(from_fn_with_state(api.clone(), audit::record))
         .layer(map_response_with_state(api.clone(), add_extra_headers))
         .with_state(api)
 }
 
 /// Answers health checks, whose paths are matched by substring, and rejects everything else with 501 as Patroni does.
-async fn unrouted(State(api): State<Api>, Query(query): Params, request: Request) -> ApiResult {
+async fn unrouted(State(api): State<Api>, Query(query): Params, request: Request) -> Response {
     let method = request.method();
     if [Method::GET, Method::HEAD, Method::OPTIONS].contains(method) {
         let (path, with_document) = (request.uri().path().to_owned(), method == Method::GET);
         health::await_transition(&api, &path, &query).await;
         health::await_confirmation(&api, &path, &query).await;
-        return Ok(health::check(&api, &path, &query, with_document));
+        return health::check(&api, &path, &query, with_document).into_response();
     }
-    if auth::is_mutating(method) {
-        OptionalBody::from_request(request, &()).await?;
+    if !access::is_mutating(method) {
+        return ApiResponse::empty(StatusCode::NOT_IMPLEMENTED).into_response();
     }
+    match access::admit(&api, Rule::new(Callers::Operators), request).await {
+        Ok(request) => not_implemented(request).await.into_response(),
+        Err(refusal) => *refusal,
+    }
+}
+
+async fn not_implemented(request: Request) -> ApiResult {
+    OptionalBody::from_request(request, &()).await?;
     Err(ApiResponse::empty(StatusCode::NOT_IMPLEMENTED))
 }
 

@@ -1,5 +1,6 @@
 //! Read-only documents: `/patroni`, `/cluster`, `/history` and `/metrics`.
 
+use super::error_texts::{self, hide_in_cluster, hide_in_member};
 use super::response::ApiResponse;
 use super::state::Api;
 use crate::host::clock::{now, unix_seconds};
@@ -9,6 +10,7 @@ use crate::status::Overview;
 use crate::status::member::Archiving;
 use axum::extract::State;
 use axum::http::StatusCode;
+use axum::http::request::Parts;
 use primacy_core::Time;
 use primacy_core::status::PostgresState;
 use serde_json::{Value, json};
@@ -41,11 +43,12 @@ pub(super) fn document(api: &Api, snapshot: &Overview, now: Time) -> Value {
     json!(document)
 }
 
-pub(super) async fn patroni(State(api): State<Api>) -> ApiResponse {
-    ApiResponse::json(StatusCode::OK, &document(&api, &snapshot(&api), now()))
+pub(super) async fn patroni(State(api): State<Api>, request: Parts) -> ApiResponse {
+    let complete = document(&api, &snapshot(&api), now());
+    ApiResponse::json(StatusCode::OK, &error_texts::filter(&api, &request, complete, hide_in_member).await)
 }
 
-pub(super) async fn cluster(State(api): State<Api>) -> ApiResponse {
+pub(super) async fn cluster(State(api): State<Api>, request: Parts) -> ApiResponse {
     let node = api.status.node();
     let contents = api.directory.get();
     let settings = api.settings.get();
@@ -54,7 +57,8 @@ pub(super) async fn cluster(State(api): State<Api>) -> ApiResponse {
         status.as_ref().and_then(|status| patroni::leader(settings.name.as_str(), status, &contents));
     let end = status.as_ref().and_then(|status| status.leader_wal_end);
     let view = node.as_ref().map(|node| node.view().clone()).unwrap_or_default();
-    ApiResponse::json(StatusCode::OK, &patroni::cluster(&settings.scope, &contents, &view, leader, end))
+    let complete = patroni::cluster(&settings.scope, &contents, &view, leader, end);
+    ApiResponse::json(StatusCode::OK, &error_texts::filter(&api, &request, complete, hide_in_cluster).await)
 }
 
 pub(super) async fn history(State(api): State<Api>) -> ApiResponse {

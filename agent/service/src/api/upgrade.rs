@@ -18,10 +18,6 @@ pub(super) async fn post(
     State(api): State<Api>,
     RequiredBody(body): RequiredBody,
 ) -> Result<Body, ApiResponse> {
-    if !api.settings.get().rest.authenticates() {
-        let text = "the catalogs are sent only to authenticated clients: set restapi.authentication or restapi.verify_client";
-        return Err(ApiResponse::text(StatusCode::FORBIDDEN, text));
-    }
     let id = serde_json::from_slice::<Value>(&body).ok().and_then(|body| body["procedure"].as_u64());
     let id =
         id.ok_or_else(|| ApiResponse::bad_request("expected a JSON object with the number of a procedure"))?;

@@ -12,11 +12,6 @@ use tokio::time::timeout;
 
 pub(super) async fn post(State(api): State<Api>, body: Body) -> ApiResult {
     let settings = api.settings.get();
-    if !settings.rest.authenticates() {
-        let text =
-            "receiving WAL requires authentication: set restapi.authentication or restapi.verify_client";
-        return Err(ApiResponse::text(StatusCode::FORBIDDEN, text));
-    }
     let body =
         timeout(CLIENT_TIMEOUT, to_bytes(body, 2 * UnsentWal::BYTES_MAX)).await.ok().and_then(Result::ok);
     let delivery: Delivery = body.and_then(|body| serde_json::from_slice(&body).ok()).ok_or_else(|| {

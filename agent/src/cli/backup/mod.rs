@@ -99,7 +99,7 @@ async fn await_backup(settings: &Settings, store: &StoreClient, number: u64) -> 
         }
         let leader = contents.leader_name().unwrap_or_default();
         let status = match contents.members.get(leader).and_then(|member| member.api_endpoint()) {
-            Some(endpoint) => http::member_status(&settings.rest, &endpoint).await,
+            Some(endpoint) => http::status_for_operator(&settings.rest, &endpoint).await,
             None => None,
         };
         let report = status.and_then(|status| status.primacy.backup).unwrap_or_default();

@@ -8,6 +8,7 @@ mod observe;
 mod sampler;
 mod timeline;
 
+use super::error_texts;
 use axum::Router;
 use axum::http::{HeaderName, StatusCode, header};
 use axum::response::{IntoResponse, Response};
@@ -59,7 +60,12 @@ pub(super) fn mount<S: Clone + Send + Sync + 'static>(
     let collector = Arc::new(Collector::new(host));
     let state = async move || {
         let facts = collector.collect().await;
-        respond("application/json", document::build(&collector.settings(), &facts).to_string())
+        let settings = collector.settings();
+        let mut document = document::build(&settings, &facts);
+        if !settings.rest.is_open() {
+            error_texts::hide_in_cluster(&mut document);
+        }
+        respond("application/json", document.to_string())
     };
     let redirect = async || (StatusCode::FOUND, [(header::LOCATION, "../ui")]);
     let router =

@@ -180,8 +180,7 @@ async fn get<T: DeserializeOwned>(rest: &Rest, endpoint: &Endpoint, path: &str) 
         let tls =
             endpoint.tls.then(|| http::tls_client(rest)).transpose().map_err(|error| error.to_string())?;
         let connection = Connection::open(tls.as_ref(), endpoint).await.map_err(|error| error.to_string())?;
-        let authorization =
-            rest.client_authorization.as_deref().filter(|_| ["/diagnostics", "/config"].contains(&path));
+        let authorization = rest.client_authorization.as_deref();
         connection.fetch(Method::GET, path, authorization, "").await.map_err(|error| error.to_string())
     };
     let response =

@@ -22,18 +22,24 @@ pub(super) async fn fetch(
         agent.directory.get().members.get(source.as_str()).and_then(|member| member.api_endpoint());
     let endpoint = endpoint.with_context(|| format!("{source} is not running"))?;
     let failed = || format!("cannot fetch the new catalogs from {source} at {endpoint}");
+    let settings = agent.settings.get();
+    http::privacy::check_client(&settings, &endpoint).with_context(failed)?;
     let request = serde_json::json!({"procedure": id}).to_string();
-    let response = http::download(&agent.settings.get().rest, &endpoint, "/upgrade-bundle", &request)
-        .await
-        .with_context(failed)?;
+    let response =
+        http::download(&settings.rest, &endpoint, "/upgrade-bundle", &request).await.with_context(failed)?;
     match response.status().as_u16() {
         200 => {}
         404 => return Ok(None),
-        401 | 403 => bail!(
-            "{}: it refuses this member; give all members the same restapi.authentication, or client certificates, and check \
-             restapi.allowlist",
-            failed()
-        ),
+        401 | 403 => {
+            let reason =
+                timeout(RESPONSE_TIMEOUT, response.into_body().collect()).await.with_context(failed)??;
+            bail!(
+                "{}: it refuses this member ({}); give all members the same restapi.authentication, or client certificates, and \
+                 check restapi.allowlist",
+                failed(),
+                String::from_utf8_lossy(&reason.to_bytes())
+            )
+        }
         code => bail!("{}: HTTP status {code}", failed()),
     }
     let unwritable = |why| anyhow::anyhow!("cannot store the new catalogs beside the data directory: {why}");
