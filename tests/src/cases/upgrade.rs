@@ -20,11 +20,14 @@ pub const CASES: &[Case] = &[
     Case::full("upgrade-paused-127d6a4e", |cluster| paused(cluster, released::SECOND)),
     Case::full("upgrade-paused-86845c0c", |cluster| paused(cluster, released::THIRD)),
     Case::full("upgrade-paused-0cfd0059", |cluster| paused(cluster, released::FOURTH)),
+    Case::full("upgrade-paused-ac16c85d", |cluster| paused(cluster, released::FIFTH)),
     Case::full("upgrade-live-127d6a4e", |cluster| upgrade::from_release(cluster, released::SECOND)),
     Case::full("upgrade-live-86845c0c", |cluster| upgrade::from_release(cluster, released::THIRD)),
     Case::full("upgrade-live-0cfd0059", |cluster| upgrade::from_release(cluster, released::FOURTH)),
+    Case::full("upgrade-live-ac16c85d", |cluster| upgrade::from_release(cluster, released::FIFTH)),
     Case::full("upgrade-sites-86845c0c", |cluster| sites::upgrade(cluster, released::THIRD)),
     Case::full("upgrade-sites-0cfd0059", |cluster| sites::upgrade(cluster, released::FOURTH)),
+    Case::full("upgrade-sites-ac16c85d", |cluster| sites::upgrade(cluster, released::FIFTH)),
 ];
 
 /// The lease duration in seconds.

@@ -12,7 +12,7 @@ use toml::{Table, Value};
 
 use crate::system::command::cargo;
 use crate::system::paths;
-use crate::system::released::{FIRST, FOURTH, Release, SECOND, THIRD};
+use crate::system::released::{FIFTH, FIRST, FOURTH, Release, SECOND, THIRD};
 
 pub(super) fn check_first() -> Result<Command> {
     check(FIRST)
@@ -28,6 +28,10 @@ pub(super) fn check_third() -> Result<Command> {
 
 pub(super) fn check_fourth() -> Result<Command> {
     check(FOURTH)
+}
+
+pub(super) fn check_fifth() -> Result<Command> {
+    check(FIFTH)
 }
 
 /// Exports a release into `directory`, so that it can share the target directory, and returns its manifest.

@@ -133,6 +133,7 @@ const STEPS: &[Step] = &[
     step("callers-127d6a4e", Full, Background, 20, "").action(Action::Prepare(released::check_second)).aliases(&["api", "old-callers"]),
     step("callers-86845c0c", Full, Background, 20, "").action(Action::Prepare(released::check_third)).aliases(&["api", "old-callers"]),
     step("callers-0cfd0059", Full, Background, 20, "").action(Action::Prepare(released::check_fourth)).aliases(&["api", "old-callers"]),
+    step("callers-ac16c85d", Full, Background, 20, "").action(Action::Prepare(released::check_fifth)).aliases(&["api", "old-callers"]),
     step("semver-latest", Named, Background, 90, "").action(Action::Prepare(semver::check_latest)),
     step("semver",      Full,   Background,  90, "").action(Action::Prepare(semver::check)),
     step("installed",   Full,   Background,  30, "").action(Action::Prepare(installed::check)),

@@ -38,8 +38,12 @@ pub const THIRD: Release =
 pub const FOURTH: Release =
     Release { commit: "0cfd0059", variable: "PRIMACY_LAB_RELEASED_0CFD0059", newest_postgres: 19 };
 
+/// Release 0.3.0.
+pub const FIFTH: Release =
+    Release { commit: "ac16c85d", variable: "PRIMACY_LAB_RELEASED_AC16C85D", newest_postgres: 19 };
+
 /// All releases, the oldest first.
-pub const ALL: &[Release] = &[FIRST, SECOND, THIRD, FOURTH];
+pub const ALL: &[Release] = &[FIRST, SECOND, THIRD, FOURTH, FIFTH];
 
 /// The agent of [`FIRST`].
 pub fn agent() -> Result<PathBuf> {
