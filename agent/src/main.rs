@@ -6,6 +6,7 @@
 //! This crate has the subcommands in [`cli`], and the agent's startup, reload and shutdown in [`daemon`]. The layers below are,
 //! from the top: [`primacy_service`], [`primacy_instance`], [`primacy_store`] and [`primacy_base`]. Each crate imports the
 //! modules of the lower ones at its root, so a module has the same path everywhere.
+#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests start their own programs"))]
 
 mod cli;
 mod daemon;
@@ -28,6 +29,7 @@ fn main() -> ExitCode {
     if arguments.get(1).is_some_and(|first| first == "guard") {
         return primacy_guard::main(&arguments[2..]);
     }
+    primacy_process::confine_root();
     host::memory::release_large_buffers();
     let cli = Cli::parse_from(cli::arguments::arguments(arguments.clone()));
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {

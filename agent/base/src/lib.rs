@@ -6,7 +6,7 @@
 //! |---|---|
 //! | [`http`], [`telemetry`], [`status`] | the HTTP client; log and journal; state shared with the event loop |
 //! | [`config`], [`host`] | settings; clocks, directories and systemd |
-
+#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests start their own programs"))]
 #![allow(missing_docs, rustdoc::private_intra_doc_links, reason = "only the agent uses this crate")]
 
 mod compat;

@@ -26,6 +26,7 @@
 //!    recovery. If it leaves recovery while the guard is idle, it is killed.
 //! 4. Only one agent is connected at a time. A new connection closes the old one, so an agent that resumes
 //!    after a freeze cannot interfere.
+#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests start their own programs"))]
 
 mod broadcast;
 pub mod cgroup;

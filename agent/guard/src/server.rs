@@ -39,7 +39,7 @@ use std::os::unix::fs::MetadataExt;
 use std::os::unix::net::{UnixListener, UnixStream};
 use std::os::unix::process::CommandExt;
 use std::path::{Path, PathBuf};
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
@@ -725,7 +725,7 @@ impl Guard {
     fn spawn(&self, start: &Start) -> io::Result<OwnedFd> {
         let (program, arguments) = start.argv.split_first().ok_or(io::ErrorKind::InvalidInput)?;
         let log = OpenOptions::new().create(true).append(true).open(&start.log)?;
-        let mut command = Command::new(program);
+        let mut command = primacy_process::command(program);
         command.args(arguments).env_clear().envs(start.env.iter().cloned()).current_dir(&self.data_dir);
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
         command.envs(oom_adjust_variables(&start.env));

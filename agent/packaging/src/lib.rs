@@ -2,6 +2,7 @@
 //!
 //! All three are made from one staging directory, which holds the stripped executables, the files that the agent generates
 //! and a copy of this crate's data files. `metadata.toml` says where the `.deb` and the `.rpm` install them.
+#![allow(clippy::disallowed_methods, reason = "a build tool, which is not part of the agent")]
 
 mod formats;
 mod stage;

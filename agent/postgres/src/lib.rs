@@ -26,6 +26,7 @@
 //! | `config` | `Requested` configuration, `Hba`, `Sockets`, `Slots` and `Binaries` |
 //! | `process`, `sql` | `Postmaster`, which inspects and signals processes; the `Sessions` for SQL |
 //! | `util` and the remaining files | settings, errors, [`names`] of files, durable writes, child processes, quoting |
+#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests start their own programs"))]
 
 pub mod adoption;
 pub mod archive;
@@ -101,6 +102,7 @@ pub use server::software::SoftwareReport;
 pub use server::status::{ServerStatus, Timestamp};
 pub use server::table_locks::TableLocks;
 pub use settings::{DesiredConfig, Options, Settings, SlotSettings, Upstream, User};
+pub use sql::pinned::superuser_options;
 pub use tokio::time::Instant;
 pub use util::bytes::Bytes;
 pub use util::layout;

@@ -17,7 +17,7 @@
 //! | [`pgbouncer`] | pausing, repointing and resuming PgBouncer |
 //! | `memory` | the host's memory, and PostgreSQL's use of it |
 //! | [`warming`] | loading the primary's most used pages on standbys |
-
+#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests start their own programs"))]
 #![allow(missing_docs, rustdoc::private_intra_doc_links, reason = "only the agent uses this crate")]
 
 pub mod api;

@@ -4,6 +4,7 @@ use super::args::{Cluster, Members, Role};
 use super::failure::Failure;
 use crate::config::{ClientOptions, Endpoint, Settings, Source};
 pub use crate::control::access::{read_cluster, read_store, store_client};
+use crate::host::service_user;
 use crate::store::directory::{Contents, Member};
 
 /// The configuration named by `-c` or by patronictl's environment variable, or else a default one.
@@ -52,7 +53,9 @@ pub fn settings_and_names(args: &Members) -> Result<(Settings, Vec<String>), Fai
 
 /// Reads the settings without the dynamic configuration.
 pub fn read_settings(source: &Source) -> Result<Settings, Failure> {
-    source.read(None).map(|(settings, _)| settings).map_err(Failure::not_done)
+    let (settings, _) = source.read(None).map_err(Failure::not_done)?;
+    service_user::record_configuration(settings.file.as_deref(), &settings.postgres.data_dir);
+    Ok(settings)
 }
 
 /// Whether the member has `role` according to the store.

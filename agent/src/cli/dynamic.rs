@@ -12,7 +12,6 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 use std::io::Write as _;
 use std::os::unix::fs::OpenOptionsExt as _;
-use std::process::Command;
 use std::time::Duration;
 use std::{env, fs};
 
@@ -121,7 +120,10 @@ fn open_editor(before: &Section) -> Result<Section, Failure> {
     let written = file.and_then(|mut file| file.write_all(text.as_bytes()));
     written.map_err(|error| Failure::not_done(format!("{}: {error}", path.display())))?;
     // The shell is needed because the variable may contain arguments.
-    let ended = Command::new("sh").args(["-c", &format!("{editor} \"$1\""), "sh"]).arg(&path).status();
+    let ended = primacy_process::system_command("sh")
+        .args(["-c", &format!("{editor} \"$1\""), "sh"])
+        .arg(&path)
+        .status();
     let text = read_input(&path);
     // A leftover file is harmless: only this user can read it.
     let _ = fs::remove_file(&path);

@@ -12,7 +12,6 @@ use std::io::Write as _;
 use std::net::UdpSocket;
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::Path;
-use std::process::Command;
 
 /// Reads the server's settings. Paths and listen addresses are left out of `parameters`, because they have
 /// their own keys.
@@ -59,8 +58,9 @@ pub fn run(args: &GenerateArgs) -> Result<(), Failure> {
 
 /// Runs [`SETTINGS_QUERY`].
 fn query(dsn: &str) -> anyhow::Result<Value> {
-    let mut psql = Command::new("psql");
+    let mut psql = primacy_process::system_command("psql");
     psql.args(["-X", "-q", "-A", "-t", "-v", "ON_ERROR_STOP=1", "-d", dsn, "-c", SETTINGS_QUERY]);
+    psql.env("PGOPTIONS", primacy_postgres::superuser_options(None));
     let output = psql.output().context("could not run psql")?;
     ensure!(
         output.status.success(),

@@ -7,7 +7,7 @@
 //! | [`peer`] | requests to other members |
 //! | [`patroni`] | Patroni's documents and metrics |
 //! | [`store`] | the cluster's records |
-
+#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests start their own programs"))]
 #![allow(missing_docs, rustdoc::private_intra_doc_links, reason = "only the agent uses this crate")]
 
 mod compat;

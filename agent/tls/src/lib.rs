@@ -8,6 +8,7 @@
 //!   is itself in the trusted file, is within its validity period, and has the right name.
 //!
 //! After the initial load, no connection waits for the disk.
+#![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests start their own programs"))]
 
 mod ciphers;
 mod client;

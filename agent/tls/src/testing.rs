@@ -1,4 +1,5 @@
 //! Certificates for tests.
+#![allow(clippy::disallowed_methods, reason = "only tests use this module")]
 
 use std::io;
 use std::path::Path;

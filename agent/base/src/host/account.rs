@@ -6,10 +6,9 @@ use anyhow::{Context as _, anyhow, ensure};
 use rustix::process::{Gid, Uid, getegid, geteuid};
 use rustix::thread::{set_thread_groups, set_thread_res_gid, set_thread_res_uid};
 use std::fs::{self, DirBuilder, File, Permissions};
-use std::io::{self, ErrorKind};
+use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as _};
-use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::path::Path;
 
 /// A user, with its groups.
 #[derive(Clone, Debug)]
@@ -39,8 +38,10 @@ impl Account {
     /// If there is no such user.
     pub fn named(user: &str) -> anyhow::Result<Account> {
         let ids = |option: &str| -> anyhow::Result<Vec<u32>> {
-            let output =
-                Command::new("id").args([option, "--", user]).output().context("could not run id")?;
+            let output = primacy_process::system_command("id")
+                .args([option, "--", user])
+                .output()
+                .context("could not run id")?;
             let words = String::from_utf8_lossy(&output.stdout);
             let ids: Vec<u32> = words.split_whitespace().filter_map(|word| word.parse().ok()).collect();
             ensure!(!ids.is_empty(), "there is no user {user}");
@@ -142,27 +143,5 @@ pub fn entries(dir: &Path) -> anyhow::Result<Vec<String>> {
 
 /// Whether only root can change where the absolute `path` leads, as far as the path exists.
 pub fn is_controlled_by_root(path: &Path) -> bool {
-    const STICKY: u32 = 0o1000;
-    let mut prefix = PathBuf::new();
-    for component in path.components() {
-        prefix.push(component);
-        let metadata = match prefix.symlink_metadata() {
-            Ok(metadata) => metadata,
-            // Another user could create the missing entry in a directory such as /tmp.
-            Err(error) => {
-                let parent = prefix.parent().and_then(|parent| parent.metadata().ok());
-                return error.kind() == ErrorKind::NotFound
-                    && parent.is_some_and(|dir| dir.mode() & 0o022 == 0);
-            }
-        };
-        let is_safe = match fs::read_link(&prefix) {
-            // `exists` rules out a loop of links.
-            Ok(target) => prefix.exists() && is_controlled_by_root(&prefix.with_file_name("").join(target)),
-            Err(_) => metadata.mode() & 0o022 == 0 || (metadata.mode() & STICKY != 0 && prefix != path),
-        };
-        if metadata.uid() != 0 || !is_safe {
-            return false;
-        }
-    }
-    true
+    primacy_process::is_controlled_by_root(path)
 }

@@ -9,7 +9,7 @@ use futures_util::future::select_all;
 use rustix::process::{Pid, Signal, WaitOptions, WaitStatus, getpid, kill_process, kill_process_group, wait};
 use std::ffi::OsString;
 use std::os::unix::process::CommandExt as _;
-use std::process::{Command, ExitCode};
+use std::process::ExitCode;
 use std::time::{Duration, Instant};
 use tokio::signal::unix::{self, SignalKind};
 
@@ -47,11 +47,12 @@ async fn run(arguments: &[OsString]) -> anyhow::Result<ExitCode> {
     let mut exits = listen(Signal::CHILD).context("could not install the SIGCHLD handler")?;
     let signals: Result<Vec<_>, _> = FORWARDED.into_iter().map(listen).collect();
     let mut signals = signals.context("could not install the signal handlers")?;
-    let program = std::env::current_exe().context("could not find this executable; is /proc mounted?")?;
+    let mut program =
+        primacy_process::this_program().context("could not find this executable; is /proc mounted?")?;
+    program.arg0(&arguments[0]).args(&arguments[1..]);
     let (mut restarted_at, mut is_stopping) = (None, false);
     let status = loop {
-        let child = Command::new(&program).arg0(&arguments[0]).args(&arguments[1..]).spawn();
-        let agent = Pid::from_child(&child.context("could not start the agent")?);
+        let agent = Pid::from_child(&program.spawn().context("could not start the agent")?);
         let status = loop {
             tokio::select! {
                 (_, index, _) = select_all(signals.iter_mut().map(|signal| Box::pin(signal.recv()))) => {

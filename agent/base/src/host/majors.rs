@@ -6,7 +6,6 @@ use primacy_postgres::{Version, format, programs};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 use std::sync::{Mutex, PoisonError};
 use std::time::SystemTime;
 
@@ -30,7 +29,7 @@ pub fn of_programs(bin_dir: &Path) -> Option<Version> {
     if let Some(version) = known().get(&key) {
         return Some(*version);
     }
-    let output = Command::new(program).arg("--version").output().ok()?;
+    let output = primacy_process::command(program).arg("--version").output().ok()?;
     let version = String::from_utf8_lossy(&output.stdout)
         .split_whitespace()
         .find_map(|word| Version::parse(word).ok())?;

@@ -1,47 +1,128 @@
-//! Lets root run a command with the permissions of the user that runs the agent.
+//! Finds the user that runs the agent, and lets root run a command with its permissions.
+//!
+//! That user owns the data directory. But whoever can place a link in its path, or edit the configuration, could present the directory
+//! of a third user, so the owner counts only if nobody else can have chosen it.
 
-use anyhow::{Context, bail};
+use super::files;
+use anyhow::{Context as _, bail};
+use primacy_process::{User, is_controlled_by_root, traverse};
 use rustix::process::{DumpableBehavior, geteuid, set_dumpable_behavior};
-use std::ffi::{CStr, CString};
-use std::io;
-use std::os::unix::fs::MetadataExt;
-use std::path::Path;
+use std::fs::Metadata;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf, absolute};
+use std::sync::{Mutex, MutexGuard, PoisonError};
+
+/// The file or the directory and files from which this command has read its settings.
+static CONFIGURATION: Mutex<Vec<PathBuf>> = Mutex::new(Vec::new());
+
+fn configuration() -> MutexGuard<'static, Vec<PathBuf>> {
+    CONFIGURATION.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
+/// Records that a command has read its settings from `config`. If it runs as root, its programs run as the owner of `data_dir`
+/// from now on.
+pub fn record_configuration(config: Option<&Path>, data_dir: &Path) {
+    if !geteuid().is_root() {
+        return;
+    }
+    let mut paths = Vec::from_iter(config.and_then(|path| absolute(path).ok()));
+    paths.extend(paths.first().and_then(|dir| files::list(dir).ok()).unwrap_or_default());
+    primacy_process::set_service_user(owner_of(data_dir, &paths).unwrap_or_else(|_| User::nobody()));
+    *configuration() = paths;
+}
+
+/// Whether this command runs as root with a configuration that another user can change.
+pub fn has_foreign_configuration() -> bool {
+    !configuration().iter().all(|path| is_controlled_by_root(path))
+}
 
 /// If this process runs as root, changes it for good to the owner of `dir`, with that user's groups, and returns the
 /// user's name. If `dir` does not exist, its nearest ancestor counts; if root owns that, the user is `postgres`.
 ///
 /// # Errors
-/// If there is no such user, or the change fails.
+/// If there is no such user, another user can have chosen it, or the change fails.
 pub fn become_owner_of(dir: &Path) -> anyhow::Result<Option<String>> {
     if !geteuid().is_root() {
         return Ok(None);
     }
-    let owner = dir.ancestors().find_map(|dir| dir.metadata().ok()).filter(|found| found.uid() != 0);
-    // SAFETY: the name is a C string, and the entry is copied before any other look-up can overwrite it.
-    let entry = unsafe {
-        let entry = owner
-            .as_ref()
-            .map_or_else(|| libc::getpwnam(c"postgres".as_ptr()), |it| libc::getpwuid(it.uid()));
-        entry.as_ref().map(|entry| (CStr::from_ptr(entry.pw_name).to_owned(), entry.pw_uid, entry.pw_gid))
-    };
-    let (name, user, group) = match (entry, owner) {
-        (Some(entry), _) => entry,
-        // A container may run under a number that has no name.
-        (None, Some(owner)) => (CString::new(owner.uid().to_string())?, owner.uid(), owner.gid()),
-        (None, None) => bail!(
-            "the agent cannot run as root, and there is no user postgres; create {} and give it to the agent's user",
-            dir.display()
-        ),
-    };
-    // SAFETY: `name` is a C string. The C library applies each change to all threads.
-    let changed = unsafe {
-        libc::initgroups(name.as_ptr(), group) == 0 && libc::setgid(group) == 0 && libc::setuid(user) == 0
-    };
-    let name = name.to_string_lossy().into_owned();
-    if !changed {
-        return Err(io::Error::last_os_error()).context(format!("could not change to the user {name}"));
-    }
-    // The change of user has closed `/proc/PID/fd`, from which `postgres` reads the parameters to check.
+    let user = owner_of(dir, &configuration())?;
+    user.assume().with_context(|| format!("could not change to the user {}", user.name()))?;
+    // The change of user has closed `/proc/PID/fd`, through which PostgreSQL's programs reach a socket with a long path.
     set_dumpable_behavior(DumpableBehavior::Dumpable).context("could not restore access to /proc/self")?;
-    Ok(Some(name))
+    Ok(Some(user.name().to_owned()))
+}
+
+/// The user for `dir`, which the files in `configuration` name.
+fn owner_of(dir: &Path, configuration: &[PathBuf]) -> anyhow::Result<User> {
+    let entries = traverse(&absolute(Path::new(".").join(dir))?);
+    let postgres = User::postgres();
+    let user = match entries.last().filter(|last| last.uid() != 0) {
+        Some(last) => User::with_id(last.uid(), last.gid()),
+        None => postgres.clone().with_context(|| {
+            format!(
+                "the agent cannot run as root, and there is no user postgres; create {} and give it to the agent's user",
+                dir.display()
+            )
+        })?,
+    };
+    let mut choosers: Vec<Metadata> = entries;
+    if postgres.is_some_and(|postgres| postgres.uid() == user.uid()) {
+        // This is the default, so an administrator's own file or directory may name it.
+        choosers.retain(Metadata::is_symlink);
+    } else {
+        choosers.extend(configuration.iter().flat_map(|path| traverse(path)));
+    }
+    if let Some(other) = choosers.iter().find(|entry| ![0, user.uid()].contains(&entry.uid())) {
+        bail!(
+            "{} leads to a directory of the user {owner}, but the user {} can change that path or the configuration. Root does not act as \
+             {owner} then; if that is the agent's user, run this command with `sudo -u {owner}`",
+            dir.display(),
+            User::with_id(other.uid(), other.gid()).name(),
+            owner = user.name()
+        );
+    }
+    Ok(user)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use std::fs;
+    use std::os::unix::fs::{lchown, symlink};
+
+    const SERVICE: u32 = 60_001;
+    const OTHER: u32 = 60_002;
+
+    #[test]
+    fn no_user_can_present_the_directory_of_another() {
+        if !geteuid().is_root() {
+            return println!("skipped: this needs root");
+        }
+        let top = tempfile::tempdir().expect("a directory");
+        let path = |name: &str| top.path().join(name);
+        let directory = |name: &str, owner| {
+            fs::create_dir(path(name)).expect("a directory");
+            lchown(path(name), Some(owner), Some(owner)).expect("an owner");
+        };
+        let link = |name: &str, target: &str, owner| {
+            symlink(target, path(name)).expect("a link");
+            lchown(path(name), Some(owner), Some(owner)).expect("an owner");
+        };
+        directory("service", SERVICE);
+        directory("service/data", SERVICE);
+        directory("other", OTHER);
+        link("service/own", "data", SERVICE);
+        link("service/planted", "../other", SERVICE);
+        link("by-root", "service", 0);
+        let owner = |name: &str, configuration: &[PathBuf]| {
+            owner_of(&path(name), configuration).ok().map(|it| it.uid())
+        };
+
+        for name in ["service/data", "service/missing/data", "service/own", "by-root/own"] {
+            assert_eq!(owner(name, &[path("service/primacy.yml")]), Some(SERVICE), "{name}");
+        }
+        assert_eq!(owner("service/planted", &[]), None);
+        assert_eq!(owner("other", &[]), Some(OTHER));
+        assert_eq!(owner("other", &[path("service/primacy.yml")]), None, "the configuration names it");
+    }
 }

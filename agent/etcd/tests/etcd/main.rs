@@ -1,4 +1,5 @@
 //! The client against real etcd members. Needs `etcd` (Debian package etcd-server).
+#![allow(clippy::disallowed_methods, reason = "tests start their own programs")]
 
 mod cluster;
 mod failures;

@@ -6,6 +6,7 @@ use crate::handle::Postgres;
 use crate::lsn::{Position, lsn_as_text};
 use crate::settings::Setup;
 use crate::settings::Upstream;
+use crate::sql::pinned::Purpose;
 use crate::util::password::secret_matches;
 use crate::util::quoting::{conninfo, literal};
 use serde::Deserialize;
@@ -164,7 +165,7 @@ impl Setup {
                 ("user", settings.superuser.name.clone()),
                 ("dbname", settings.options.database.clone()),
                 ("application_name", "primacy adopt".to_owned()),
-                ("options", "-c search_path=pg_catalog -c role=none -c statement_timeout=0".to_owned()),
+                ("options", settings.session_options(Purpose::Superuser)),
             ];
             keywords.extend(settings.superuser.connection.iter().cloned());
             let password = settings.superuser.password.as_deref().unwrap_or_default();

@@ -11,8 +11,8 @@ use crate::util::shared::Shared;
 use crate::version::Version;
 use rustix::fs::{MemfdFlags, memfd_create};
 use std::collections::BTreeSet;
-use std::fs;
-use std::os::fd::AsRawFd as _;
+use std::fs::{self, File};
+use std::io::Write as _;
 use std::time::{Duration, SystemTime};
 use tokio::time::Instant;
 
@@ -120,11 +120,10 @@ impl Binaries {
     ) -> Result<ProgramOutput, Error> {
         // Use an in-memory file, because other users could read the values on a command line.
         let file = memfd_create(CANDIDATE_CONF, MemfdFlags::CLOEXEC).map_err(std::io::Error::from);
-        let file = file.map_err(Error::io("create an in-memory file"))?;
-        let path = format!("/proc/{}/fd/{}", std::process::id(), file.as_raw_fd());
-        fs::write(&path, text).map_err(Error::io("write an in-memory file"))?;
+        let mut file = File::from(file.map_err(Error::io("create an in-memory file"))?);
+        file.write_all(text.as_bytes()).map_err(Error::io("write an in-memory file"))?;
         // `postgres` runs as root only if `-C` is its first option.
         let reader = self.setup.get().program("postgres").args(["-C", shown, "-D", "/", "-c"]);
-        reader.arg(format!("config_file={path}")).finish(deadline).await
+        reader.arg("config_file=/proc/self/fd/0").input_from(file).finish(deadline).await
     }
 }

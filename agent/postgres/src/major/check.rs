@@ -6,6 +6,7 @@ use super::workspace::{MajorUpgrade, blocking, unlimited};
 use crate::datadir::external::{movable_dirs, tablespace_links};
 use crate::error::Error;
 use crate::settings::{Settings, Setup};
+use crate::sql::pinned::Purpose;
 use crate::util::bytes::Bytes;
 use crate::util::child_process::Program;
 use crate::util::dirs::entry_names;
@@ -132,7 +133,8 @@ impl MajorUpgrade {
         let psql = psql
             .args(["-U", &survey.superuser, "-p", &old.settings.port.to_string(), "-h"])
             .arg(&old.settings.run_dir);
-        let loaded = psql.env("PGOPTIONS", CLIENT_OPTIONS).arg("-f").arg(&dump).finish(unlimited()).await?;
+        let loaded =
+            psql.env("PGOPTIONS", &old.session_options()).arg("-f").arg(&dump).finish(unlimited()).await?;
         old.stop().await?;
         let harmless = format!("role \"{}\" already exists", survey.superuser);
         let mut errors =
@@ -165,16 +167,12 @@ impl MajorUpgrade {
         let program = Settings { bin_dir: bin_dir.to_owned(), ..Default::default() }.program(name);
         let program = program
             .env("PGPASSWORD", live.superuser.password.as_deref().unwrap_or_default())
-            .env("PGOPTIONS", CLIENT_OPTIONS);
+            .env("PGOPTIONS", &live.session_options(Purpose::Superuser));
         program
             .args(["-w", "-U", &live.superuser.name, "-p", &live.port.to_string(), "-h"])
             .arg(client_socket_dir(&live.run_dir))
     }
 }
-
-/// Overrides settings of roles and databases that would make a client program fail.
-const CLIENT_OPTIONS: &str = "-c statement_timeout=0 -c lock_timeout=0 -c idle_session_timeout=0 -c default_transaction_read_only=off \
-                              -c role=none -c synchronous_commit=local";
 
 /// Checks that `dir` has room for `bytes`, that files can be linked into it, and that the data directory can be quarantined.
 fn check_directories(old: &Setup, dir: &Path, bytes: u64) -> Result<(), Error> {

@@ -5,6 +5,7 @@ use super::workspace::{Tree, blocking, unlimited};
 use crate::error::Error;
 use crate::settings::{Settings, User};
 use crate::sql::Sessions;
+use crate::sql::pinned::superuser_options;
 use crate::sql::session::{Libraries, Repeat, session_config};
 use crate::util::child_process::Program;
 use crate::util::files;
@@ -169,6 +170,11 @@ impl Scratch {
         self.settings.program("pg_ctl").args([action, "--timeout=600", "-D"]).arg(self.dir())
     }
 
+    /// The `PGOPTIONS` for a program that connects to this server. It has the settings of the cluster's roles and databases.
+    pub fn session_options(&self) -> String {
+        superuser_options(Some(self.version))
+    }
+
     /// Runs a script, and returns the value of its last statement.
     pub async fn value(&self, what: &'static str, script: &str) -> Result<String, Error> {
         let config = session_config(&self.settings, "template1", Libraries::Skip);
@@ -177,9 +183,12 @@ impl Scratch {
 
     /// Runs `pg_upgrade --link` from `old` to this directory. Returns whether it has found later versions of extensions.
     pub async fn upgrade_from(&self, old: &Scratch) -> Result<bool, Error> {
+        // The new version knows all settings of the old one.
+        let options = old.session_options();
         let (new, old, parent) = (&self.settings, &old.settings, self.dir().with_file_name(""));
         let jobs = std::thread::available_parallelism().map_or(1, |cores| cores.get().min(16));
-        let upgrade = new.program("pg_upgrade").in_dir(&parent).env("PGCTLTIMEOUT", "600");
+        let upgrade =
+            new.program("pg_upgrade").in_dir(&parent).env("PGCTLTIMEOUT", "600").env("PGOPTIONS", &options);
         let upgrade =
             upgrade.args(["--link", "--no-sync", "-U", &new.superuser.name, &format!("--jobs={jobs}")]);
         let paths = [

@@ -25,6 +25,9 @@ const WANTED: [&str; 5] = [
     "dynamic_library_path",
 ];
 
+/// The directory of the libraries that `local_preload_libraries` may name.
+const PLUGINS: &str = "$libdir/plugins/";
+
 /// Earlier versions take this limit from `max_replication_slots`. A server does not start with more origins.
 const ORIGIN_LIMIT: &str = "max_active_replication_origins";
 
@@ -42,8 +45,11 @@ SELECT json_build_object(
   'followers', ARRAY(SELECT application_name FROM pg_stat_replication WHERE state <> 'backup'
                         AND pid NOT IN (SELECT active_pid FROM pg_replication_slots WHERE slot_type = 'logical' AND active)),
   'problems', ARRAY(SELECT 'template0 accepts connections; use ALTER DATABASE template0 ALLOW_CONNECTIONS false'
-                      FROM pg_database WHERE datname = 'template0' AND datallowconn),
-  'preloaded', ARRAY(SELECT entry FROM pg_db_role_setting, unnest(setconfig) AS entry WHERE entry ~* '^[a-z]+_preload_libraries='),
+                      FROM pg_database WHERE datname = 'template0' AND datallowconn
+                    UNION ALL
+                    SELECT format('pg_upgrade refuses the line break in the name of the database %s; use ALTER DATABASE ... RENAME', to_json(datname))
+                      FROM pg_database WHERE datname ~ '[\\n\\r]'),
+  'preloaded', ARRAY(SELECT entry FROM pg_db_role_setting, unnest(setconfig) AS entry WHERE entry ~* '^session_preload_libraries='),
   'origins', ARRAY(SELECT roname FROM pg_replication_origin WHERE roname !~ '^pg_'),
   'subscriptions', ARRAY(SELECT subname FROM pg_subscription),
   'prepared', ARRAY(SELECT gid FROM pg_prepared_xacts))";
@@ -86,7 +92,8 @@ pub struct Survey {
     pub followers: Vec<String>,
     /// What `pg_upgrade` would refuse, with the remedy.
     problems: Vec<String>,
-    /// The settings of roles and databases that load libraries, as `name=value`.
+    /// The settings of roles and databases that load libraries, as `name=value`. It omits `local_preload_libraries`, which every user
+    /// can set.
     preloaded: Vec<String>,
     /// The parameters that the new version will start with, where they may differ from `settings`.
     pub(super) wanted: BTreeMap<String, String>,
@@ -198,9 +205,14 @@ fn libraries(setting: &str) -> impl Iterator<Item = String> {
         setting.split_once('=').filter(|(name, _)| *name != "dynamic_library_path").unwrap_or_default();
     let entries =
         value.split(',').map(|entry| entry.trim().trim_matches('"')).filter(|entry| !entry.is_empty());
-    entries.map(move |entry| match name.starts_with("local_") && !entry.contains('/') {
-        true => format!("$libdir/plugins/{entry}"),
-        false => entry.to_owned(),
+    // PostgreSQL confines this parameter to one directory.
+    let is_local = name.starts_with("local_");
+    entries.filter_map(move |entry| {
+        if !is_local {
+            return Some(entry.to_owned());
+        }
+        let file = entry.strip_prefix(PLUGINS).unwrap_or(entry);
+        (!file.contains('/')).then(|| format!("{PLUGINS}{file}"))
     })
 }
 
@@ -229,5 +241,18 @@ impl Postgres {
             survey.catalog_bytes += found.catalog_bytes;
         }
         Ok(survey)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn local_libraries_stay_in_their_directory() {
+        let list = r#"a, "$libdir/plugins/b", /tmp/c, $libdir/plugins/../d"#;
+        let local: Vec<_> = libraries(&format!("local_preload_libraries={list}")).collect();
+        assert_eq!(local, ["$libdir/plugins/a", "$libdir/plugins/b"]);
+        assert_eq!(libraries(&format!("session_preload_libraries={list}")).count(), 4);
     }
 }

@@ -9,19 +9,14 @@ use crate::handle::Postgres;
 use crate::lsn::{Position, parse_lsn};
 use crate::server::roles::REWIND_FUNCTIONS;
 use crate::settings::{Setup, Upstream, User};
+use crate::sql::pinned::Purpose;
 use crate::util::hostaddr;
 use crate::util::quoting::{conninfo, literal};
-use crate::version::Feature;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The startup options of SQL sessions on other members. They override `ALTER ROLE ... SET` and `ALTER
-/// DATABASE ... SET`. JIT is off because compiling the file list query of `pg_rewind` takes far longer than
-/// running it.
-const SESSION: &str = "-c jit=off -c role=none -c search_path=pg_catalog -c synchronous_commit=local \
-    -c statement_timeout=0 -c lock_timeout=2s -c idle_session_timeout=0 -c idle_in_transaction_session_timeout=0 \
-    -c default_transaction_read_only=off -c default_transaction_isolation=read\\ committed \
-    -c client_encoding=SQL_ASCII -c local_preload_libraries=";
+/// What SQL sessions on other members have besides the [pinned](crate::sql::pinned) settings. The last value of a setting applies.
+const SESSION: &str = " -c lock_timeout=2s -c client_encoding=SQL_ASCII";
 
 /// Connection options for long transfers. A transfer may pause for any time, for example on a slow disk, so
 /// `wal_sender_timeout` is off and both ends detect a dead peer by TCP keepalives.
@@ -118,17 +113,8 @@ impl Setup {
     }
 
     fn remote_options(&self, user: &User) -> String {
-        let mut options = SESSION.to_owned();
-        if self.has(Feature::TransactionTimeout) {
-            options += " -c transaction_timeout=0";
-        }
-        if user.name == self.superuser.name {
-            options += " -c session_preload_libraries=";
-            if self.has(Feature::LoginTriggers) {
-                options += " -c event_triggers=off";
-            }
-        }
-        options
+        let purpose = if user.name == self.superuser.name { Purpose::Superuser } else { Purpose::OtherRole };
+        self.session_options(purpose) + SESSION
     }
 
     /// The connection string for `pg_basebackup` and `pg_receivewal`. Its application name differs from the member's, so

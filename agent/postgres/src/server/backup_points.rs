@@ -18,6 +18,16 @@ impl Postgres {
         Ok(row.into_iter().next().flatten())
     }
 
+    /// The databases that have a line feed in their name, each as a JSON string and separated by commas; `None` if there is none.
+    ///
+    /// # Errors
+    /// If the server does not answer in time.
+    pub async fn databases_with_line_feed(&self, deadline: Instant) -> Result<Option<String>, Error> {
+        let query = "SELECT string_agg(to_json(datname)::text, ', ') FROM pg_database WHERE strpos(datname, chr(10)) > 0";
+        let row = self.sql.read_row("list the databases", query, deadline).await?;
+        Ok(row.into_iter().next().flatten())
+    }
+
     /// Commits a transaction, creates a restore point and completes the WAL segment. Once that is archived, every earlier time is a
     /// valid recovery target, because PostgreSQL stops only at a later commit. Returns the ends of the restore point and of the segment's WAL.
     ///

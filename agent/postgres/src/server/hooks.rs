@@ -2,6 +2,7 @@
 
 use crate::error::Error;
 use crate::handle::Postgres;
+use crate::sql::pinned::Purpose;
 use crate::util::child_process::Program;
 use crate::util::layout::client_socket_dir;
 use crate::util::quoting::conninfo;
@@ -40,7 +41,7 @@ impl Postgres {
             ("user", settings.superuser.name.clone()),
             ("dbname", "postgres".to_owned()),
         ]);
-        let options = "-c synchronous_commit=local -c statement_timeout=0";
-        Program::hook(name, argv).arg(dsn).env("PGOPTIONS", options).succeed(deadline).await
+        let options = settings.session_options(Purpose::Script);
+        Program::hook(name, argv).arg(dsn).env("PGOPTIONS", &options).succeed(deadline).await
     }
 }

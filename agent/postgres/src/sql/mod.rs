@@ -1,5 +1,6 @@
 //! Connections to the local server.
 
+pub(crate) mod pinned;
 pub(crate) mod pool;
 pub(crate) mod session;
 mod sessions;

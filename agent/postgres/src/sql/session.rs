@@ -1,52 +1,14 @@
 //! One connection to the local server, with settings that no default of the user's can override.
 
+use super::pinned::Purpose;
 use crate::error::Error;
 use crate::settings::Settings;
 use crate::util::layout::client_socket_dir;
-use crate::version::Feature;
 use std::time::Duration;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use tokio_postgres::error::{DbError, Severity};
 use tokio_postgres::{Client, Config, NoTls, SimpleQueryMessage};
-
-/// The settings of the agent's sessions. They are sent in the startup packet, so they override `ALTER
-/// SYSTEM`, `ALTER ROLE` and `ALTER DATABASE`.
-const PINNED: &[&str] = &[
-    // Disable statement logging, because statements may contain password verifiers.
-    "log_statement=none",
-    "log_duration=off",
-    "log_min_duration_statement=-1",
-    "log_min_duration_sample=-1",
-    "log_transaction_sample_rate=0",
-    "log_min_error_statement=panic",
-    r"default_transaction_isolation=read\ committed",
-    "default_transaction_read_only=off",
-    "synchronous_commit=local",
-    "statement_timeout=0",
-    "lock_timeout=0",
-    "idle_session_timeout=0",
-    "idle_in_transaction_session_timeout=0",
-    "post_auth_delay=0",
-    "exit_on_error=off",
-    "role=none",
-    "search_path=pg_catalog",
-    // Ordinary event triggers do not fire.
-    "session_replication_role=replica",
-    "backslash_quote=on",
-    "standard_conforming_strings=on",
-    "client_min_messages=error",
-    "DateStyle=ISO",
-    "TimeZone=UTC",
-    "jit=off",
-    "max_parallel_workers_per_gather=0",
-];
-
-/// Disables preloaded libraries, because a missing one would end the session.
-const NO_LIBRARIES: &[&str] = &["session_preload_libraries=", "local_preload_libraries="];
-
-const VERSION_DEPENDENT: [(Feature, &str); 2] =
-    [(Feature::TransactionTimeout, "transaction_timeout=0"), (Feature::LoginTriggers, "event_triggers=off")];
 
 /// The server cancels a statement this long after the caller's deadline.
 const CANCEL_DELAY: Duration = Duration::from_millis(100);
@@ -70,14 +32,14 @@ pub(crate) enum Repeat {
 
 /// The parameters of a superuser connection through the socket in the run directory.
 pub(crate) fn session_config(settings: &Settings, database: &str, libraries: Libraries) -> Config {
-    let mut options = PINNED.to_vec();
-    options.extend(NO_LIBRARIES.iter().filter(|_| libraries == Libraries::Skip));
-    let supported = VERSION_DEPENDENT.into_iter().filter(|(feature, _)| settings.has(*feature));
-    options.extend(supported.map(|(_, option)| option));
+    let purpose = match libraries {
+        Libraries::Load => Purpose::SuperuserWithLibraries,
+        Libraries::Skip => Purpose::Superuser,
+    };
     let mut config = Config::new();
     config.host_path(client_socket_dir(&settings.run_dir)).port(settings.port).dbname(database);
     config.user(&settings.superuser.name).application_name("primacy");
-    config.options(format!("-c {}", options.join(" -c ")));
+    config.options(settings.session_options(purpose));
     if let Some(password) = &settings.superuser.password {
         config.password(password);
     }

@@ -1,5 +1,6 @@
 //! Tests of the adapter against a real PostgreSQL. They form one binary, so that one test can run while
 //! another waits.
+#![allow(clippy::disallowed_methods, reason = "tests start their own programs")]
 
 mod access;
 mod admission;

@@ -26,9 +26,12 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 const MB: u64 = 1 << 20;
 
 /// The parameters that keep a copy from acting on anything else. Without hot standby, it is `ready` only after its promotion.
-/// It keeps the WAL of its own timeline, which is archived if the copy is accepted.
+/// It keeps the WAL of its own timeline, which is archived if the copy is accepted. Its socket is in the copy's directory, whose
+/// absolute path may be too long.
 const ISOLATION: &str = "\
 listen_addresses = ''
+unix_socket_directories = '..'
+unix_socket_permissions = 0700
 archive_mode = off
 wal_keep_size = 1GB
 hot_standby = off
@@ -160,7 +163,7 @@ fn remove(entry: &Path) -> anyhow::Result<()> {
         for path in files::list(&dir)?.iter().filter(|path| path.is_dir()).chain([&dir]) {
             fs::remove_dir_all(path).with_context(|| format!("could not delete {}", path.display()))?;
         }
-        // This succeeds only for a separate directory, which is empty now.
+        // Release 0.3.0 could create a separate directory, which is empty now.
         let _ = fs::remove_dir(socket);
     }
     Ok(files::if_exists(fs::remove_file(entry)).map(drop)?)
@@ -168,6 +171,11 @@ fn remove(entry: &Path) -> anyhow::Result<()> {
 
 fn pid_file_line(data: &Path, index: usize) -> Option<String> {
     Some(fs::read_to_string(data.join("postmaster.pid")).ok()?.lines().nth(index)?.trim().to_owned())
+}
+
+/// Whether libpq can reach a socket in `dir`.
+fn is_socket_dir(dir: &Path) -> bool {
+    dir.to_str().is_some_and(|dir| dir.len() <= SOCKET_DIR_MAX && !dir.contains(','))
 }
 
 /// The postmaster that runs on `data`.
@@ -244,14 +252,7 @@ impl Copy {
         let dir = create(&dir)?;
         let lock = File::open(&dir)?;
         lock.lock()?;
-        let is_usable =
-            dir.to_str().is_some_and(|dir| dir.len() <= SOCKET_DIR_MAX && !dir.contains([',', '"', ' ']));
-        let socket = match is_usable {
-            true => dir.clone(),
-            false => {
-                create(&Path::new("/tmp").join(format!("primacy-copy-{}", crate::host::secret::generate()?)))?
-            }
-        };
+        let socket = if is_socket_dir(&dir) { dir.clone() } else { entry.clone() };
         let description = Description { name, created: now.as_second(), target, socket, origin: None };
         files::replace(
             &dir.join(DESCRIPTION),
@@ -281,7 +282,16 @@ impl Copy {
         fs::write(&path, files::read(&path)? + "wal_keep_size = 1TB\n")?;
         postmaster(&self.data()).map(|pid| rustix::process::kill_process(pid, Signal::HUP)).transpose()?;
         self.lock = None;
-        Ok(self.description.clone())
+        Ok(Description { socket: self.socket_dir(), ..self.description.clone() })
+    }
+
+    /// The directory at which clients reach the running server. If no lasting name is usable, it leads through the postmaster.
+    pub(super) fn socket_dir(&self) -> PathBuf {
+        let lasting = &self.description.socket;
+        match postmaster(&self.data()).filter(|_| !is_socket_dir(lasting)) {
+            Some(pid) => format!("/proc/{}/cwd/..", pid.as_raw_pid()).into(),
+            None => lasting.clone(),
+        }
     }
 
     /// Ends the sessions, and waits for a clean shutdown.
@@ -292,6 +302,10 @@ impl Copy {
             tokio::time::sleep(Duration::from_millis(20)).await;
         }
         Ok(())
+    }
+
+    pub(super) fn is_for_verification(&self) -> bool {
+        self.description.target.is_empty()
     }
 
     pub(super) fn data(&self) -> PathBuf {
@@ -352,12 +366,7 @@ impl Copy {
             ))?;
         }
         inherited.retain(|name, _| INHERITED.contains(&name.as_str()) || name.contains('.'));
-        let socket = self.description.socket.to_string_lossy().into_owned();
-        let own = [
-            ("port", PORT.to_string()),
-            ("unix_socket_directories", socket),
-            ("cluster_name", format!("copy-{}", self.description.name)),
-        ];
+        let own = [("port", PORT.to_string()), ("cluster_name", format!("copy-{}", self.description.name))];
         let all = inherited
             .iter()
             .map(|(name, value)| (name.as_str(), value))
@@ -395,7 +404,7 @@ impl Copy {
     /// Starts the server. That of a verification ends with the calling thread.
     pub(super) fn start(&self, postgres: &Path, options: &[&str]) -> anyhow::Result<tokio::process::Child> {
         let (log, farewell) =
-            (File::create(self.log_path())?, self.description.target.is_empty().then_some(Signal::QUIT));
+            (File::create(self.log_path())?, self.is_for_verification().then_some(Signal::QUIT));
         let server = process::command(postgres, farewell)
             .arg("-D")
             .arg(self.data())

@@ -16,6 +16,7 @@
 pub mod accept;
 pub mod catalog;
 pub mod copy;
+mod manifest;
 pub mod member;
 mod origin;
 pub mod pgbackrest;

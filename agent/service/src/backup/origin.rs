@@ -1,13 +1,12 @@
 //! Gives a copy a timeline and the information that it needs to become the cluster's data.
 
 use super::copy::{Copy, Origin};
-use super::pgbackrest::{BRIEF, PgBackRest};
+use super::manifest::Tablespace;
 use super::plan::Plan;
 use crate::host::{files, random};
 use anyhow::Context as _;
 use primacy_core::{Epoch, Lsn, Position};
 use primacy_postgres::parse_lsn;
-use serde::Deserialize;
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
@@ -38,10 +37,9 @@ fn history_path(copy: &Copy, timeline: u32) -> PathBuf {
 }
 
 /// Describes a copy that has begun `timeline`.
-pub(super) async fn describe(
-    tool: &PgBackRest,
+pub(super) fn describe(
     copy: &Copy,
-    plan: &Plan,
+    tablespaces: &[Tablespace],
     system: u64,
     timeline: u32,
 ) -> anyhow::Result<Origin> {
@@ -55,37 +53,17 @@ pub(super) async fn describe(
     if let Some(start) = history.trim_end().strip_suffix(NO_TARGET) {
         files::replace(&path, &format!("{start}at the end of the archive\n"), files::PRIVATE)?;
     }
-    let (fork, tablespaces) =
-        (Position { epoch: Epoch(parent), lsn: Lsn(lsn) }, tablespaces(tool, copy, plan).await?);
-    Ok(Origin { system, timeline, fork, last_commit: None, tablespaces })
+    let fork = Position { epoch: Epoch(parent), lsn: Lsn(lsn) };
+    Ok(Origin { system, timeline, fork, last_commit: None, tablespaces: places(copy, tablespaces) })
 }
 
-/// The directories that the tablespaces of `copy` had when the backup was taken.
-async fn tablespaces(
-    tool: &PgBackRest,
-    copy: &Copy,
-    plan: &Plan,
-) -> anyhow::Result<BTreeMap<String, PathBuf>> {
-    #[derive(Deserialize)]
-    struct Tablespace {
-        oid: u32,
-        destination: PathBuf,
-    }
+/// The directories that the `tablespaces` of `copy` had when the backup was taken.
+fn places(copy: &Copy, tablespaces: &[Tablespace]) -> BTreeMap<String, PathBuf> {
     let links = copy.data().join("pg_tblspc");
-    if files::list(&links)?.is_empty() {
-        return Ok(BTreeMap::new());
-    }
-    let info =
-        tool.output(tool.command(&["info", "--output=json", "--set", &plan.backup.label, BRIEF])).await?;
-    let info: serde_json::Value = serde_json::from_str(&info)?;
-    let listed =
-        info[0]["backup"].as_array().into_iter().flatten().find(|it| it["label"] == plan.backup.label);
-    let listed = Vec::<Tablespace>::deserialize(
-        &listed.context("pgBackRest no longer lists the backup")?["tablespace"],
-    )?;
-    let place = |Tablespace { oid, destination }| {
-        let version = files::list(&links.join(oid.to_string())).ok()?.pop()?;
-        Some((oid.to_string(), destination.join(version.file_name()?)))
+    let place = |tablespace: &Tablespace| {
+        let oid = tablespace.oid.to_string();
+        let version = files::list(&links.join(&oid)).ok()?.pop()?;
+        Some((oid, tablespace.destination.join(version.file_name()?)))
     };
-    Ok(listed.into_iter().filter_map(place).collect())
+    tablespaces.iter().filter_map(place).collect()
 }

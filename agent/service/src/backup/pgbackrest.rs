@@ -6,7 +6,7 @@ use crate::config::Settings;
 use crate::config::backup::{Backup, config_path};
 use crate::host::files;
 use anyhow::{Context as _, anyhow, bail, ensure};
-use primacy_postgres::{Version, layout};
+use primacy_postgres::{Version, layout, superuser_options};
 use rustix::process::Signal;
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
@@ -15,20 +15,19 @@ use tokio::process::Command;
 /// The limit in seconds for each request of a command that only reads metadata. pgBackRest retries for that long.
 pub(super) const BRIEF: &str = "--io-timeout=10";
 
-/// Keeps the user's timeouts from ending the session that holds a backup open.
-const SESSION: &str = "-c statement_timeout=0 -c lock_timeout=0 -c idle_session_timeout=0";
-
 /// A repository, with a configuration file that describes it.
 #[derive(Clone, Debug)]
 pub struct PgBackRest {
     pub(super) config: PathBuf,
     pub(crate) backup: Backup,
+    /// The version of the server to which it connects, if any.
+    server: Option<Version>,
 }
 
 impl PgBackRest {
     /// Uses the file that this member's agent maintains.
     pub fn of_member(settings: &Settings, backup: Backup) -> PgBackRest {
-        PgBackRest { config: config_path(&settings.postgres), backup }
+        PgBackRest { config: config_path(&settings.postgres), backup, server: server_version(settings) }
     }
 
     /// Writes the file `config`. With the settings of a `member`, it also describes that member's server.
@@ -59,13 +58,14 @@ impl PgBackRest {
         if files::read(config).ok().as_ref() != Some(&text) {
             files::replace(config, &text, files::PRIVATE)?;
         }
-        Ok(PgBackRest { config: config.to_owned(), backup })
+        Ok(PgBackRest { config: config.to_owned(), backup, server: member.and_then(server_version) })
     }
 
     /// A command for the whole repository.
     pub(super) fn for_all_stanzas(&self, arguments: &[&str]) -> Command {
         let mut command = process::command("pgbackrest", Some(Signal::TERM));
-        command.arg(format!("--config={}", self.config.display())).args(arguments).env("PGOPTIONS", SESSION);
+        command.arg(format!("--config={}", self.config.display())).args(arguments);
+        command.env("PGOPTIONS", superuser_options(self.server));
         command
     }
 
@@ -182,6 +182,10 @@ impl PgBackRest {
         command.arg("version");
         check_version(self.output(command).await?.trim(), postgres, &self.backup)
     }
+}
+
+fn server_version(settings: &Settings) -> Option<Version> {
+    Version::of_data(&settings.postgres.data_dir).ok()
 }
 
 /// Like [`process::run`]. Newer versions of pgBackRest report errors and warnings about their configuration on standard output.

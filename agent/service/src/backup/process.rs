@@ -17,7 +17,7 @@ const ERROR_LINES: usize = 200;
 pub(super) fn command(program: impl AsRef<OsStr>, farewell: Option<Signal>) -> Command {
     let is_for_libpq = |name: &str| name.starts_with("PG") && !name.starts_with("PGBACKREST_");
     let environment = crate::instance::environment().into_iter().filter(|(name, _)| !is_for_libpq(name));
-    let mut command = Command::new(program);
+    let mut command = Command::from(primacy_process::command(program));
     command.env_clear().envs(environment).current_dir("/").stdin(Stdio::null());
     let prepare = move || {
         rustix::process::setsid()?;

@@ -2,6 +2,7 @@
 
 use super::catalog::{Archive, Stanza};
 use super::copy::{self, Copy, Description, NotPossibleHere, Origin, Space};
+use super::manifest::{self, Tablespace, Unreadable};
 use super::pgbackrest::PgBackRest;
 use super::plan::{Lineage, Plan};
 use super::protocol::{Mark, Request};
@@ -14,7 +15,7 @@ use crate::config::backup::{Backup, strict_restore_command};
 use crate::store::StoreClient;
 use crate::store::directory::Contents;
 use anyhow::{Context as _, anyhow, bail, ensure};
-use primacy_postgres::{Bytes, Version, programs, segment_name};
+use primacy_postgres::{Bytes, Version, programs, segment_name, superuser_options};
 use rustix::process::Signal;
 use std::io::{Read as _, Seek as _, SeekFrom};
 use std::path::{Path, PathBuf};
@@ -57,6 +58,7 @@ pub struct Restored {
 /// A copy whose server has been promoted.
 struct Recovered {
     plan: Plan,
+    tablespaces: Vec<Tablespace>,
     server: tokio::process::Child,
     /// The system identifier.
     system: u64,
@@ -135,10 +137,10 @@ impl<'a> Site<'a> {
             );
         }
         let copy = Copy::create(self.settings, self.place.as_deref(), target.to_string())?;
-        let Recovered { plan, system, timeline, .. } = self.recover(&copy, target, mark).await?;
+        let Recovered { plan, tablespaces, system, timeline, .. } = self.recover(&copy, target, mark).await?;
         let last_commit = after(&log_tail(&copy.log_path()), "last completed transaction was at log time ")
             .map(str::to_owned);
-        let origin = origin::describe(&self.tool, &copy, &plan, system, timeline).await?;
+        let origin = origin::describe(&copy, &tablespaces, system, timeline)?;
         let copy = copy.keep(Origin { last_commit: last_commit.clone(), ..origin })?;
         Ok(Restored { copy, backup: plan.backup.label, timeline: plan.timeline, last_commit })
     }
@@ -258,9 +260,24 @@ impl<'a> Site<'a> {
 
     /// Fills `copy`, and returns when its server has been promoted at the target.
     async fn recover(&self, copy: &Copy, target: &Target, mark: Option<Mark>) -> anyhow::Result<Recovered> {
-        let stanza = self.stanza(mark).await?;
+        let mut stanza = self.stanza(mark).await?;
         let archive = self.tool.archive(&stanza).await?;
-        let plan = self.plan(copy, (&stanza, &archive), target, mark).await?;
+        let mut plan;
+        let tablespaces = loop {
+            plan = self.plan(copy, (&stanza, &archive), target, mark).await?;
+            match self.tool.load_manifest(&plan.backup.label).await {
+                // A verification must report such a backup.
+                Err(error)
+                    if error.is::<Unreadable>()
+                        && stanza.backups.len() > 1
+                        && !copy.is_for_verification() =>
+                {
+                    (self.progress)(&format!("warning: {error}; trying an earlier backup"));
+                    stanza.backups.retain(|backup| backup.label != plan.backup.label);
+                }
+                result => break result?,
+            }
+        };
         let used = archive.histories.keys().copied().fold(self.used, u32::max);
         let is_leader = self.contents.leader_name() == Some(self.settings.name.as_str());
         let space = copy.space(self.settings, is_leader, plan.backup.bytes)?;
@@ -274,7 +291,7 @@ impl<'a> Site<'a> {
                 &plan.backup.label,
             ]);
             restore.arg(format!("--pg1-path={}", copy.data().display()));
-            restore.arg(format!("--tablespace-map-all={}", copy.dir.join("tablespaces").display()));
+            restore.args(manifest::map_options(&tablespaces, &copy.dir.join("tablespaces"))?);
             // pgBackRest 2.56 and later allow one restore for each stanza and lock directory.
             restore.arg(format!("--lock-path={}", copy.dir.join("locks").display()));
             restore.arg(format!("--target-timeline={}", plan.parameters["recovery_target_timeline"]));
@@ -296,15 +313,15 @@ impl<'a> Site<'a> {
                 "warning: the copy may have prepared transactions and enabled subscriptions: {error:#}"
             ));
         }
-        Ok(Recovered { plan, server, system: stanza.system, timeline })
+        Ok(Recovered { plan, tablespaces, server, system: stanza.system, timeline })
     }
 
     /// A client program for the server of `copy`, on which the user's settings for roles and databases have no effect.
     fn client(&self, program: &str, copy: &Copy) -> tokio::process::Command {
         let mut command = process::command(programs::path(&self.bin_dir, program), Some(Signal::TERM));
-        command.env("PGHOST", &copy.description.socket).env("PGPORT", copy::PORT.to_string());
+        command.env("PGHOST", copy.socket_dir()).env("PGPORT", copy::PORT.to_string());
         command.env("PGUSER", &self.settings.postgres.superuser.username);
-        command.env("PGOPTIONS", "-c statement_timeout=0 -c default_transaction_read_only=off");
+        command.env("PGOPTIONS", superuser_options(Version::of_data(&copy.data()).ok()));
         command
     }
 
@@ -313,7 +330,7 @@ impl<'a> Site<'a> {
     async fn settle(&self, copy: &Copy) -> anyhow::Result<()> {
         let run = async |database: &str, statement: &str| {
             let (mut psql, mut output) = (self.client("psql", copy), String::new());
-            psql.env("PGDATABASE", database).args(["-XAtqc", statement]);
+            psql.env("PGDATABASE", database).env("PGCLIENTENCODING", "UTF8").args(["-XAtqc", statement]);
             process::run(&mut psql, |line| output += line).await?.map(|()| output).map_err(anyhow::Error::msg)
         };
         let list = "SELECT coalesce(json_agg(work), '[]') FROM (\

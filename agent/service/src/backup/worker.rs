@@ -2,6 +2,7 @@
 //! blocks only this thread.
 
 use super::catalog::{BackupSet, Origin, Stanza};
+use super::manifest::Unreadable;
 use super::member::{self, QUERY_TIMEOUT, check_system};
 use super::pgbackrest::{BRIEF, PgBackRest, is_full};
 use super::protocol::TIME_LIMIT;
@@ -393,11 +394,52 @@ impl Worker<'_> {
         })
     }
 
+    /// Fails if the server has something that would make a backup unrestorable.
+    async fn check_names(&self) -> anyhow::Result<()> {
+        let postgres = self.postgres.clone();
+        let query = async move { postgres.databases_with_line_feed(Instant::now() + QUERY_TIMEOUT).await };
+        // Without an answer the backup begins, because its manifest is checked in any case.
+        if let Ok(Some(names)) = self.sessions.spawn(query).await? {
+            bail!(
+                "pgBackRest cannot store the line break in the name of the database {names}; use ALTER DATABASE ... RENAME"
+            );
+        }
+        Ok(())
+    }
+
+    /// Whether an incremental backup could not build on the newest one.
+    async fn is_newest_unreadable(&self) -> bool {
+        let Some(newest) = self.state.borrow().taken.last().cloned() else { return false };
+        self.tool().load_manifest(&newest.label).await.is_err_and(|error| error.is::<Unreadable>())
+    }
+
+    /// Keeps a new backup only if pgBackRest can read it, and only then lets it replace older ones.
+    async fn confirm(&self, tool: &PgBackRest, label: &str) -> anyhow::Result<()> {
+        if let Err(error) = tool.load_manifest(label).await {
+            if error.is::<Unreadable>() {
+                tool.remove_unreadable(label)
+                    .await
+                    .with_context(|| format!("{error}; it could not be removed"))?;
+                self.refresh().await?;
+            }
+            return Err(error);
+        }
+        if tool.backup.options.get("expire-auto").is_none_or(|value| value != "n") {
+            let expired = tool.output(tool.command(&["expire"])).await;
+            expired.with_context(|| {
+                format!("backup {label} is complete, but older ones could not be expired")
+            })?;
+        }
+        self.refresh().await
+    }
+
     async fn take(&self, job: Job) -> anyhow::Result<String> {
-        let (tool, kind) = (self.tool(), if job.is_full { "full" } else { "incr" });
+        self.check_names().await?;
+        let tool = self.tool();
+        let kind = if job.is_full || self.is_newest_unreadable().await { "full" } else { "incr" };
         tracing::info!(kind, scheduled = super::target::time_text(job.scheduled), "starting a backup");
         self.report_progress(Some("writing a checkpoint"));
-        let mut command = tool.command(&["backup", "--type", kind]);
+        let mut command = tool.command(&["backup", "--type", kind, "--no-expire-auto"]);
         command.envs([self.origin().variable()]);
         if let Err(error) =
             tool.transfer(command, "copying files", &|step| self.report_progress(Some(step))).await
@@ -411,6 +453,7 @@ impl Worker<'_> {
         self.refresh().await?;
         let newest =
             self.state.borrow().taken.last().cloned().context("the repository does not list the backup")?;
+        self.confirm(&tool, &newest.label).await?;
         let (size, stored) = (Bytes(newest.bytes), Bytes(newest.stored_bytes));
         Ok(format!(
             "backup {} is complete: {}, {size} of data, {stored} added to the repository",

@@ -12,7 +12,6 @@ use crate::store::StoreClient;
 use crate::store::snapshot::Snapshot;
 use anyhow::{Context as _, ensure};
 use jiff::Timestamp;
-use std::process::Command;
 
 /// The properties of a new cluster.
 pub struct NewCluster {
@@ -104,7 +103,7 @@ fn resume(installed: Installed, options: &Options, scope: &str) -> anyhow::Resul
 
 /// `initdb` would fail only after the agent has started. If `locale` is not installed, nothing can be checked.
 fn check_locale(locale: &str) -> anyhow::Result<()> {
-    let Ok(output) = Command::new("locale").arg("charmap").env("LC_ALL", locale).output() else {
+    let Ok(output) = primacy_process::command("locale").arg("charmap").env("LC_ALL", locale).output() else {
         return Ok(());
     };
     ensure!(

@@ -11,7 +11,6 @@ use jiff::Timestamp;
 use std::fs::{self, File};
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 /// The file in a member's directory that marks the other files as those of an unfinished command, and names it.
 const UNFINISHED: &str = "unfinished";
@@ -193,7 +192,7 @@ fn write_state(member: &Member, authority: &Authority, origin: Origin) -> anyhow
 
 /// Runs `primacy validate` in a child process, because it switches from root to the agent's user for good.
 fn validate(text: &str) -> anyhow::Result<()> {
-    let mut command = Command::new(std::env::current_exe()?);
+    let mut command = primacy_process::this_program()?;
     command.args(["validate", "--ignore-listen-port"]).env("PRIMACY_CONFIGURATION", text).current_dir("/");
     let output = command.output().context("could not run primacy validate")?;
     let why = String::from_utf8_lossy(&output.stderr);

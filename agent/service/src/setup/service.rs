@@ -8,7 +8,6 @@ use crate::http;
 use crate::store::etcd::etcd_health;
 use anyhow::{Context as _, anyhow, bail, ensure};
 use std::path::Path;
-use std::process::Command;
 use std::time::{Duration, Instant};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -174,8 +173,10 @@ fn property(unit: &str, name: &str) -> String {
 }
 
 fn run(program: &str, arguments: &[&str]) -> anyhow::Result<String> {
-    let output =
-        Command::new(program).args(arguments).output().with_context(|| format!("could not run {program}"))?;
+    let output = primacy_process::system_command(program)
+        .args(arguments)
+        .output()
+        .with_context(|| format!("could not run {program}"))?;
     if !output.status.success() {
         bail!(
             "`{program} {}` failed: {}",

@@ -65,7 +65,7 @@ pub async fn answer(source: &Source) -> anyhow::Result<String> {
 
 /// The running agent's side: has `new` check this agent's command line and configuration.
 pub(super) async fn run(new: &Executable, running: &FixedSettings) -> anyhow::Result<()> {
-    let mut command = Command::new(&new.path);
+    let mut command = Command::from(primacy_process::command(&new.path));
     command.args(["upgrade", "--preflight", "--"]).args(std::env::args_os());
     command.stdin(Stdio::null()).kill_on_drop(true);
     let output = timeout(TIMEOUT, command.output())

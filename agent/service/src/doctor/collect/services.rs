@@ -56,7 +56,7 @@ pub(super) async fn competitors(settings: &Settings) -> Option<Fact<Vec<Competit
 
 /// Patterns match only loaded units, which include all that run or that a boot would start.
 async fn show_units() -> Fact<String> {
-    let mut command = Command::new("systemctl");
+    let mut command = Command::from(primacy_process::system_command("systemctl"));
     command
         .args(["show", "--all", "--property=Id,ActiveState,UnitFileState,ExecStart,Environment"])
         .args(PATTERNS);

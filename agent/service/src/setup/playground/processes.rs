@@ -10,7 +10,7 @@ use std::fs::{self, File};
 use std::os::unix::fs::OpenOptionsExt as _;
 use std::os::unix::process::CommandExt as _;
 use std::path::{Path, PathBuf};
-use std::process::{Command, Stdio};
+use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 /// The agent's log, beside its configuration file.
@@ -36,7 +36,7 @@ impl Agents {
         let program = self.program(playground)?;
         let pid = self.account.run(|| {
             let log = File::options().create(true).append(true).open(config.with_file_name(LOG))?;
-            let mut agent = Command::new(&program);
+            let mut agent = primacy_process::command(&program);
             agent.arg("agent").arg(config).current_dir(playground);
             // The variables of a real cluster must not override the file.
             let inherited = std::env::vars_os().filter(|(name, _)| {
@@ -138,6 +138,6 @@ fn descendants() -> Vec<(Pid, String)> {
 pub(super) fn remove_shared_memory(data_dir: &Path) {
     let lock_file = fs::read_to_string(data_dir.join("postmaster.pid")).unwrap_or_default();
     if let Some(id) = lock_file.lines().nth(6).and_then(|line| line.split_whitespace().nth(1)) {
-        let _ = Command::new("ipcrm").args(["-m", id]).output();
+        let _ = primacy_process::command("ipcrm").args(["-m", id]).output();
     }
 }

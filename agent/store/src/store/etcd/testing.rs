@@ -11,7 +11,7 @@ use crate::store::paths::Paths;
 use primacy_etcd::{Client, Config, Instant, Keys};
 use std::fs::{self, File};
 use std::net::SocketAddr;
-use std::process::{Child, Command};
+use std::process::Child;
 use std::time::Duration;
 use tempfile::TempDir;
 
@@ -48,7 +48,7 @@ impl TestStore {
             let dir = TempDir::with_prefix("primacy-store-").expect("a directory");
             let log = File::create(dir.path().join("log")).expect("a log");
             let (client_url, peer_url) = (format!("http://{address}"), &peer_urls[n]);
-            let child = Command::new("etcd")
+            let child = primacy_process::command("etcd")
                 .args(["--name", &format!("m{n}"), "--data-dir"])
                 .arg(dir.path().join("data"))
                 .args(["--listen-client-urls", &client_url, "--advertise-client-urls", &client_url])

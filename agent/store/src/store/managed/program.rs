@@ -58,7 +58,7 @@ impl Program {
 /// systemd in the agent's place, and would send its peer traffic through `HTTP_PROXY`.
 pub(super) fn command(program: &Path) -> Command {
     let is_kept = |name: &str| ["PATH", "TZ", "GOMAXPROCS", "GOGC", "GOMEMLIMIT"].contains(&name);
-    let mut command = Command::new(program);
+    let mut command = primacy_process::command(program);
     command.env_clear().stdin(Stdio::null());
     command.envs(std::env::vars_os().filter(|(name, _)| name.to_str().is_some_and(is_kept)));
     // etcd 3.4 does not start on this architecture otherwise.

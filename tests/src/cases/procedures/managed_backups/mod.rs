@@ -4,6 +4,7 @@ mod changes;
 pub(crate) mod fixture;
 mod mistakes;
 mod open_api;
+mod privileges;
 mod recovery;
 mod speed;
 mod whole_cluster;
@@ -17,6 +18,8 @@ pub const CASES: &[Case] = &[
     Case::full("backup-open-api-consul", |cluster| run(cluster, open_api::commands)).on(Store::Consul),
     Case::full("backup-open-api-zookeeper", |cluster| run(cluster, open_api::commands)).on(Store::ZooKeeper),
     Case::full("backup-open-api-no-store", |cluster| run(cluster, open_api::without_store)),
+    Case::quick("privileges-role", |cluster| run(cluster, privileges::ordinary_role)),
+    Case::quick("privileges-root", privileges::root),
     Case::full("backup-directory", |cluster| run(cluster, |it| recovery::by_the_manual(it, false))),
     Case::full("backup-s3", |cluster| run(cluster, |it| recovery::by_the_manual(it, true))),
     Case::full("backup-schedule", |cluster| run(cluster, recovery::schedule)),

@@ -2,6 +2,7 @@
 
 mod faults;
 mod fixture;
+mod names;
 mod speed;
 mod under_load;
 
@@ -14,6 +15,7 @@ pub const CASES: &[Case] = &[
     Case::full("major-upgrade-zookeeper", |cluster| run(cluster, under_load::briefly)).on(Store::ZooKeeper),
     Case::full("major-upgrade-load", |cluster| run(cluster, under_load::completely)),
     Case::full("major-upgrade-clone", |cluster| run(cluster, under_load::with_delayed_standby)),
+    Case::full("unusual-names", |cluster| run(cluster, names::unusual)),
     Case::full("major-upgrade-mistakes", |cluster| run(cluster, faults::mistakes)),
     Case::full("major-upgrade-failures", |cluster| run(cluster, faults::late_failures)),
     Case::full("major-upgrade-kill-primary", |cluster| run(cluster, |it| faults::killed(it, 0))),
