@@ -102,7 +102,7 @@ pub use server::software::SoftwareReport;
 pub use server::status::{ServerStatus, Timestamp};
 pub use server::table_locks::TableLocks;
 pub use settings::{DesiredConfig, Options, Settings, SlotSettings, Upstream, User};
-pub use sql::pinned::superuser_options;
+pub use sql::pinned::{INSPECTION_OPTIONS, superuser_options};
 pub use tokio::time::Instant;
 pub use util::bytes::Bytes;
 pub use util::layout;

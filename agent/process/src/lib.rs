@@ -96,6 +96,18 @@ pub fn trusted_path(program: &Path) -> Option<PathBuf> {
     paths.find(|path| path.is_file() && is_controlled_by_root(path))
 }
 
+/// Reads a file without the privileges of root, because another user has chosen its path.
+///
+/// # Errors
+/// If the service's user cannot read it.
+pub fn read_unprivileged(path: &Path) -> io::Result<String> {
+    let user = service_user().clone();
+    let Some(user) = user.filter(|_| geteuid().is_root()) else { return std::fs::read_to_string(path) };
+    let read = || user.assume_in_thread().and_then(|()| std::fs::read_to_string(path));
+    let ended = std::thread::scope(|scope| scope.spawn(read).join());
+    ended.unwrap_or_else(|panic| std::panic::resume_unwind(panic))
+}
+
 /// This executable, with the privileges of this process.
 ///
 /// # Errors
@@ -135,6 +147,14 @@ mod tests {
         fs::set_permissions(dir.path(), fs::Permissions::from_mode(0o700)).expect("a mode");
         assert_eq!(output(system_command(&program).arg("-u")), "0");
         assert_eq!(output(command("pwd").arg("-P").current_dir(dir.path())), "/");
+        let private = dir.path().join("private");
+        fs::write(&private, "").expect("a file");
+        fs::set_permissions(&private, fs::Permissions::from_mode(0o600)).expect("a mode");
+        assert_eq!(
+            read_unprivileged(&private).expect_err("it is root's").kind(),
+            io::ErrorKind::PermissionDenied
+        );
+        read_unprivileged(Path::new("/etc/passwd")).expect("it is public");
         chown(dir.path(), Some(65534), None).expect("an owner");
         assert_eq!(output(system_command(&program).arg("-u")), "65534");
     }

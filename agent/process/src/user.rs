@@ -1,5 +1,7 @@
 //! Users of the operating system, and the change to one.
 
+use rustix::process::{Gid, Uid};
+use rustix::thread::{set_thread_gid, set_thread_groups, set_thread_uid};
 use std::ffi::{CStr, OsStr, c_char, c_int};
 use std::io;
 use std::os::unix::ffi::OsStrExt as _;
@@ -52,6 +54,19 @@ impl User {
     /// Its ID.
     pub fn uid(&self) -> u32 {
         self.uid
+    }
+
+    /// The ID of its primary group.
+    pub fn gid(&self) -> u32 {
+        self.gid
+    }
+
+    /// Changes only the calling thread to the user, for good.
+    pub(crate) fn assume_in_thread(&self) -> io::Result<()> {
+        let groups: Vec<Gid> = self.groups.iter().copied().map(Gid::from_raw).collect();
+        set_thread_groups(&groups)?;
+        set_thread_gid(Gid::from_raw(self.gid))?;
+        Ok(set_thread_uid(Uid::from_raw(self.uid))?)
     }
 
     /// Changes all threads of this process to the user, for good. It allocates nothing.

@@ -60,7 +60,7 @@ pub fn run(args: &GenerateArgs) -> Result<(), Failure> {
 fn query(dsn: &str) -> anyhow::Result<Value> {
     let mut psql = primacy_process::system_command("psql");
     psql.args(["-X", "-q", "-A", "-t", "-v", "ON_ERROR_STOP=1", "-d", dsn, "-c", SETTINGS_QUERY]);
-    psql.env("PGOPTIONS", primacy_postgres::superuser_options(None));
+    psql.env("PGOPTIONS", primacy_postgres::INSPECTION_OPTIONS);
     let output = psql.output().context("could not run psql")?;
     ensure!(
         output.status.success(),

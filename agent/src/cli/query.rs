@@ -4,12 +4,13 @@ use super::args::QueryArgs;
 use super::cluster::settings;
 use super::dsn;
 use super::failure::Failure;
-use crate::host::service_user;
+use super::terminal::notify;
 use primacy_postgres::conninfo;
-use std::fs::File;
+use primacy_process::{traverse, trusted_path};
 use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::process::CommandExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::process::Command;
 
 /// Replaces this process with psql, so it returns only on failure.
 pub async fn run(args: &QueryArgs) -> Result<(), Failure> {
@@ -20,39 +21,39 @@ pub async fn run(args: &QueryArgs) -> Result<(), Failure> {
     let dsn = format!("{dsn} {}", conninfo(&options));
     // On a host without the server's programs, psql may still be on the `PATH`.
     let beside = settings.postgres.bin_dir.map(|dir| dir.join("psql")).filter(|path| path.is_file());
-    let program = beside.unwrap_or_else(|| "psql".into());
-    // Connection options can make libpq load a library.
-    let is_foreign = service_user::has_foreign_configuration();
-    let mut psql = if is_foreign {
-        primacy_process::command(&program)
-    } else {
-        primacy_process::system_command(&program)
-    };
+    let mut psql = psql(beside, &options, args.file.as_deref());
     let user = args.username.as_ref().unwrap_or(&superuser.username);
     psql.args(["-X", "-d", &dsn, "-U", user]).env("PGDATABASE", &args.dbname);
     if let (None, Some(password)) = (&args.username, superuser.password) {
         psql.env("PGPASSWORD", password);
     }
     psql.args(args.command.iter().flat_map(|command| ["-c", command]));
-    if let Some(mut file) = args.file.as_deref() {
-        let changes_user = rustix::process::geteuid().is_root()
-            && (is_foreign || primacy_process::trusted_path(&program).is_none());
-        if changes_user && is_private(file) {
-            psql.stdin(
-                File::open(file)
-                    .map_err(|error| Failure::not_done(format!("{}: {error}", file.display())))?,
-            );
-            file = Path::new("-");
-        }
-        psql.arg("-f").arg(file);
-    }
-    psql.args(&args.psql);
+    psql.args(args.file.iter().flat_map(|file| ["-f".as_ref(), file.as_os_str()])).args(&args.psql);
     Err(Failure::not_done(format!("could not run psql: {}", psql.exec())))
 }
 
-/// Whether `file` exists, and some user cannot read it.
-fn is_private(file: &Path) -> bool {
-    let entries = std::path::absolute(file).map(|path| primacy_process::traverse(&path)).unwrap_or_default();
-    let is_open = |entry: &std::fs::Metadata| entry.mode() & if entry.is_dir() { 0o001 } else { 0o004 } != 0;
-    file.exists() && !entries.iter().all(is_open)
+/// Chooses the program and its user. It keeps the privileges of root unless that would let another user run code.
+fn psql(beside: Option<PathBuf>, options: &[(&str, String)], script: Option<&Path>) -> Command {
+    let preferred = beside.unwrap_or_else(|| "psql".into());
+    if !rustix::process::geteuid().is_root() {
+        return primacy_process::command(preferred);
+    }
+    let trusted = trusted_path(&preferred).or_else(|| trusted_path(Path::new("psql")));
+    // A key of the form ENGINE:NAME makes libpq load a library.
+    let names_engine = options.iter().any(|(name, value)| *name == "sslkey" && value.contains(':'));
+    let reason = match trusted {
+        None => "another user can replace psql",
+        Some(_) if names_engine => "sslkey names an engine",
+        Some(_) if script.is_some_and(belongs_to_other_user) => "another user can change the file",
+        Some(program) => return primacy_process::system_command(program),
+    };
+    notify(&format!("note: psql runs as the agent's user, because {reason}"));
+    primacy_process::command(preferred)
+}
+
+/// Whether a part of the path belongs neither to root nor to the user who has run `sudo`. A script can run shell commands.
+fn belongs_to_other_user(script: &Path) -> bool {
+    let operator = std::env::var("SUDO_UID").ok().and_then(|uid| uid.parse().ok()).unwrap_or(0);
+    let entries = std::path::absolute(script).map(|path| traverse(&path)).unwrap_or_default();
+    script != Path::new("-") && entries.iter().any(|entry| ![0, operator].contains(&entry.uid()))
 }

@@ -5,7 +5,7 @@
 
 use super::files;
 use anyhow::{Context as _, bail};
-use primacy_process::{User, is_controlled_by_root, traverse};
+use primacy_process::{User, traverse};
 use rustix::process::{DumpableBehavior, geteuid, set_dumpable_behavior};
 use std::fs::Metadata;
 use std::os::unix::fs::MetadataExt as _;
@@ -29,11 +29,6 @@ pub fn record_configuration(config: Option<&Path>, data_dir: &Path) {
     paths.extend(paths.first().and_then(|dir| files::list(dir).ok()).unwrap_or_default());
     primacy_process::set_service_user(owner_of(data_dir, &paths).unwrap_or_else(|_| User::nobody()));
     *configuration() = paths;
-}
-
-/// Whether this command runs as root with a configuration that another user can change.
-pub fn has_foreign_configuration() -> bool {
-    !configuration().iter().all(|path| is_controlled_by_root(path))
 }
 
 /// If this process runs as root, changes it for good to the owner of `dir`, with that user's groups, and returns the
@@ -72,23 +67,39 @@ fn owner_of(dir: &Path, configuration: &[PathBuf]) -> anyhow::Result<User> {
     } else {
         choosers.extend(configuration.iter().flat_map(|path| traverse(path)));
     }
-    if let Some(other) = choosers.iter().find(|entry| ![0, user.uid()].contains(&entry.uid())) {
+    let chooser = choosers.iter().find_map(|entry| other_writer(entry, &user));
+    if let Some(other) = chooser {
         bail!(
-            "{} leads to a directory of the user {owner}, but the user {} can change that path or the configuration. Root does not act as \
+            "{} leads to a directory of the user {owner}, but {other} can change that path or the configuration. Root does not act as \
              {owner} then; if that is the agent's user, run this command with `sudo -u {owner}`",
             dir.display(),
-            User::with_id(other.uid(), other.gid()).name(),
             owner = user.name()
         );
     }
     Ok(user)
 }
 
+/// Who can change `entry`, besides root and `user`.
+fn other_writer(entry: &Metadata, user: &User) -> Option<String> {
+    const STICKY: u32 = 0o1000;
+    if ![0, user.uid()].contains(&entry.uid()) {
+        return Some(format!("the user {}", User::with_id(entry.uid(), entry.gid()).name()));
+    }
+    if entry.is_symlink() || (entry.is_dir() && entry.mode() & STICKY != 0) {
+        return None;
+    }
+    if entry.mode() & 0o002 != 0 {
+        return Some("every user".to_owned());
+    }
+    let is_other_group = ![0, user.gid()].contains(&entry.gid());
+    (is_other_group && entry.mode() & 0o020 != 0).then(|| format!("the group {}", entry.gid()))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
     use std::fs;
-    use std::os::unix::fs::{lchown, symlink};
+    use std::os::unix::fs::{PermissionsExt as _, lchown, symlink};
 
     const SERVICE: u32 = 60_001;
     const OTHER: u32 = 60_002;
@@ -124,5 +135,12 @@ mod tests {
         assert_eq!(owner("service/planted", &[]), None);
         assert_eq!(owner("other", &[]), Some(OTHER));
         assert_eq!(owner("other", &[path("service/primacy.yml")]), None, "the configuration names it");
+
+        let shared = path("shared.yml");
+        fs::write(&shared, "").expect("a file");
+        lchown(&shared, Some(0), Some(SERVICE)).expect("an owner");
+        fs::set_permissions(&shared, fs::Permissions::from_mode(0o660)).expect("a mode");
+        assert_eq!(owner("service/data", std::slice::from_ref(&shared)), Some(SERVICE));
+        assert_eq!(owner("other", &[shared]), None, "another group can write the configuration");
     }
 }

@@ -16,7 +16,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 /// What SQL sessions on other members have besides the [pinned](crate::sql::pinned) settings. The last value of a setting applies.
-const SESSION: &str = " -c lock_timeout=2s -c client_encoding=SQL_ASCII";
+const SESSION: &str = " -c lock_timeout=2s";
 
 /// Connection options for long transfers. A transfer may pause for any time, for example on a slow disk, so
 /// `wal_sender_timeout` is off and both ends detect a dead peer by TCP keepalives.

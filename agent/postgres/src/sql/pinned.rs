@@ -6,6 +6,9 @@
 use crate::settings::Settings;
 use crate::version::{Feature, Version};
 
+/// The `PGOPTIONS` for a session that reads the server's own settings, which the other pinned settings would hide.
+pub const INSPECTION_OPTIONS: &str = "-c role=none -c search_path=pg_catalog";
+
 /// The session keeps the privileges of its login, and may write.
 const PRIVILEGES: &[&str] =
     &["role=none", "default_transaction_read_only=off", "synchronous_commit=local", "statement_timeout=0"];
@@ -15,6 +18,8 @@ const ORDINARY: &[&str] = &[
     // A user's function or operator in another schema could be a better match than a built-in one.
     "search_path=pg_catalog",
     r"default_transaction_isolation=read\ committed",
+    // No conversion, which could fail for a name. A client that names its encoding overrides this, as the agent's driver does.
+    "client_encoding=SQL_ASCII",
     "lock_timeout=0",
     "idle_session_timeout=0",
     "idle_in_transaction_session_timeout=0",

@@ -21,8 +21,8 @@ const FIELDS: [&str; 6] = [
     "/primacy/backup/verifications/error",
 ];
 
-/// The kinds of events whose sentence can be such a text. The core's events have none.
-const EVENTS: [&str; 4] = ["automatic_restart", "planned", "procedure", "reload"];
+/// The kinds of events whose sentence can be such a text.
+const EVENTS: [&str; 5] = ["automatic_restart", "failed", "planned", "procedure", "reload"];
 
 /// How long the names in the allowlist may take to resolve. Other agents need a member's status during an outage of DNS.
 const PATIENCE: Duration = Duration::from_millis(100);
@@ -67,6 +67,10 @@ pub(super) fn hide_in_events(lines: &str) -> String {
         let mut event: Value = serde_json::from_str(line).unwrap_or_default();
         if EVENTS.iter().any(|kind| event["kind"] == *kind) {
             event["sentence"] = HIDDEN.into();
+            // The core's `Failure::Other`.
+            if let Some(text) = event.pointer_mut("/fields/why/other") {
+                *text = HIDDEN.into();
+            }
             public += &event.to_string();
         } else {
             public += line;
@@ -86,6 +90,8 @@ mod tests {
     use axum::extract::Request;
     use hyper::service::Service as _;
     use hyper_util::service::TowerToHyperService;
+    use primacy_core::Event;
+    use primacy_core::instance::{Failure, Op};
     use serde_json::json;
 
     const TEXT: &str = "relation salaries";
@@ -108,6 +114,8 @@ mod tests {
         api.directory
             .update(|contents| contents.members.extend([("a".into(), key), ("b".into(), archiving)]));
         api.status.events.emit("reload", &TEXT, &json!({"done": false}));
+        let failed = Event::Failed { op: Op::StartStandby, why: Failure::Other(TEXT.into()) };
+        api.status.events.emit_core(&failed, &failed.to_string());
         api
     }
 

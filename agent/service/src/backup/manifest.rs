@@ -1,6 +1,9 @@
 //! The manifest of a backup, without which pgBackRest can neither restore it nor base another on it.
 
+use super::Progress;
+use super::catalog::Stanza;
 use super::pgbackrest::{BRIEF, PgBackRest};
+use super::plan::Plan;
 use anyhow::{Context as _, bail};
 use serde::Deserialize;
 use serde_json::Value;
@@ -14,6 +17,12 @@ pub(super) struct Tablespace {
     name: String,
     /// Its location when the backup was taken.
     pub destination: PathBuf,
+}
+
+/// A plan whose backup has a readable manifest.
+pub(crate) struct Readable {
+    pub plan: Plan,
+    pub(super) tablespaces: Vec<Tablespace>,
 }
 
 /// The error for a manifest that can be fetched, but not parsed.
@@ -41,11 +50,49 @@ impl PgBackRest {
         Err(self.explain(error).context(format!("could not read backup {label}")))
     }
 
-    /// Removes a backup whose manifest is [`Unreadable`] from the repository and from its list.
+    /// Removes a backup whose manifest is [`Unreadable`] from the repository and from its list. No other backup expires.
     pub(super) async fn remove_unreadable(&self, label: &str) -> anyhow::Result<()> {
-        let dir = format!("backup/{}/{label}", self.backup.stanza);
-        self.output(self.for_all_stanzas(&["repo-rm", "--recurse", &dir])).await?;
-        self.output(self.command(&["expire"])).await.map(drop)
+        let dir = format!("backup/{}", self.backup.stanza);
+        self.output(self.for_all_stanzas(&["repo-rm", "--recurse", &format!("{dir}/{label}")])).await?;
+        // A new label must be later than those in the history, and that of an incremental backup begins with an older one.
+        let history = format!("{dir}/backup.history/{}", label.get(..4).unwrap_or_default());
+        let filter = format!(r"--filter=^{label}\.manifest");
+        for name in self.output(self.for_all_stanzas(&["repo-ls", &filter, &history])).await?.lines() {
+            self.output(self.for_all_stanzas(&["repo-rm", &format!("{history}/{name}")])).await?;
+        }
+        // This command updates the list.
+        let mut expire = self.command(&["expire"]);
+        expire.args(
+            ["full", "diff", "archive", "history"].map(|kind| format!("--reset-repo1-retention-{kind}")),
+        );
+        self.output(expire).await.map(drop)
+    }
+
+    /// Whether pgBackRest would let older backups expire after a new one.
+    pub(super) fn expires_automatically(&self) -> bool {
+        let configured = self.backup.options.get("expire-auto").cloned();
+        std::env::var("PGBACKREST_EXPIRE_AUTO").ok().or(configured).is_none_or(|value| value != "n")
+    }
+
+    /// Returns the plan that `choose` makes for `stanza` once the [`Unreadable`] backups are left out, with its backup's tablespaces.
+    pub(crate) async fn plan_with_readable(
+        &self,
+        stanza: &Stanza,
+        choose: impl AsyncFn(&Stanza) -> anyhow::Result<Plan>,
+        progress: Progress<'_>,
+    ) -> anyhow::Result<Readable> {
+        let mut stanza = stanza.clone();
+        loop {
+            let plan = choose(&stanza).await?;
+            match self.load_manifest(&plan.backup.label).await {
+                Ok(tablespaces) => return Ok(Readable { plan, tablespaces }),
+                Err(error) if error.is::<Unreadable>() && stanza.backups.len() > 1 => {
+                    progress(&format!("warning: {error}; trying an earlier backup"));
+                    stanza.backups.retain(|backup| backup.label != plan.backup.label);
+                }
+                Err(error) => return Err(error),
+            }
+        }
     }
 }
 

@@ -2,7 +2,7 @@
 
 use super::catalog::{Archive, Stanza};
 use super::copy::{self, Copy, Description, NotPossibleHere, Origin, Space};
-use super::manifest::{self, Tablespace, Unreadable};
+use super::manifest::{self, Readable, Tablespace};
 use super::pgbackrest::PgBackRest;
 use super::plan::{Lineage, Plan};
 use super::protocol::{Mark, Request};
@@ -260,24 +260,15 @@ impl<'a> Site<'a> {
 
     /// Fills `copy`, and returns when its server has been promoted at the target.
     async fn recover(&self, copy: &Copy, target: &Target, mark: Option<Mark>) -> anyhow::Result<Recovered> {
-        let mut stanza = self.stanza(mark).await?;
+        let stanza = self.stanza(mark).await?;
         let archive = self.tool.archive(&stanza).await?;
-        let mut plan;
-        let tablespaces = loop {
-            plan = self.plan(copy, (&stanza, &archive), target, mark).await?;
-            match self.tool.load_manifest(&plan.backup.label).await {
-                // A verification must report such a backup.
-                Err(error)
-                    if error.is::<Unreadable>()
-                        && stanza.backups.len() > 1
-                        && !copy.is_for_verification() =>
-                {
-                    (self.progress)(&format!("warning: {error}; trying an earlier backup"));
-                    stanza.backups.retain(|backup| backup.label != plan.backup.label);
-                }
-                result => break result?,
-            }
-        };
+        let choose = async |stanza: &Stanza| self.plan(copy, (stanza, &archive), target, mark).await;
+        if copy.is_for_verification() {
+            // It must report an unreadable backup, and not skip it.
+            self.tool.load_manifest(&choose(&stanza).await?.backup.label).await?;
+        }
+        let Readable { plan, tablespaces } =
+            self.tool.plan_with_readable(&stanza, choose, self.progress).await?;
         let used = archive.histories.keys().copied().fold(self.used, u32::max);
         let is_leader = self.contents.leader_name() == Some(self.settings.name.as_str());
         let space = copy.space(self.settings, is_leader, plan.backup.bytes)?;

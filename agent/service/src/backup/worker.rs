@@ -424,7 +424,7 @@ impl Worker<'_> {
             }
             return Err(error);
         }
-        if tool.backup.options.get("expire-auto").is_none_or(|value| value != "n") {
+        if tool.expires_automatically() {
             let expired = tool.output(tool.command(&["expire"])).await;
             expired.with_context(|| {
                 format!("backup {label} is complete, but older ones could not be expired")

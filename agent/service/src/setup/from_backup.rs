@@ -101,11 +101,11 @@ impl Source {
         let version = Version::parse(&stanza.version)?;
         tool.check_version(Some(version)).await?;
         let archive = tool.archive(&stanza).await?;
-        let lineage = match self.timeline {
-            Some(timeline) => Lineage::of(&archive, &stanza.backups, timeline),
-            None => Lineage::choose(&archive, &stanza.backups, None, &self.target),
+        let choose = async |stanza: &Stanza| match self.timeline {
+            Some(timeline) => Lineage::of(&archive, &stanza.backups, timeline).plan(&self.target),
+            None => Lineage::choose(&archive, &stanza.backups, None, &self.target).plan(&self.target),
         };
-        let plan = lineage.plan(&self.target)?;
+        let plan = tool.plan_with_readable(&stanza, choose, &|warning| note!("{warning}")).await?.plan;
         if let Target::Time(time) = &self.target {
             ensure!(
                 time.as_second() <= plan.range.to + 60,

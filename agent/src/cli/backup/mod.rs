@@ -16,6 +16,7 @@ use super::terminal::print_line;
 use crate::backup::member::NOT_SET_UP;
 use crate::config::backup::Backup;
 use crate::config::{Section, Settings, patch};
+use crate::host::service_user::become_owner_of;
 use crate::http;
 use crate::setup::bootstrap_method;
 use crate::store::StoreClient;
@@ -46,9 +47,10 @@ pub async fn run(command: &BackupCommand) -> Result<(), Failure> {
         BackupCommand::Bootstrap { config, stanza, to, timeline } => {
             let request =
                 bootstrap_method::Request { stanza: stanza.clone(), target: to.clone(), timeline: *timeline };
+            let file = source(&cluster(config)).snapshot();
+            become_owner_of(&settings(&cluster(config))?.postgres.data_dir)?;
             let steps = Steps::default();
-            let restored =
-                bootstrap_method::run(&source(&cluster(config)), request, &|step| steps.show(step)).await;
+            let restored = bootstrap_method::run(&file, request, &|step| steps.show(step)).await;
             restored.map_err(|error| Failure::not_done(format!("{error:#}")))
         }
     }

@@ -104,7 +104,7 @@ fn instructions(local: &Local, cluster: &Cluster, restored: &Restored) -> String
          Connect to it:\n\n  {as_user}{psql} {to_copy}\n\n\
          Dump a table, and load it into the running cluster:\n\n  \
          {as_user}{pg_dump} {to_copy} -t TABLE > table.sql\n  \
-         {sudo}primacy query{config} -d DATABASE -f table.sql -- --single-transaction -v ON_ERROR_STOP=1\n\n\
+         {as_user}primacy query{config} -d DATABASE -f - -- --single-transaction -v ON_ERROR_STOP=1 < table.sql\n\n\
          Make it the data of the whole cluster, which discards all later commits:\n\n  {sudo}primacy restore{config} --accept {name}\n\n\
          Discard it:\n\n  {sudo}primacy restore{config} --discard {name}",
         name = copy.name,

@@ -74,6 +74,12 @@ fn replace_library(directory: &Path, name: &str) -> Result<()> {
     fs::write(directory.join("src/lib.rs"), "//! Replaced by the current library.\n")?;
     let mut manifest: Table = fs::read_to_string(directory.join("Cargo.toml"))?.parse()?;
     table(&mut manifest, "package")?.insert("name".into(), format!("released-{name}").into());
+    // Tests refer to the program by its original name.
+    if directory.join("src/main.rs").exists() && !manifest.contains_key("bin") {
+        let mut program = toml::toml! { path = "src/main.rs" };
+        program.insert("name".into(), name.into());
+        manifest.insert("bin".into(), vec![program].into());
+    }
     table(&mut manifest, "dependencies")?.insert(name.into(), toml::toml! { workspace = true }.into());
     Ok(fs::write(directory.join("Cargo.toml"), manifest.to_string())?)
 }

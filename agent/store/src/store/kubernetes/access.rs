@@ -20,6 +20,8 @@ const SERVICE_ACCOUNT: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
 pub(super) struct Credentials {
     token: Option<Secret>,
     pub token_file: Option<PathBuf>,
+    /// Another user than root can have chosen `token_file`, and the server that receives its contents.
+    is_chosen_by_user: bool,
     /// The certificates and keys that a kubeconfig file embeds. The TLS client reads them through `/proc`.
     embedded: Vec<File>,
 }
@@ -27,8 +29,15 @@ pub(super) struct Credentials {
 impl Credentials {
     /// The `Authorization` header. The file is read each time, because the kubelet replaces it before the token expires.
     pub fn authorization(&self) -> Result<Option<String>, String> {
+        let read = |path| {
+            if self.is_chosen_by_user {
+                primacy_process::read_unprivileged(path)
+            } else {
+                std::fs::read_to_string(path)
+            }
+        };
         let token = match &self.token_file {
-            Some(path) => Some(std::fs::read_to_string(path).map_err(|error| {
+            Some(path) => Some(read(path).map_err(|error| {
                 format!(
                     "could not read the token {}: {error}; mount the service account's token",
                     path.display()
@@ -89,6 +98,7 @@ fn from_kubeconfig(path: &Path, settings: &Kubernetes) -> anyhow::Result<(Pool, 
     let mut credentials = Credentials {
         token: user["token"].as_str().map(|token| Secret(token.to_owned())),
         token_file: user["tokenFile"].as_str().map(|path| directory.join(path)),
+        is_chosen_by_user: !primacy_process::is_controlled_by_root(&std::path::absolute(path)?),
         embedded: Vec::new(),
     };
     let files = Files {

@@ -7,6 +7,7 @@ mod open_api;
 mod privileges;
 mod recovery;
 mod speed;
+mod unreadable;
 mod whole_cluster;
 
 use crate::cases::harness::{Case, Cluster, Store};
@@ -28,6 +29,7 @@ pub const CASES: &[Case] = &[
     Case::full("backup-later-recovery", |cluster| run(cluster, changes::later_recovery)),
     Case::full("backup-stalled-store", |cluster| run(cluster, changes::stalled_store)),
     Case::full("backup-unusual-wal", |cluster| run(cluster, changes::unusual_wal)),
+    Case::full("backup-unreadable", |cluster| run(cluster, unreadable::manifests)),
     Case::full("backup-isolation", |cluster| run(cluster, recovery::isolation)),
     Case::full("backup-setup-mistakes", |cluster| run(cluster, mistakes::setup)),
     Case::full("backup-restore-mistakes", |cluster| run(cluster, mistakes::restore)),

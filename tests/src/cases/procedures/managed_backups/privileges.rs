@@ -20,7 +20,14 @@ pub fn ordinary_role(cluster: &Cluster) -> Result<()> {
     a.sql("GRANT CREATE ON SCHEMA public TO app")?;
     a.sql(OVERLOAD)?;
     a.sql("CREATE DATABASE shop OWNER app")?;
-    for setting in ["role = app", "local_preload_libraries = missing", "default_transaction_read_only = on"] {
+    a.sql_in("shop", &["CREATE TABLE \"注文\" (id int PRIMARY KEY)"])?;
+    let settings = [
+        "role = app",
+        "local_preload_libraries = missing",
+        "default_transaction_read_only = on",
+        "client_encoding = LATIN1",
+    ];
+    for setting in settings {
         a.sql(&format!("SET ROLE app; ALTER DATABASE shop SET {setting}"))?;
     }
     Repository::directory(cluster)?.set_up(&a, &[])?.checked()?;
@@ -52,17 +59,13 @@ pub fn root(cluster: &Cluster) -> Result<()> {
         done
         chmod 755 programs/*; touch callers; realpath programs"#)?;
     a.configure(serde_json::json!({"postgresql": {"bin_dir": programs}}));
-    let script = a.directory().join("private.sql");
-    std::fs::write(&script, "CREATE TABLE from_file ()")?;
-    std::fs::set_permissions(&script, std::os::unix::fs::PermissionsExt::from_mode(0o600))?;
-    let script = script.to_str().context("the path is not text")?;
-    for command in [&["edit-config", "--force", "-p", "work_mem=8MB"][..], &["query", "-f", script]] {
-        a.sh(": >callers")?;
-        as_root(cluster, &a, command)?.checked()?;
-        let callers = a.sh("sort -u callers")?;
-        ensure!(callers == own, "{command:?} has run the programs as {callers:?}");
-    }
+    as_root(cluster, &a, &["edit-config", "--force", "-p", "work_mem=8MB"])?.checked()?;
+    as_root(cluster, &a, &["query", "--command", "SELECT"])?.checked()?;
+    let script = a.sh(r#"printf '%s\n' "\\! id -un >>$PWD/callers" 'CREATE TABLE from_file ()' >script.sql; realpath script.sql"#)?;
+    as_root(cluster, &a, &["query", "-f", &script])?.checked()?;
     a.sql("TABLE from_file")?;
+    let callers = a.sh("sort -u callers")?;
+    ensure!(callers == own, "the programs have run as {callers:?}");
     let refusal = as_root(cluster, &a, &["edit-config", "--force", "-p", "work_mem=much"])?;
     ensure!(!refusal.success && refusal.text.contains("work_mem"), "{}", refusal.text);
 

@@ -19,7 +19,7 @@ fn identifier(name: &str) -> String {
 /// A connection string for the database `name`, which overrides the settings of its owner.
 fn connection(name: &str) -> String {
     let name = name.replace('\\', "\\\\").replace('\'', "\\'");
-    format!("dbname='{name}' options='-c role=none -c local_preload_libraries='")
+    format!("dbname='{name}' client_encoding=UTF8 options='-c role=none -c local_preload_libraries='")
 }
 
 /// Creates a role and a tablespace named `name`, and `database` with them. Its table `names` has one row.
@@ -34,7 +34,11 @@ fn create(nodes: &[Node], number: usize, name: &str, database: &str) -> Result<(
     let table = format!("CREATE TABLE names TABLESPACE {name} AS SELECT current_database()");
     primary.sql_in(&connection(database), &[&table])?;
     // An owner may set these. The library must not be loaded.
-    for setting in [&format!("role = {name}"), "local_preload_libraries = '/dev/shm/missing'"] {
+    for setting in [
+        &format!("role = {name}"),
+        "client_encoding = LATIN1",
+        "local_preload_libraries = '/dev/shm/missing'",
+    ] {
         primary.sql(&format!("SET ROLE {name}; ALTER DATABASE {quoted} SET {setting}"))?;
     }
     Ok(())
