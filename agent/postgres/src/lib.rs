@@ -78,6 +78,7 @@ pub use handle::Postgres;
 pub use lsn::{Position, format_lsn, parse_lsn, segment_name, segment_start_lsn};
 pub use major::{MajorUpgrade, Survey};
 pub use process::activity::Activity;
+pub use recovery::end_check::EndCheck;
 pub use recovery::script::RestoreScript;
 pub use recovery::space::{CopySpace, SpaceSurvey, VolumeSpace};
 pub use replication::delay::DelayStatus;

@@ -58,6 +58,8 @@ pub const TEMP_EXTENSION: &str = "primacy-new";
 
 // In a data directory or tablespace that cannot be renamed.
 
+/// Shows that a recovery has asked for the segment after the last one of the archive. It is removed when the recovery ends.
+pub const REACHED_END: &str = "primacy-reached-end";
 /// The file system's directory for files that `fsck` has recovered.
 pub const LOST_AND_FOUND: &str = "lost+found";
 /// The directory that contains [`WORK_DIR`]. `pg_rewind` skips that name only below the top level.

@@ -182,7 +182,8 @@ pub const TARGETS: [&str; 5] = [
     "recovery_target_xid",
 ];
 
-const RECOVERY: [&str; 6] = [
+const RECOVERY: [&str; 7] = [
+    primacy_postgres::EndCheck::PARAMETER,
     "restore_command",
     "recovery_end_command",
     "archive_cleanup_command",

@@ -1,6 +1,6 @@
 //! Recovers a restored backup to its recovery target, as the first data directory of a new cluster.
 //!
-//! The member does not hold the lease yet, so the server runs in isolation: it accepts no connection, archives nothing and
+//! The member does not hold the lease yet, so the server runs in isolation: it serves no client, archives nothing and
 //! starts no background worker. It is shut down as soon as it has begun its new timeline.
 
 use crate::datadir::backup::{RECOVERY_SIGNAL, remove_inherited};
@@ -11,9 +11,10 @@ use crate::error::Error;
 use crate::handle::Postgres;
 use crate::names::{BASE_CONF, IDENTITY, REJECT_ALL_HBA, SOURCES_CONF, STANDBY_SIGNAL, SUSPENDED_SIGNAL};
 use crate::process::log::CURRENT_LOGFILES;
+use crate::recovery::end_check::EndCheck;
 use crate::recovery::target_check;
 use crate::server::config::sources::Sources;
-use crate::settings::Setup;
+use crate::settings::{Settings, Setup};
 use crate::util::child_process::Program;
 use crate::util::files;
 use crate::util::parser::assignment;
@@ -30,10 +31,14 @@ const TARGET_TIMELINE: &str = "recovery_target_timeline";
 
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
 
+/// The number in the name of the server's socket. It differs from the instance's, so the agent's other sessions do not find the server.
+const PORT: u16 = 2;
+
 /// The parameters that isolate the server. With `hot_standby` off, its status is `ready` only after recovery has ended.
 /// Its log is parsed.
-const ISOLATION: [&str; 10] = [
+const ISOLATION: [&str; 11] = [
     "listen_addresses=",
+    "unix_socket_permissions=0700",
     "ssl=off",
     "hot_standby=off",
     "archive_command=",
@@ -50,7 +55,8 @@ const SOURCE_PATHS: [&str; 5] =
     ["data_directory", "hba_file", "ident_file", "hosts_file", "external_pid_file"];
 
 fn is_recovery_parameter(name: &str) -> bool {
-    name.starts_with("recovery_target") || ["restore_command", "recovery_end_command"].contains(&name)
+    name.starts_with("recovery_target")
+        || ["restore_command", "recovery_end_command", EndCheck::PARAMETER].contains(&name)
 }
 
 impl Postgres {
@@ -95,7 +101,8 @@ impl Postgres {
 
     /// Recovers a [configured](Postgres::configure_restored) backup with these recovery parameters, and leaves it shut down
     /// on a new timeline. Without a `restore_command`, only the WAL in the backup is replayed, and the new timeline is
-    /// above `used`. The server runs with `environment`, and may make no progress for `stall`.
+    /// above `used`. The server runs with `environment`, and may make no progress for `stall`. With [`EndCheck::PARAMETER`], as in
+    /// the recovery of a managed backup, the replay must reach that segment's end or the target, and subscriptions are disabled.
     ///
     /// # Errors
     /// If recovery fails or stalls, the backup is newer than the recovery target, or the WAL ends before that.
@@ -128,6 +135,7 @@ impl Postgres {
             parameters.insert(TARGET_TIMELINE.into(), timeline.to_string());
         }
         parameters.insert("recovery_target_action".into(), "promote".into());
+        let end_check = EndCheck::prepare(&mut parameters, dir, control.segment)?;
         // The parameters go into a file, because a `restore_command` may contain secrets.
         let mut text = files::read(&dir.join(SOURCES_CONF))?.unwrap_or_default();
         text.extend(parameters.iter().map(|(name, value)| format!("{name} = {}\n", quoted(value))));
@@ -135,18 +143,27 @@ impl Postgres {
         files::write(dir.join(RECOVERY_SIGNAL), Vec::new()).await?;
         let log_bytes = || self.postmaster.log_path().metadata().map_or(0, |log| log.len());
         let earlier_bytes = log_bytes();
-        let result = self.run_isolated(&control, environment, stall, deadline).await;
+        let result = self.run_isolated(&control, end_check.is_some(), environment, stall, deadline).await;
         kill_creators(dir, deadline).await?;
         kill_restore_programs(dir, deadline).await?;
         result?;
         let control = settings.control(deadline).await?;
-        if !control.clean_primary || files::exists(&dir.join(RECOVERY_SIGNAL))? {
-            return Err(target_check::failure(&self.postmaster.startup_error()));
-        }
         let log = files::tail(
             &self.postmaster.log_path(),
             log_bytes().checked_sub(earlier_bytes).unwrap_or(u64::MAX),
         );
+        if !control.clean_primary || files::exists(&dir.join(RECOVERY_SIGNAL))? {
+            let messages = self.postmaster.startup_error();
+            return Err(match end_check.and_then(|check| check.obstacle(&log)) {
+                Some(obstacle) => {
+                    Error::Unfit(format!("recovery failed: {obstacle}. PostgreSQL reported: {messages}"))
+                }
+                None => target_check::failure(&messages),
+            });
+        }
+        if let Some(check) = end_check {
+            check.verify(&log)?;
+        }
         self.check_target_time(&backup, &parameters, &log, environment, deadline).await?;
         settings.write_sources(&Sources::Closed).await?;
         write_ancestors(&settings.wal_dir())?;
@@ -158,14 +175,18 @@ impl Postgres {
     async fn run_isolated(
         &self,
         control: &ControlData,
+        disables_subscriptions: bool,
         environment: &[(String, String)],
         stall: Duration,
         deadline: Instant,
     ) -> Result<(), Error> {
         let settings = self.setup();
         let hba = settings.run_dir.join(REJECT_ALL_HBA);
-        files::write(hba.clone(), b"local all all reject\n".into()).await?;
+        // Only the agent's user can reach the socket.
+        let method = if disables_subscriptions { "trust" } else { "reject" };
+        files::write(hba.clone(), format!("local all all {method}\n").into_bytes()).await?;
         let mut options: Vec<String> = ISOLATION.map(String::from).into();
+        options.push(format!("port={PORT}"));
         options.push(format!("hba_file={}", hba.display()));
         options.push(format!("unix_socket_directories={}", settings.socket_list([&settings.run_dir])));
         options.extend(settings.has(Feature::ArchiveLibrary).then(|| "archive_library=".to_owned()));
@@ -189,6 +210,9 @@ impl Postgres {
                 if is_stopping {
                     self.postmaster.record_activity(&mut tracker);
                 } else if self.postmaster.is_ready() {
+                    if disables_subscriptions {
+                        self.disable_recovered_subscriptions(deadline.min(Instant::now() + stall)).await?;
+                    }
                     is_stopping = self.postmaster.signal(Signal::INT)?;
                 }
                 sleep(POLL_INTERVAL).await;
@@ -202,6 +226,14 @@ impl Postgres {
             exited = server.code_logged(log, deadline) => exited.map(drop),
             stalled = watch => stalled,
         }
+    }
+
+    async fn disable_recovered_subscriptions(&self, deadline: Instant) -> Result<(), Error> {
+        let isolated = Settings { port: PORT, ..Settings::clone(&self.setup()) };
+        for warning in isolated.disable_subscriptions(&self.options.database, deadline).await? {
+            tracing::warn!("{warning}");
+        }
+        Ok(())
     }
 }
 

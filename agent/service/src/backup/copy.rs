@@ -338,7 +338,7 @@ impl Copy {
     pub(super) fn configure(
         &self,
         settings: &Settings,
-        recovery: &BTreeMap<&str, String>,
+        recovery: &BTreeMap<String, String>,
     ) -> anyhow::Result<()> {
         let (data, links) = (self.data(), self.data().join("pg_tblspc"));
         for link in files::list(&links)? {
@@ -370,7 +370,7 @@ impl Copy {
         let all = inherited
             .iter()
             .map(|(name, value)| (name.as_str(), value))
-            .chain(recovery.iter().map(|(name, value)| (*name, value)));
+            .chain(recovery.iter().map(|(name, value)| (name.as_str(), value)));
         let lines = all
             .chain(own.iter().map(|(name, value)| (*name, value)))
             .map(|(name, value)| format!("{name} = {}\n", quoted(value)));

@@ -3,7 +3,7 @@
 use super::catalog::{Archive, BackupSet, History};
 use super::target::{Target, time_text};
 use anyhow::{Context as _, bail, ensure};
-use primacy_postgres::{Position, format_lsn, segment_name};
+use primacy_postgres::{EndCheck, Position, format_lsn, segment_name};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
@@ -35,7 +35,7 @@ pub struct Range {
 pub struct Plan {
     pub backup: BackupSet,
     pub timeline: u32,
-    /// The recovery parameters, without `restore_command`.
+    /// The recovery parameters, without `restore_command`. They include that of [`EndCheck`].
     pub parameters: BTreeMap<&'static str, String>,
     /// The WAL that follows the backup.
     pub range: Range,
@@ -66,7 +66,10 @@ impl<'a> Lineage<'a> {
             .iter()
             .filter(|(timeline, history)| is_used(timeline, history))
             .map(|(timeline, _)| *timeline);
-        let known = used.chain(backups.iter().map(|backup| backup.timeline));
+        // The end of the archive is on the last timeline that has WAL, even if its history file is lost.
+        let with_wal =
+            archive.segments.keys().map(|(timeline, _)| *timeline).filter(|_| *target == Target::Latest);
+        let known = used.chain(with_wal).chain(backups.iter().map(|backup| backup.timeline));
         Lineage::of(archive, backups, known.filter(|timeline| *timeline <= limit).max().unwrap_or(1))
     }
 
@@ -125,15 +128,28 @@ impl<'a> Lineage<'a> {
         ranges
     }
 
+    fn describe_lack_of_backups(&self) -> String {
+        let timeline = self.timeline;
+        let mut earlier = self.archive.segments.keys().map(|(it, _)| *it).filter(|it| *it < timeline);
+        let has_wal = self.segments().next().is_some();
+        match earlier.next_back().filter(|_| has_wal && self.forks.is_empty()) {
+            Some(earlier) => format!(
+                "the archive has WAL of timeline {timeline}, but its file {timeline:08X}.history is missing or damaged. Archive that file \
+                 from a member's pg_wal, or give up the commits of that timeline with --timeline {earlier}"
+            ),
+            None => format!(
+                "no backup leads to timeline {timeline}; `primacy backup list` shows the backups and their timelines"
+            ),
+        }
+    }
+
     /// Chooses the newest backup before `target`, which must not be a name.
     ///
     /// # Errors
     /// If the metadata shows that the target cannot be reached.
     pub fn plan(&self, target: &Target) -> anyhow::Result<Plan> {
         let timeline = self.timeline;
-        let oldest = self.backups.first().with_context(|| {
-            format!("no backup leads to timeline {timeline}; `primacy backup list` shows the backups and their timelines")
-        })?;
+        let oldest = self.backups.first().with_context(|| self.describe_lack_of_backups())?;
         let precedes = |backup: &&&BackupSet| match target {
             Target::Time(time) => backup.ended < time.as_second(),
             Target::Lsn(lsn) => backup.stop_lsn <= *lsn,
@@ -157,13 +173,24 @@ impl<'a> Lineage<'a> {
             Target::Time(time) => {
                 range.missing_segment.is_some() && time.as_second() > range.to + CLOCK_MARGIN
             }
-            Target::Lsn(lsn) => *lsn >= end,
+            Target::Lsn(lsn) => *lsn > end,
             Target::Name(_) | Target::Latest => range.missing_segment.is_some(),
         };
-        ensure!(!is_beyond, "cannot reach {target}: {}", range.describe_end());
+        ensure!(
+            !is_beyond,
+            "cannot reach {target}: {}. The last target before that is {}",
+            range.describe_end(),
+            format_lsn(end)
+        );
+        let size = self.archive.segment_size;
+        let needed = match target {
+            Target::Lsn(lsn) if lsn % size == 0 => *lsn,
+            _ => end,
+        };
         // The history file of the backup's own timeline need not be in the archive.
         let followed = if backup.timeline == timeline { "current".to_owned() } else { timeline.to_string() };
         let mut parameters = BTreeMap::from([("recovery_target_timeline", followed)]);
+        parameters.insert(EndCheck::PARAMETER, self.segment_name(needed / size - 1));
         match target {
             Target::Time(_) => parameters.extend([("recovery_target_time", target.to_string())]),
             Target::Lsn(lsn) => {
@@ -251,7 +278,8 @@ mod tests {
             plan(&archive, &backups, 1, &at(2_000)).contains("the earliest target is 1970-01-01 00:33:31+00")
         );
         assert!(
-            plan(&archive, &backups, 1, &Target::Lsn(9 * SIZE)).contains("the archived WAL ends before it")
+            plan(&archive, &backups, 1, &Target::Lsn(9 * SIZE + 1))
+                .contains("the archived WAL ends before it")
         );
     }
 
@@ -268,6 +296,27 @@ mod tests {
         );
         assert!(plan(&archive, &backups[..2], 1, &Target::Latest).contains("gap at segment"));
         assert_eq!(plan(&archive, &backups, 1, &Target::Latest), "1:7 current");
+    }
+
+    #[test]
+    fn a_plan_names_the_last_segment_that_it_must_read() {
+        let (archive, backups) = (archive(&[(1, 1..4), (1, 5..9)]), [backup(1, 1), backup(1, 6)]);
+        let last = |target| {
+            let plan = Lineage::of(&archive, &backups, 1).plan(&target).expect("a plan");
+            plan.parameters[EndCheck::PARAMETER].clone()
+        };
+        assert_eq!(last(Target::Latest), "000000010000000000000008");
+        assert_eq!(last(Target::Lsn(4 * SIZE)), "000000010000000000000003", "the gap follows it");
+        assert_eq!(last(Target::Lsn(3 * SIZE)), "000000010000000000000002");
+        assert!(plan(&archive, &backups[..1], 1, &Target::Latest).ends_with("before that is 0/4000000"));
+    }
+
+    #[test]
+    fn a_lost_history_file_does_not_hide_the_last_timeline() {
+        let (archive, backups) = (archive(&[(1, 1..5), (2, 4..9)]), [backup(1, 2)]);
+        let error = plan(&archive, &backups, 2, &Target::Latest);
+        assert!(error.contains("00000002.history is missing") && error.ends_with("--timeline 1"), "{error}");
+        assert_eq!(plan(&archive, &backups, 2, &at(3_000)), "1:2 current");
     }
 
     #[test]

@@ -15,8 +15,9 @@ use crate::config::backup::{Backup, strict_restore_command};
 use crate::store::StoreClient;
 use crate::store::directory::Contents;
 use anyhow::{Context as _, anyhow, bail, ensure};
-use primacy_postgres::{Bytes, Version, programs, segment_name, superuser_options};
+use primacy_postgres::{Bytes, EndCheck, User, Version, programs, segment_name, superuser_options};
 use rustix::process::Signal;
+use std::collections::BTreeMap;
 use std::io::{Read as _, Seek as _, SeekFrom};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -25,6 +26,8 @@ use tokio::time::{Instant, sleep};
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// How long the archive may stay unchanged while the primary's last segment is awaited.
 const ARCHIVE_PATIENCE: Duration = Duration::from_secs(30);
+/// The time limit for disabling the subscriptions.
+const SUBSCRIPTIONS_TIMEOUT: Duration = Duration::from_secs(600);
 /// The part of the copy's log that is read, in bytes.
 const LOG_TAIL: u64 = 32 << 10;
 
@@ -288,21 +291,23 @@ impl<'a> Site<'a> {
             restore.arg(format!("--target-timeline={}", plan.parameters["recovery_target_timeline"]));
             let copying = format!("restoring backup {} ({})", plan.backup.label, Bytes(plan.backup.bytes));
             self.tool.transfer(restore, &copying, self.progress).await?;
-            let mut recovery = plan.parameters.clone();
+            let mut recovery: BTreeMap<String, String> =
+                plan.parameters.iter().map(|(name, value)| ((*name).to_owned(), value.clone())).collect();
             let command = strict_restore_command(&self.tool.config, &self.tool.backup.stanza, &copy.data());
             let (timeline, command) = origin::skip_timelines(copy, &plan, used, &command)?;
-            recovery.insert("restore_command", command);
+            recovery.insert("restore_command".to_owned(), command);
+            let check = EndCheck::prepare(&mut recovery, &copy.data(), archive.segment_size)?;
+            let check = check.context("the plan names no last segment")?;
             copy.configure(self.settings, &recovery)?;
-            anyhow::Ok((self.replay(copy, target, &plan).await?, timeline))
+            anyhow::Ok((self.replay(copy, target, &plan, &check).await?, timeline))
         };
         let (server, timeline) = tokio::select! {
             server = work => server?,
             error = exhaustion(&space) => return Err(error),
         };
-        if let Err(error) = self.settle(copy).await {
-            (self.progress)(&format!(
-                "warning: the copy may have prepared transactions and enabled subscriptions: {error:#}"
-            ));
+        self.disable_subscriptions(copy).await?;
+        if let Err(error) = self.roll_back_prepared(copy).await {
+            (self.progress)(&format!("warning: the copy may have prepared transactions: {error:#}"));
         }
         Ok(Recovered { plan, tablespaces, server, system: stanza.system, timeline })
     }
@@ -316,18 +321,31 @@ impl<'a> Site<'a> {
         command
     }
 
-    /// Rolls back the prepared transactions, whose locks would block a dump. Disables the subscriptions: in an accepted copy, they would
-    /// continue at their publishers' present position, and skip the changes in between.
-    async fn settle(&self, copy: &Copy) -> anyhow::Result<()> {
+    async fn disable_subscriptions(&self, copy: &Copy) -> anyhow::Result<()> {
+        let postgres = &self.settings.postgres;
+        let server = primacy_postgres::Settings {
+            data_dir: copy.data(),
+            run_dir: copy.socket_dir(),
+            port: copy::PORT,
+            superuser: User { name: postgres.superuser.username.clone(), ..User::default() },
+            ..Default::default()
+        };
+        for warning in
+            server.disable_subscriptions(&postgres.database, Instant::now() + SUBSCRIPTIONS_TIMEOUT).await?
+        {
+            (self.progress)(&format!("warning: in the copy, {warning}"));
+        }
+        Ok(())
+    }
+
+    /// Rolls back the prepared transactions, whose locks would block a dump.
+    async fn roll_back_prepared(&self, copy: &Copy) -> anyhow::Result<()> {
         let run = async |database: &str, statement: &str| {
             let (mut psql, mut output) = (self.client("psql", copy), String::new());
             psql.env("PGDATABASE", database).env("PGCLIENTENCODING", "UTF8").args(["-XAtqc", statement]);
             process::run(&mut psql, |line| output += line).await?.map(|()| output).map_err(anyhow::Error::msg)
         };
-        let list = "SELECT coalesce(json_agg(work), '[]') FROM (\
-                    SELECT ARRAY[database::text, format('ROLLBACK PREPARED %L', gid)] FROM pg_prepared_xacts UNION ALL \
-                    SELECT ARRAY[datname::text, format('ALTER SUBSCRIPTION %I DISABLE', subname)] \
-                    FROM pg_subscription JOIN pg_database d ON d.oid = subdbid WHERE subenabled) AS _ (work)";
+        let list = "SELECT coalesce(json_agg(ARRAY[database::text, format('ROLLBACK PREPARED %L', gid)]), '[]') FROM pg_prepared_xacts";
         let work: Vec<[String; 2]> =
             serde_json::from_str(&run(&self.settings.postgres.database, list).await?)?;
         for [database, statement] in work {
@@ -337,12 +355,13 @@ impl<'a> Site<'a> {
         Ok(())
     }
 
-    /// PostgreSQL exits unless it reaches the target, so its promotion is the proof.
+    /// Runs the server until it has been promoted at the target.
     async fn replay(
         &self,
         copy: &Copy,
         target: &Target,
         plan: &Plan,
+        check: &EndCheck,
     ) -> anyhow::Result<tokio::process::Child> {
         let mut server = copy.start(&programs::path(&self.bin_dir, "postgres"), &[])?;
         while !copy.is_ready_as(server.id()) {
@@ -354,7 +373,7 @@ impl<'a> Site<'a> {
                 {
                     copy.clean_location(self.settings, Path::new(location.trim_matches('"')));
                 }
-                bail!("cannot reach {target}: {}", self.explain(&log, plan));
+                bail!("cannot reach {target}: {}", self.explain(&log, plan, check));
             }
             if let Some((file, _)) = after(&log, "restored log file \"").and_then(|rest| rest.split_once('"'))
             {
@@ -362,10 +381,11 @@ impl<'a> Site<'a> {
             }
             sleep(POLL_INTERVAL).await;
         }
+        check.verify(&log_tail(&copy.log_path())).with_context(|| format!("cannot reach {target}"))?;
         Ok(server)
     }
 
-    fn explain(&self, log: &str, plan: &Plan) -> String {
+    fn explain(&self, log: &str, plan: &Plan, check: &EndCheck) -> String {
         let last_commit = after(log, "last completed transaction was at log time ");
         let last_commit = last_commit
             .map(|time| format!(". The last commit that was replayed is of {time}"))
@@ -379,10 +399,11 @@ impl<'a> Site<'a> {
                 record.split(' ').next().unwrap_or_default()
             );
         }
+        let obstacle = check.obstacle(log);
         if log.contains("recovery ended before configured recovery target was reached") {
-            return plan.range.describe_end() + &last_commit;
+            return obstacle.unwrap_or_else(|| plan.range.describe_end() + &last_commit);
         }
-        match log.rfind("ERROR: [") {
+        let cause = match log.rfind("ERROR: [") {
             Some(at) => format!("{:#}", self.tool.explain(&log[at..])),
             None => {
                 let is_severe = |line: &&str| {
@@ -393,6 +414,10 @@ impl<'a> Site<'a> {
                     log.lines().filter(is_severe).collect::<Vec<_>>().join("\n")
                 )
             }
+        };
+        match obstacle {
+            Some(obstacle) => format!("{obstacle}. The cause: {cause}"),
+            None => cause,
         }
     }
 }

@@ -121,6 +121,10 @@ impl Source {
             self.target,
             time_text(plan.range.to)
         );
+        note!(
+            "any subscriptions will be disabled, because their publishers would not send the changes after the recovery's end again; the \
+             agent's log names those to resynchronize"
+        );
         Ok((stanza, version, plan))
     }
 

@@ -1,6 +1,7 @@
 //! The commands of backups.md and restore.md that manage pgBackRest.
 
 mod changes;
+mod damaged_wal;
 pub(crate) mod fixture;
 mod mistakes;
 mod open_api;
@@ -30,6 +31,7 @@ pub const CASES: &[Case] = &[
     Case::full("backup-stalled-store", |cluster| run(cluster, changes::stalled_store)),
     Case::full("backup-unusual-wal", |cluster| run(cluster, changes::unusual_wal)),
     Case::full("backup-unreadable", |cluster| run(cluster, unreadable::manifests)),
+    Case::full("backup-damaged-wal", |cluster| run(cluster, damaged_wal::recoveries)),
     Case::full("backup-isolation", |cluster| run(cluster, recovery::isolation)),
     Case::full("backup-setup-mistakes", |cluster| run(cluster, mistakes::setup)),
     Case::full("backup-restore-mistakes", |cluster| run(cluster, mistakes::restore)),
