@@ -277,7 +277,7 @@ sections! {
         pub Text: repository, stanza, s3_endpoint, s3_region = "us-east-1", s3_ca_file;
         pub Flag: encrypted = false;
         pub Text: start = "02:00", full_every = "7d", incremental_every = "1d", verify_every = "off";
-        pub Text: retention = "14d";
+        pub Text: retention = "14d", check_every = "off";
         pub TextMap: options;
     }
 

@@ -362,6 +362,51 @@ tests:
               description: "Run primacy doctor for the cause."
               manual: docs/operations/backups.md#monitoring
   - input_series:
+      - series: 'primacy_backup_gap{job="primacy",instance="db1:8008",scope="main",name="db1"}'
+        values: 0x19 1x70
+    interval: 1m
+    alert_rule_test:
+      - alertname: PrimacyBackupGap
+        eval_time: 20m
+      - alertname: PrimacyBackupGap
+        eval_time: 21m
+        exp_alerts:
+          - exp_labels: {job: primacy, scope: main, severity: critical}
+            exp_annotations:
+              summary: "The newest commits of cluster main cannot be recovered from its backups"
+              description: "Run primacy doctor for the cause."
+              manual: docs/operations/backups.md#monitoring
+  - input_series:
+      - series: 'primacy_backup_recent_gap{job="primacy",instance="db1:8008",scope="main",name="db1"}'
+        values: 0x19 1x70
+    interval: 1m
+    alert_rule_test:
+      - alertname: PrimacyBackupRecentGap
+        eval_time: 20m
+      - alertname: PrimacyBackupRecentGap
+        eval_time: 21m
+        exp_alerts:
+          - exp_labels: {job: primacy, scope: main, severity: warning}
+            exp_annotations:
+              summary: "A recent period of cluster main cannot be recovered from its backups"
+              description: "Run primacy doctor for the cause."
+              manual: docs/operations/backups.md#monitoring
+  - input_series:
+      - series: 'primacy_backup_damaged{job="primacy",instance="db1:8008",scope="main",name="db1"}'
+        values: 0x19 1x70
+    interval: 1m
+    alert_rule_test:
+      - alertname: PrimacyBackupDamaged
+        eval_time: 20m
+      - alertname: PrimacyBackupDamaged
+        eval_time: 21m
+        exp_alerts:
+          - exp_labels: {job: primacy, scope: main, severity: warning}
+            exp_annotations:
+              summary: "The backup repository of cluster main has damaged files"
+              description: "Run primacy doctor for the cause."
+              manual: docs/operations/backups.md#monitoring
+  - input_series:
       - series: 'primacy_etcd_has_quorum{job="primacy",instance="db1:8008",scope="main",name="db1"}'
         values: 1x19 0x40
       - series: 'primacy_etcd_has_quorum{job="primacy",instance="db2:8008",scope="main",name="db2"}'

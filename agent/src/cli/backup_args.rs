@@ -41,6 +41,9 @@ pub enum BackupCommand {
         /// Restore below this directory [default: DATA_DIR.copies]
         #[arg(long)]
         dir: Option<PathBuf>,
+        /// Instead, compare every file of all backups and of the archive with its checksum
+        #[arg(long, conflicts_with = "dir")]
+        checksums: bool,
     },
     /// Restore another cluster's backups into this member's empty data directory; the command for bootstrap.method
     ///
@@ -79,6 +82,9 @@ pub struct SetupArgs {
     /// The interval between verifications, or off [default: off]
     #[arg(long, value_name = "DURATION")]
     verify_every: Option<String>,
+    /// The interval between checks of the repository's checksums, or off [default: 7d]
+    #[arg(long, value_name = "DURATION")]
+    check_every: Option<String>,
     /// The time in UTC at which the intervals begin; weeks begin on Sunday [default: 02:00]
     #[arg(long, value_name = "HH:MM")]
     start: Option<String>,
@@ -86,7 +92,7 @@ pub struct SetupArgs {
     #[arg(long, value_name = "DAYS")]
     retention: Option<String>,
     /// Take all settings from bootstrap.dcs.primacy.backup in this member's file, as the Helm chart writes it
-    #[arg(long, conflicts_with_all = ["repository", "repository_access", "full_every", "incremental_every", "verify_every", "start", "retention"])]
+    #[arg(long, conflicts_with_all = ["repository", "repository_access", "full_every", "incremental_every", "verify_every", "check_every", "start", "retention"])]
     pub from_config: bool,
     /// Do not ask before the rolling restart
     #[arg(long)]
@@ -227,6 +233,7 @@ impl SetupArgs {
             ("full_every", json!(self.full_every)),
             ("incremental_every", json!(self.incremental_every)),
             ("verify_every", json!(self.verify_every)),
+            ("check_every", json!(self.check_every)),
             ("start", json!(self.start)),
             ("retention", json!(self.retention)),
         ]));

@@ -52,6 +52,8 @@ pub struct Backup {
     pub incremental_every: Option<Duration>,
     /// The interval between verifications, if they are scheduled.
     pub verify_every: Option<Duration>,
+    /// The interval between checks of the repository's checksums, if they are scheduled.
+    pub check_every: Option<Duration>,
 }
 
 impl Backup {
@@ -84,6 +86,7 @@ impl Backup {
             }),
             incremental_every: interval("incremental_every", given.incremental_every(), &mut errors),
             verify_every: interval("verify_every", given.verify_every(), &mut errors),
+            check_every: interval("check_every", given.check_every(), &mut errors),
             repository,
             stanza,
         };

@@ -14,8 +14,16 @@ const PUBLIC_KEYS: &[&str] = &["synchronous_mode", "member_slots_ttl", "pause_re
 const PUBLIC_SLOT_KEYS: &[&str] = &["name", "type", "database", "plugin", "cluster_type"];
 
 /// The same for `primacy.backup`.
-const PUBLIC_BACKUP_KEYS: &[&str] =
-    &["stanza", "s3_region", "start", "full_every", "incremental_every", "verify_every", "retention"];
+const PUBLIC_BACKUP_KEYS: &[&str] = &[
+    "stanza",
+    "s3_region",
+    "start",
+    "full_every",
+    "incremental_every",
+    "verify_every",
+    "check_every",
+    "retention",
+];
 
 /// Parts of names and options that announce a secret.
 const SECRET_WORDS: &[&str] = &["passw", "passphrase", "secret", "token", "key=", "_key ", "-pass="];

@@ -25,6 +25,45 @@ pub struct Report {
     pub backups: Results,
     /// The cluster's verifications.
     pub verifications: Results,
+    /// The cluster's checks of the repository's checksums.
+    pub checks: Results,
+    /// When the last of those ended, if it has found damage.
+    pub damage_found: Option<i64>,
+    /// A full backup has been taken since then.
+    pub is_damage_bypassed: bool,
+    /// On the primary: the periods to which a recovery is possible, oldest first, as of its last listing of the repository.
+    pub recoverable: Vec<Period>,
+    /// On the primary: why the newest archived commit cannot be recovered.
+    pub gap: Option<String>,
+}
+
+/// How long a gap is reported after a backup has closed it, in seconds.
+const GAP_MEMORY: i64 = 86_400;
+
+impl Report {
+    /// The last period that cannot be recovered, if it has ended less than a day before `now`.
+    pub fn recent_gap(&self, now: i64) -> Option<Period> {
+        let [.., before, after] = self.recoverable.as_slice() else { return None };
+        (now - after.from < GAP_MEMORY).then(|| Period::new(before.to, after.from))
+    }
+}
+
+/// A period of time.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Period {
+    /// Its start.
+    pub from: i64,
+    /// Its end.
+    pub to: i64,
+}
+
+impl Period {
+    /// The period between two times.
+    pub fn new(from: i64, to: i64) -> Period {
+        Period { from, to }
+    }
 }
 
 /// The results of one kind of job.

@@ -61,7 +61,7 @@ application:
   # The default is the name of the database.
   owner: ""
 
-# Managed backups. All keys of primacy.backup are accepted, such as s3_region, encrypted, stanza and retention.
+# Managed backups. All keys of primacy.backup are accepted, such as s3_region, encrypted, stanza, retention and check_every.
 backup:
   # s3://BUCKET/PATH, or a directory on a shared volume.
   repository: ""

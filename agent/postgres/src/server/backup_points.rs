@@ -28,6 +28,21 @@ impl Postgres {
         Ok(row.into_iter().next().flatten())
     }
 
+    /// Writes a checkpoint if `pg_control` still has the timeline from before a promotion. pgBackRest refuses such a server.
+    ///
+    /// # Errors
+    /// If the server is a standby, or does not finish in time.
+    pub async fn record_timeline(&self, deadline: Instant) -> Result<(), Error> {
+        const WHAT: &str = "read the timeline of the last checkpoint";
+        let query = "SELECT lpad(upper(to_hex(timeline_id)), 8, '0') = left(pg_walfile_name(pg_current_wal_insert_lsn()), 8) \
+                     FROM pg_control_checkpoint()";
+        let row = self.sql.read_row(WHAT, query, deadline).await?;
+        if row.into_iter().next().flatten().as_deref() == Some("t") {
+            return Ok(());
+        }
+        self.checkpoint(deadline).await
+    }
+
     /// Commits a transaction, creates a restore point and completes the WAL segment. Once that is archived, every earlier time is a
     /// valid recovery target, because PostgreSQL stops only at a later commit. Returns the ends of the restore point and of the segment's WAL.
     ///

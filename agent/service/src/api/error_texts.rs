@@ -12,13 +12,14 @@ use tokio::time::timeout;
 const HIDDEN: &str = "(hidden without REST credentials; run `primacy doctor`, or see the agent's log)";
 
 /// The fields of a member's description that hold such a text.
-const FIELDS: [&str; 6] = [
+const FIELDS: [&str; 7] = [
     "/start_error",
     "/archive/error",
     "/primacy/backup/repository_error",
     "/primacy/backup/waits",
     "/primacy/backup/backups/error",
     "/primacy/backup/verifications/error",
+    "/primacy/backup/checks/error",
 ];
 
 /// The kinds of events whose sentence can be such a text.
@@ -105,6 +106,7 @@ mod tests {
         report.repository_error.clone_from(&text);
         report.waits.clone_from(&text);
         report.backups.error.clone_from(&text);
+        report.checks.error.clone_from(&text);
         report.verifications.error = text;
         api.status.extra.backup.writer().set(Some(report));
         let key =

@@ -10,12 +10,15 @@
 //! | [`accept`] | the checks and preparations before a copy replaces the cluster's data |
 //! | [`restore`], [`copy`], `origin`, `restore_points` | a temporary server at a recovery target |
 //! | [`plan`], [`target`] | the choice of a backup and a timeline |
-//! | [`catalog`] | the contents of the repository |
+//! | [`catalog`], `manifest` | the contents of the repository |
+//! | `coverage`, [`checksums`] | whether those are complete and intact |
 //! | [`pgbackrest`], [`secrets`], `process` | pgBackRest's configuration, processes and errors |
 
 pub mod accept;
 pub mod catalog;
+pub mod checksums;
 pub mod copy;
+mod coverage;
 mod manifest;
 pub mod member;
 mod origin;
@@ -31,7 +34,7 @@ pub mod setup;
 pub mod target;
 mod worker;
 
-pub use schedule::{record_result, request};
+pub use schedule::{record_check, record_result, request};
 pub use worker::Backups;
 
 /// Receives a description of the current step.

@@ -115,6 +115,11 @@ impl<'a> Lineage<'a> {
         )
     }
 
+    /// The number of the first segment from the start of `backup` that the archive lacks.
+    pub(super) fn first_missing(&self, backup: &BackupSet) -> u64 {
+        self.reach(backup).0 / self.archive.segment_size
+    }
+
     /// The periods that can be restored, oldest first.
     pub fn ranges(&self) -> Vec<Range> {
         let (mut ranges, mut covered) = (Vec::new(), 0);

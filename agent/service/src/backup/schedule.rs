@@ -1,6 +1,7 @@
 //! Decides which job is due, and changes its record. Nothing here performs I/O or reads a clock.
 
 use super::catalog::BackupSet;
+use super::checksums::Damaged;
 use crate::config::backup::Backup;
 use crate::store::jobs::{Claim, Record};
 use std::time::Duration;
@@ -20,6 +21,19 @@ pub(super) struct Job {
     pub scheduled: i64,
 }
 
+/// The times of the events that call for a backup outside the schedule. One that has begun later suffices.
+#[derive(Clone, Copy, Default)]
+pub(super) struct Causes {
+    /// A tablespace was created or dropped. A copy cannot replay its creation.
+    pub tablespace: Option<i64>,
+    /// The newest commit was found to be unrecoverable.
+    pub gap: Option<i64>,
+    /// A file in the repository was found damaged. Only a full backup cannot depend on it.
+    pub damage: Option<i64>,
+    /// A verification has failed. That causes no backup, because the database itself may be damaged, but the next one is full.
+    pub failed_verification: Option<i64>,
+}
+
 /// The start of the current interval.
 fn slot(backup: &Backup, interval: Duration, now: i64) -> i64 {
     now - (now - FIRST_SUNDAY - i64::from(backup.start)).rem_euclid(interval.as_secs().cast_signed())
@@ -31,11 +45,11 @@ fn is_resting(record: &Record, (first, limit): (i64, i64), now: i64) -> bool {
 }
 
 /// The backup that is due. It follows from the backups that exist, so a late or interrupted one is still taken, and a complete one is
-/// not repeated. `tablespace` is when a tablespace was last created or dropped; a copy cannot replay its creation.
+/// not repeated.
 pub(super) fn due_backup(
     backup: &Backup,
     taken: &[BackupSet],
-    tablespace: Option<i64>,
+    causes: Causes,
     record: &Record,
     now: i64,
 ) -> Option<Job> {
@@ -45,14 +59,16 @@ pub(super) fn due_backup(
     }
     let began =
         |is_full: bool| taken.iter().filter(|it| !is_full || it.kind == "full").map(|it| it.began).max();
-    let full = Some(slot(backup, backup.full_every, now)).filter(|slot| began(true) < Some(*slot));
+    let after = |cause: Option<i64>| cause.map(|at| at + 1).filter(|at| *at <= now);
+    let full = Some(slot(backup, backup.full_every, now)).max(after(causes.damage));
+    let full = full.filter(|at| began(true) < Some(*at));
     let full = full.or((record.full_requested > record.answered).then_some(now));
     let scheduled = backup.incremental_every.map(|interval| slot(backup, interval, now));
-    let incremental = scheduled
-        .max(tablespace.map(|at| at + 1).filter(|at| *at <= now))
-        .filter(|at| began(false) < Some(*at));
+    let incremental =
+        scheduled.max(after(causes.tablespace)).max(after(causes.gap)).filter(|at| began(false) < Some(*at));
     let incremental = incremental.or((is_requested || record.failures > 0).then_some(now));
-    Some(Job { is_full: full.is_some(), scheduled: full.or(incremental)? })
+    let is_suspect = causes.failed_verification.is_some_and(|at| began(true) < Some(at));
+    Some(Job { is_full: full.is_some() || is_suspect, scheduled: full.or(incremental)? })
 }
 
 /// The scheduled time of the verification that is due.
@@ -60,6 +76,17 @@ pub(super) fn due_verification(backup: &Backup, record: &Record, now: i64) -> Op
     let scheduled = slot(backup, backup.verify_every?, now);
     let is_due = record.succeeded < Some(scheduled) || record.failures > 0;
     (is_due && !is_resting(record, VERIFICATION_RETRY, now)).then_some(scheduled)
+}
+
+/// The scheduled time of the check of the checksums that is due. It is halfway through its interval, apart from the full backups. Damage
+/// stays until it expires, so a check that has found some is not repeated earlier.
+pub(super) fn due_check(backup: &Backup, taken: &[BackupSet], record: &Record, now: i64) -> Option<i64> {
+    let interval = backup.check_every?;
+    let half = interval.as_secs().cast_signed() / 2;
+    let scheduled = slot(backup, interval, now - half) + half;
+    let completed = if record.has_found_damage { Some(record.ended) } else { record.succeeded };
+    let is_due = taken.first()?.ended < scheduled && completed < Some(scheduled);
+    (is_due && (record.has_found_damage || !is_resting(record, VERIFICATION_RETRY, now))).then_some(scheduled)
 }
 
 /// Whether there is no backup, or the newest one or the newest full one is older than twice its interval.
@@ -106,6 +133,13 @@ pub fn record_result(record: &mut Record, result: &Result<String, String>, locat
     }
 }
 
+/// Records how a check of the checksums on `location` has ended.
+pub fn record_check(record: &mut Record, result: &anyhow::Result<String>, location: &str, now: i64) {
+    let text = result.as_ref().cloned().map_err(|error| format!("{error:#}"));
+    record_result(record, &text, location, now);
+    record.has_found_damage = result.as_ref().is_err_and(|error| error.is::<Damaged>());
+}
+
 /// Requests a backup, and returns the number that `answered` reaches when it has ended.
 pub fn request(record: &mut Record, is_full: bool) -> u64 {
     record.requested += 1;
@@ -126,7 +160,7 @@ mod tests {
     const SUNDAY: i64 = 1_798_941_600;
 
     fn weekly() -> Backup {
-        Backup::parse(&json!({"repository": "/b", "verify_every": "7d"}), "x")
+        Backup::parse(&json!({"repository": "/b", "verify_every": "7d", "check_every": "7d"}), "x")
             .expect("valid")
             .expect("present")
     }
@@ -143,7 +177,13 @@ mod tests {
     #[test]
     fn a_late_backup_is_still_taken() {
         let due = |hours| {
-            due_backup(&weekly(), &[taken(true, SUNDAY)], None, &Record::default(), SUNDAY + hours * HOUR)
+            due_backup(
+                &weekly(),
+                &[taken(true, SUNDAY)],
+                Causes::default(),
+                &Record::default(),
+                SUNDAY + hours * HOUR,
+            )
         };
         assert_eq!(due(23), None);
         assert_eq!(due(60), Some(Job { is_full: false, scheduled: SUNDAY + 48 * HOUR }));
@@ -157,7 +197,7 @@ mod tests {
         let mut record = Record::default();
         (0..2).for_each(|_| record_result(&mut record, &Err("full".to_owned()), "x", SUNDAY));
         let due = |record: &Record, after| {
-            due_backup(&weekly(), &[taken(true, SUNDAY)], None, record, SUNDAY + after)
+            due_backup(&weekly(), &[taken(true, SUNDAY)], Causes::default(), record, SUNDAY + after)
         };
         assert_eq!((due(&record, 119).is_some(), due(&record, 120).is_some()), (false, true));
         assert_eq!(due_verification(&weekly(), &record, SUNDAY + HOUR), None);
@@ -169,9 +209,42 @@ mod tests {
     #[test]
     fn a_new_tablespace_is_backed_up_once() {
         let due = |began| {
-            due_backup(&weekly(), &[taken(true, began)], Some(SUNDAY + 9), &Record::default(), SUNDAY + 20)
+            let causes = Causes { tablespace: Some(SUNDAY + 9), ..Causes::default() };
+            due_backup(&weekly(), &[taken(true, began)], causes, &Record::default(), SUNDAY + 20)
         };
         assert_eq!((due(SUNDAY + 9).is_some(), due(SUNDAY + 10).is_some()), (true, false));
+    }
+
+    #[test]
+    fn a_gap_or_damage_causes_one_backup() {
+        let is_full = |causes, backups: &[BackupSet]| {
+            due_backup(&weekly(), backups, causes, &Record::default(), SUNDAY + 20).map(|job| job.is_full)
+        };
+        let at = Some(SUNDAY + 9);
+        let gap = Causes { gap: at, ..Causes::default() };
+        let damage = Causes { damage: at, ..Causes::default() };
+        let failure = Causes { failed_verification: at, ..Causes::default() };
+        let old = taken(true, SUNDAY);
+        assert_eq!(is_full(gap, std::slice::from_ref(&old)), Some(false));
+        assert_eq!(is_full(gap, &[old.clone(), taken(false, SUNDAY + 10)]), None);
+        assert_eq!(is_full(damage, &[old.clone(), taken(false, SUNDAY + 10)]), Some(true));
+        assert_eq!(is_full(damage, &[taken(true, SUNDAY + 10)]), None);
+        assert_eq!(is_full(failure, std::slice::from_ref(&old)), None);
+        assert_eq!(is_full(Causes { gap: at, ..failure }, &[old]), Some(true));
+    }
+
+    #[test]
+    fn checksums_are_checked_once_in_each_interval_unless_that_is_impossible() {
+        let due = |record: &Record, hours| {
+            due_check(&weekly(), &[taken(true, SUNDAY)], record, SUNDAY + hours * HOUR)
+        };
+        let mut record = Record::default();
+        assert_eq!(due(&record, 83), None);
+        assert_eq!(due(&record, 84), Some(SUNDAY + 84 * HOUR));
+        record_check(&mut record, &Err(anyhow::anyhow!("unreachable")), "x", SUNDAY + 84 * HOUR);
+        assert!(due(&record, 84).is_none() && due(&record, 85).is_some());
+        record.has_found_damage = true;
+        assert!(due(&record, 251).is_none() && due(&record, 252).is_some());
     }
 
     proptest! {
@@ -182,7 +255,7 @@ mod tests {
             let (mut record, mut backups, mut epoch) = (Record::default(), Vec::<BackupSet>::new(), 1);
             let calm = faults.iter().copied().chain([4; 2]);
             for (now, fault) in calm.zip(0..).map(|(fault, hour)| (SUNDAY + hour * HOUR, fault)) {
-                let Some(job) = due_backup(&weekly(), &backups, None, &record, now) else { continue };
+                let Some(job) = due_backup(&weekly(), &backups, Causes::default(), &record, now) else { continue };
                 let claimed = claim(&mut record, &format!("m{epoch}"), epoch, job.scheduled).expect("the leader's claim");
                 prop_assert_eq!(claim(&mut record.clone(), "former", epoch - 1, job.scheduled), None);
                 if fault != 0 && fault != 2 {
@@ -197,7 +270,7 @@ mod tests {
                 }
             }
             let end = SUNDAY + (faults.len() as i64 + 1) * HOUR;
-            prop_assert_eq!(due_backup(&weekly(), &backups, None, &record, end), None);
+            prop_assert_eq!(due_backup(&weekly(), &backups, Causes::default(), &record, end), None);
             prop_assert!(!is_overdue(&weekly(), &backups, end));
         }
     }

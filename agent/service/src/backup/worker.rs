@@ -1,13 +1,15 @@
 //! The agent's thread for backups. It watches the repository, and runs the jobs that this member claims. A repository that hangs
 //! blocks only this thread.
 
+mod checks;
+
 use super::catalog::{BackupSet, Origin, Stanza};
+use super::checksums::Damaged;
 use super::manifest::Unreadable;
 use super::member::{self, QUERY_TIMEOUT, check_system};
 use super::pgbackrest::{BRIEF, PgBackRest, is_full};
 use super::protocol::TIME_LIMIT;
-use super::restore::Site;
-use super::schedule::{self, Job};
+use super::schedule::{self, Causes, Job};
 use crate::config::backup::{Backup, METHOD, RESTORED_FILE};
 use crate::config::{Settings, Source};
 use crate::control::Handles;
@@ -36,6 +38,8 @@ const REFRESH_INTERVAL: Duration = Duration::from_secs(300);
 const SECRETS_INTERVAL: Duration = Duration::from_secs(60);
 /// The pause after a failed attempt to read or to prepare the repository.
 const RETRY_DELAY: Duration = Duration::from_secs(15);
+/// The time limit for the first checkpoint after a promotion.
+const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(3_600);
 /// A backup that fails this shortly before its primary is demoted was interrupted, and has not failed.
 const DEMOTION_DELAY: Duration = Duration::from_secs(3);
 
@@ -112,7 +116,7 @@ fn spawn_thread(agent: Handles, postgres: Postgres) {
             });
             tokio::select! {
                 moved = moved => drop(moved?),
-                _ = async { tokio::join!(worker.publish(&topic), worker.watch(), worker.back_up(), worker.verify()) } => {}
+                _ = async { tokio::join!(worker.publish(&topic), worker.watch(), worker.back_up(), worker.run_checks()) } => {}
             }
         }
     };
@@ -148,6 +152,8 @@ struct State {
     is_missing: bool,
     /// When the stanza may next be created or annotated.
     next_change: Option<Instant>,
+    /// When the present gap was found.
+    gap_found: Option<i64>,
     report: Report,
 }
 
@@ -202,6 +208,11 @@ impl Worker<'_> {
                 let State { taken, report, .. } = &mut *self.state.borrow_mut();
                 (report.backups, report.verifications) =
                     (results(Queue::Backups), results(Queue::Verifications));
+                report.checks = results(Queue::Checks);
+                report.damage_found = self.damage_found();
+                report.is_damage_bypassed =
+                    taken.iter().any(|it| it.kind == "full" && Some(it.began) > report.damage_found)
+                        && report.damage_found.is_some();
                 report.newest = taken.last().map(|backup| backup.ended);
                 report.has_page_errors = taken.last().is_some_and(|backup| backup.has_page_errors);
                 // A standby cluster takes no backups.
@@ -282,13 +293,21 @@ impl Worker<'_> {
         let links = self.agent.settings.get().postgres.data_dir.join("pg_tblspc");
         // The tablespace may have been dropped again. A directory that never had a link is as old as the last clone.
         let changed = links.metadata().ok().filter(|dir| dir.created().ok() != dir.modified().ok());
-        schedule::due_backup(
-            &self.backup.borrow(),
-            &self.state.borrow().taken,
-            changed.map(|dir| dir.mtime()),
-            record,
-            seconds(),
-        )
+        let verifications = self.record(Queue::Verifications);
+        let state = self.state.borrow();
+        let causes = Causes {
+            tablespace: changed.map(|dir| dir.mtime()),
+            gap: state.gap_found,
+            damage: self.damage_found(),
+            failed_verification: (verifications.failures > 0).then_some(verifications.ended),
+        };
+        schedule::due_backup(&self.backup.borrow(), &state.taken, causes, record, seconds())
+    }
+
+    /// When the last check of the checksums has ended, if it has found damage.
+    fn damage_found(&self) -> Option<i64> {
+        let record = self.record(Queue::Checks);
+        record.has_found_damage.then_some(record.ended)
     }
 
     /// Does what is due on the primary of `epoch`.
@@ -439,6 +458,9 @@ impl Worker<'_> {
         let kind = if job.is_full || self.is_newest_unreadable().await { "full" } else { "incr" };
         tracing::info!(kind, scheduled = super::target::time_text(job.scheduled), "starting a backup");
         self.report_progress(Some("writing a checkpoint"));
+        let postgres = self.postgres.clone();
+        let checkpoint = async move { postgres.record_timeline(Instant::now() + CHECKPOINT_TIMEOUT).await };
+        self.sessions.spawn(checkpoint).await??;
         let mut command = tool.command(&["backup", "--type", kind, "--no-expire-auto"]);
         command.envs([self.origin().variable()]);
         if let Err(error) =
@@ -462,19 +484,28 @@ impl Worker<'_> {
     }
 
     async fn finish(&self, queue: Queue, claim: &Claim, result: anyhow::Result<String>) {
-        let (result, location) =
-            (result.map_err(|error| format!("{error:#}")), self.backup.borrow().location());
-        let kind = if queue == Queue::Backups { "backup" } else { "verification" };
+        let has_found_damage = result.as_ref().is_err_and(|error| error.is::<Damaged>());
+        let result = result.map_err(|error| format!("{error:#}"));
+        let location = self.backup.borrow().location();
+        let kind = match queue {
+            Queue::Backups => "backup",
+            Queue::Checks => "check of the repository",
+            _ => "verification",
+        };
         match &result {
             Ok(summary) => tracing::info!("{summary}"),
+            Err(error) if has_found_damage => {
+                tracing::warn!(error, "the {kind} has found damage; a full backup follows")
+            }
             Err(error) => tracing::warn!(error, "the {kind} has failed, and will be repeated"),
         }
         let ended = seconds();
-        while queue
-            .update(&self.agent.client, |record| schedule::finish(record, claim, &result, &location, ended))
-            .await
-            .is_err()
-        {
+        let finish = |record: &mut Record| {
+            schedule::finish(record, claim, &result, &location, ended)?;
+            record.has_found_damage = has_found_damage;
+            Some(())
+        };
+        while queue.update(&self.agent.client, finish).await.is_err() {
             sleep(3 * POLL_INTERVAL).await;
         }
         // The next decision needs the new record.
@@ -484,40 +515,5 @@ impl Worker<'_> {
             }
         })
         .await;
-    }
-
-    /// Runs the scheduled verifications. A standby is preferred, because a restore needs as much space and I/O as the database.
-    async fn verify(&self) {
-        loop {
-            sleep(4 * POLL_INTERVAL).await;
-            let (settings, contents) = (self.agent.settings.get(), self.agent.directory.get());
-            let me = settings.name.as_str();
-            let is_ready =
-                |name: &str| contents.members.get(name).is_some_and(|member| member.state == "running");
-            let has_standby = contents.members.keys().any(|name| name != me && is_ready(name));
-            let is_suitable =
-                is_ready(me) && contents.leader_name().is_some_and(|leader| leader != me || !has_standby);
-            let due = |record: &Record| {
-                let is_free = record
-                    .claim
-                    .as_ref()
-                    .is_none_or(|it| it.member == me || !contents.members.contains_key(&it.member));
-                schedule::due_verification(&self.backup.borrow(), record, seconds()).filter(|_| is_free)
-            };
-            let is_possible =
-                is_suitable && settings.standby_cluster.is_none() && !self.state.borrow().taken.is_empty();
-            if !is_possible || due(&self.record(Queue::Verifications)).is_none() {
-                continue;
-            }
-            let claim = |record: &mut Record| {
-                due(record).and_then(|scheduled| schedule::claim(record, me, 0, scheduled))
-            };
-            let Ok(Some(claim)) = Queue::Verifications.update(&self.agent.client, claim).await else {
-                continue;
-            };
-            let (progress, backup) = (|_: &str| {}, self.backup.borrow().clone());
-            let result = async { Site::new(&settings, backup, &contents, &progress)?.verify().await }.await;
-            self.finish(Queue::Verifications, &claim, result.with_context(|| format!("on {me}"))).await;
-        }
     }
 }

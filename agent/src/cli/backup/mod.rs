@@ -1,6 +1,7 @@
 //! `primacy backup` and `primacy restore`.
 
 pub(super) mod accept;
+mod checksums;
 mod list;
 mod local;
 mod progress;
@@ -43,7 +44,8 @@ pub async fn run(command: &BackupCommand) -> Result<(), Failure> {
             await_backup(&settings, &store, request(&store, *full).await?).await
         }
         BackupCommand::List { config, output } => list::run(&cluster(config), *output).await,
-        BackupCommand::Verify { config, dir } => restore::verify(&cluster(config), dir.as_deref()).await,
+        BackupCommand::Verify { config, checksums: true, .. } => checksums::run(&cluster(config)).await,
+        BackupCommand::Verify { config, dir, .. } => restore::verify(&cluster(config), dir.as_deref()).await,
         BackupCommand::Bootstrap { config, stanza, to, timeline } => {
             let request =
                 bootstrap_method::Request { stanza: stanza.clone(), target: to.clone(), timeline: *timeline };

@@ -22,7 +22,11 @@ pub(super) async fn run(args: &SetupArgs) -> Result<(), Failure> {
     let (settings, secrets) = (settings(&super::cluster(&args.config))?, args.access.secrets()?);
     let snapshot = read_cluster(&settings).await?;
     let current = section(&snapshot.contents);
-    let given = if args.from_config { configured(&settings, current)? } else { args.section() };
+    let mut given = if args.from_config { configured(&settings, current)? } else { args.section() };
+    // The key's own default is `off`, because the check of an existing repository can cause charges for the transfer.
+    if current.is_null() && !args.from_config {
+        given.entry("check_every").or_insert(json!("7d"));
+    }
     let (wanted, backup) = super::changed(current, given.clone(), &settings.scope)?;
     let prepared = prepare(&settings, &snapshot, (wanted.clone(), secrets, args.from_config), &notify).await;
     prepared

@@ -175,6 +175,25 @@ pub fn backup_metrics(
     }
     let help = "Failed verifications since the last successful one";
     page.put("verification_failures", help, report.verifications.failures);
+    if let Some(age) = age(report.checks.succeeded) {
+        page.put("check_age_seconds", "Time since the repository's checksums were last found correct", age);
+    }
+    page.flag(
+        "damaged",
+        "1 if the last check of the checksums has found damage",
+        report.damage_found.is_some(),
+    );
+    page.flag(
+        "gap",
+        "1 on the primary while the newest archived commit cannot be recovered",
+        report.gap.is_some(),
+    );
+    let help = "1 on the primary for a day after a backup has closed a gap";
+    page.flag("recent_gap", help, report.recent_gap(now).is_some());
+    if let Some(period) = report.recoverable.last() {
+        page.put("recoverable_from_timestamp_seconds", "Start of the last recoverable period", period.from);
+        page.put("recoverable_to_timestamp_seconds", "End of that period at the last listing", period.to);
+    }
     page.text
 }
 

@@ -11,6 +11,8 @@ use serde::{Deserialize, Serialize};
 pub enum Queue {
     Backups,
     Verifications,
+    /// The checks of the repository's checksums.
+    Checks,
 }
 
 /// The state of one kind of job. Times are in seconds since 1970.
@@ -38,6 +40,9 @@ pub struct Record {
     pub succeeded: Option<i64>,
     /// The stanza and the repository of that job.
     pub location: String,
+    /// The last job was a check of the checksums that was completed, and has found damage.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_found_damage: bool,
 }
 
 /// A member's claim to a job.
@@ -57,6 +62,7 @@ impl Queue {
         match self {
             Queue::Backups => "jobs/backup",
             Queue::Verifications => "jobs/verification",
+            Queue::Checks => "jobs/check",
         }
     }
 

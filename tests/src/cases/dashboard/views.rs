@@ -63,6 +63,7 @@ pub(super) fn backups(cluster: &Cluster) -> Result<()> {
     let [first, second] = cluster.start()?;
     let browser = open(cluster, &second)?;
     browser.wait_text(&tile("Last backup"), &["s ago", "On schedule"])?;
+    browser.wait_text(&tile("Recoverable"), &["Last ", "Not verified yet"])?;
     cluster.client().sh("mv backups unmounted")?;
     ensure!(!first.cli(&["backup", "run"])?.success, "the backup has succeeded");
     browser.wait_text(&tile("Last backup"), &["1 failure"])?;

@@ -234,7 +234,8 @@ async fn recover(ctx: &Context, mut parameters: Parameters, backup: &Data, by: I
     if let Some(command) = parameters.get_mut("restore_command") {
         *command = skipping(command, backup.position.epoch.0 + 1..=used);
     }
-    postgres.recover_to_target(parameters, used, &environment(), stall, by).await?;
+    // Without the box, the nested futures exceed the compiler's recursion limit.
+    Box::pin(postgres.recover_to_target(parameters, used, &environment(), stall, by)).await?;
     let DataDirState::Present(found) = postgres.inspect(by).await? else {
         return Err(Error::Unfit("the data directory was damaged during its recovery".to_owned()));
     };

@@ -233,6 +233,33 @@ groups:
           summary: "A test restore of cluster {{ $labels.scope }} has failed"
           description: "Run primacy doctor for the cause."
           manual: docs/operations/backups.md#monitoring
+      - alert: PrimacyBackupGap
+        expr: max by (job, scope) (primacy_backup_gap) == 1
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "The newest commits of cluster {{ $labels.scope }} cannot be recovered from its backups"
+          description: "Run primacy doctor for the cause."
+          manual: docs/operations/backups.md#monitoring
+      - alert: PrimacyBackupRecentGap
+        expr: max by (job, scope) (primacy_backup_recent_gap) == 1
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "A recent period of cluster {{ $labels.scope }} cannot be recovered from its backups"
+          description: "Run primacy doctor for the cause."
+          manual: docs/operations/backups.md#monitoring
+      - alert: PrimacyBackupDamaged
+        expr: max by (job, scope) (primacy_backup_damaged) == 1
+        for: 1m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The backup repository of cluster {{ $labels.scope }} has damaged files"
+          description: "Run primacy doctor for the cause."
+          manual: docs/operations/backups.md#monitoring
   - name: primacy-managed-etcd
     rules:
       - alert: PrimacyEtcdNoQuorum

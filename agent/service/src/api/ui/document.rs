@@ -65,7 +65,15 @@ fn backup(facts: &Facts) -> Option<Value> {
         facts.answers.iter().filter_map(|(name, status)| Some((name, parse(status)?))).collect();
     let (_, report) = reports.iter().max_by_key(|(_, report)| report.newest)?;
     let without_access = reports.iter().filter(|(_, report)| report.repository_error.is_some());
+    // Only the primary has these.
+    let recoverable = reports.iter().find_map(|(_, report)| report.recoverable.last());
+    let has_gap = reports.iter().any(|(_, report)| report.gap.is_some());
     Some(json!({
+        "recoverable_from": recoverable.map(|period| period.from),
+        "has_gap": has_gap,
+        "is_damaged": report.damage_found.is_some(),
+        "verified": report.verifications.succeeded,
+        "checked": report.checks.succeeded,
         "newest": report.newest,
         "is_overdue": report.is_overdue,
         "running_on": report.backups.running_on,

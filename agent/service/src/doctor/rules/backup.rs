@@ -2,6 +2,7 @@
 
 use super::subjects::{answering, each_member, period};
 use crate::backup::copy::Description;
+use crate::backup::target::time_text;
 use crate::doctor::facts::{Fact, Facts, MemberStatus};
 use crate::doctor::outcome::Outcome;
 use crate::status::backup::{Report, Results};
@@ -52,6 +53,59 @@ pub(super) fn age(facts: &Facts) -> Vec<Outcome> {
             }
             Some(age) => Outcome::ok(age),
         }
+    })
+}
+
+/// Only the primary compares the repository with the archived WAL.
+pub(super) fn recoverable(facts: &Facts) -> Vec<Outcome> {
+    let mut primaries = answering(facts).filter(|(_, status)| status.role == "primary");
+    let Some(report) = primaries.find_map(|(_, status)| report(status)) else {
+        return for_cluster(facts, |_| Outcome::skipped("no primary has answered"));
+    };
+    let outcome = match (&report.gap, report.recent_gap(facts.now), report.recoverable.last()) {
+        (Some(gap), ..) => Outcome::critical(
+            format!("the newest commits cannot be recovered: {gap}"),
+            "the primary takes a backup, which `primacy backup run` shows; find out what has removed the file",
+        ),
+        (None, Some(gap), _) => Outcome::warning(
+            format!(
+                "the time from about {} to {} cannot be recovered; later commits can",
+                time_text(gap.from),
+                time_text(gap.to)
+            ),
+            "find out why the repository lacks the segment that `primacy backup list` names; this warning ends after a day",
+        ),
+        (None, None, Some(period)) => Outcome::ok(format!(
+            "a recovery is possible from {} to at least {}",
+            time_text(period.from),
+            time_text(period.to)
+        )),
+        (None, None, None) => {
+            Outcome::skipped("the primary has not listed the repository yet, or is of an older release")
+        }
+    };
+    vec![outcome]
+}
+
+pub(super) fn checksums(facts: &Facts) -> Vec<Outcome> {
+    for_cluster(facts, |report| match (&report.checks.error, report.checks.succeeded) {
+        (Some(error), _) if report.is_damage_bypassed => Outcome::warning(
+            format!("{error}. A later full backup is not affected"),
+            "check the repository's storage; once the files are replaced or have expired, run `primacy backup verify --checksums`",
+        ),
+        (Some(error), _) if report.damage_found.is_some() => Outcome::critical(
+            error,
+            "the primary takes a full backup, which `primacy backup run` shows; check the repository's storage",
+        ),
+        (Some(error), _) => Outcome::warning(
+            format!("the repository's checksums could not be checked: {error}"),
+            "remove the cause, and run `primacy backup verify --checksums`",
+        ),
+        (None, Some(at)) => Outcome::ok(format!(
+            "all files matched their checksums {} ago",
+            period((facts.now - at).max(0) as f64)
+        )),
+        (None, None) => Outcome::skipped("`primacy backup verify --checksums` has not run"),
     })
 }
 

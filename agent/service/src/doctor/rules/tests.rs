@@ -408,6 +408,22 @@ fn skip_selects_checks_groups_and_members() {
 }
 
 #[test]
+fn a_gap_or_damage_is_critical_until_a_backup_has_followed() {
+    let with = |mut report: serde_json::Value| {
+        report["is_checked"] = json!(true);
+        report["newest"] = json!(NOW);
+        findings(|facts| (0..2).for_each(|member| status(facts, member).primacy["backup"] = report.clone()))
+    };
+    assert_eq!(with(json!({"gap": "a segment is missing"})), "CRITICAL backup.recoverable");
+    let closed = |at: i64| json!({"recoverable": [{"from": 1, "to": 2}, {"from": at, "to": NOW}]});
+    assert_eq!(with(closed(NOW - 60)), "WARNING backup.recoverable");
+    assert_eq!(with(closed(NOW - 2 * DAY)), "");
+    let damage = |is_bypassed: bool| json!({"checks": {"failures": 1, "error": "damaged"}, "damage_found": NOW, "is_damage_bypassed": is_bypassed});
+    assert_eq!(with(damage(false)), "CRITICAL backup.checksums");
+    assert_eq!(with(damage(true)), "WARNING backup.checksums");
+}
+
+#[test]
 fn backups_are_judged_by_the_member_that_knows_the_newest() {
     let with = |own: serde_json::Value| {
         findings(|facts| {

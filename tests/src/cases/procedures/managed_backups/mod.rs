@@ -9,6 +9,7 @@ mod privileges;
 mod recovery;
 mod speed;
 mod unreadable;
+mod watching;
 mod whole_cluster;
 
 use crate::cases::harness::{Case, Cluster, Store};
@@ -32,6 +33,7 @@ pub const CASES: &[Case] = &[
     Case::full("backup-unusual-wal", |cluster| run(cluster, changes::unusual_wal)),
     Case::full("backup-unreadable", |cluster| run(cluster, unreadable::manifests)),
     Case::full("backup-damaged-wal", |cluster| run(cluster, damaged_wal::recoveries)),
+    Case::full("backup-watching", |cluster| run(cluster, watching::gap_and_damage)),
     Case::full("backup-isolation", |cluster| run(cluster, recovery::isolation)),
     Case::full("backup-setup-mistakes", |cluster| run(cluster, mistakes::setup)),
     Case::full("backup-restore-mistakes", |cluster| run(cluster, mistakes::restore)),

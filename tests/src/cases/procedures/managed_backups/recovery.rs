@@ -133,9 +133,11 @@ pub fn schedule(cluster: &Cluster) -> Result<()> {
     let repository = Repository::directory(cluster)?;
     let retention = json!({"repo1-retention-full-type": "count", "repo1-retention-full": 2});
     cluster.dcs(json!({"primacy": {"backup": {"repository": repository.location, "encrypted": true, "full_every": "60s",
-        "incremental_every": "20s", "verify_every": "1h", "options": retention}}}));
+        "incremental_every": "20s", "options": retention}}}));
     cluster.configure(json!({"primacy": {"backup_secrets": {"encryption_key": ENCRYPTION_KEY}}}));
     let [a, b] = cluster.start()?;
+    // The primary would verify a backup that ends before the standby runs.
+    a.cli(&["edit-config", "--force", "--set", "primacy.backup.verify_every=1h"])?.checked()?;
     wait_until("a standby verifies a backup", TIMEOUT, || Ok(b.log().contains("pass pg_amcheck")))?;
     let first = fixture::list(&b)?["backups"][0]["label"].take();
     cluster.switchover(&a, &b)?;

@@ -94,6 +94,8 @@ function* ofCluster({ replication, maintenance, scheduled_switchover: scheduled,
 function* ofBackups({ backup }) {
   if (!backup) return;
   const remedy = "Run primacy doctor for the cause.";
+  if (backup.has_gap) yield ["critical", `The newest commits cannot be recovered from the backups. ${remedy}`];
+  if (backup.is_damaged) yield ["warning", `The backup repository has damaged files. ${remedy}`];
   if (backup.failures > 0) yield ["warning", `The last backup has failed. ${remedy}`];
   else if (backup.is_overdue && !backup.running_on) yield ["warning", `A backup is overdue. ${remedy}`];
   if (backup.verification_failures > 0) yield ["warning", `The last test restore has failed. ${remedy}`];

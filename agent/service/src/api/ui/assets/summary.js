@@ -92,6 +92,19 @@ function backups({ newest, is_overdue: isOverdue, running_on: member, failures }
   return [newest === null || isOverdue || failures > 0 ? "warning" : "ok", age, detail || "On schedule"];
 }
 
+/**
+ * @param {Backup} backup
+ * @param {number} now
+ * @returns {Tile}
+ */
+function recoverable({ recoverable_from: from, has_gap: hasGap, verified, checked }, now) {
+  const age = (/** @type {number} */ at) => duration(now / 1000 - at);
+  const checks = joined(verified !== null && `Test restore ${age(verified)} ago`, checked !== null && `Checksums ${age(checked)} ago`);
+  const detail = checks || "Not verified yet";
+  if (hasGap) return ["critical", "Gap in the WAL", detail];
+  return from === null ? ["warning", "Unknown", detail] : ["ok", `Last ${age(from)}`, detail];
+}
+
 /** @param {State} state */
 export function showSummary(state) {
   /** @type {[string, Tile][]} */
@@ -101,7 +114,7 @@ export function showSummary(state) {
     [state.store.name, etcd(state)],
     ["WAL archive", archive(state)],
   ];
-  if (state.backup) tiles.push(["Last backup", backups(state.backup, state.now)]);
+  if (state.backup) tiles.push(["Last backup", backups(state.backup, state.now)], ["Recoverable", recoverable(state.backup, state.now)]);
   show(
     "summary",
     ...tiles.map(([title, [level, value, detail]]) =>

@@ -75,6 +75,11 @@
  * @property {?string} running_on
  * @property {number} failures
  * @property {number} verification_failures
+ * @property {?number} recoverable_from The start of the last period to which a recovery is possible.
+ * @property {boolean} has_gap The newest commits cannot be recovered.
+ * @property {boolean} is_damaged A file in the repository does not match its checksum.
+ * @property {?number} verified When a test restore last succeeded.
+ * @property {?number} checked When all checksums were last found correct.
  * @property {string[]} without_access The members that cannot use the repository.
  */
 
