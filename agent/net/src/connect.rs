@@ -1,6 +1,7 @@
 //! Connections that treat each address of a name as a server.
 
-use crate::names::{demote, dns_problem, entry, known, resolve, timed_out};
+use crate::names::resolve;
+use crate::table::{demote, dns_problem, entry, known, timed_out};
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use std::io::{self, ErrorKind};

@@ -10,9 +10,11 @@ mod connect;
 mod lookup;
 mod name_servers;
 mod names;
+mod table;
 #[cfg(test)]
 mod tests;
 
 pub use connect::{connect, connect_responsive, connect_within, race};
 pub use name_servers::NameServers;
-pub use names::{demote, dns_problem, is_withdrawn, known, refresh, resolve, resolve_for_access, timed_out};
+pub use names::{refresh, resolve, resolve_for_access};
+pub use table::{demote, dns_problem, is_withdrawn, known, timed_out};

@@ -3,25 +3,10 @@
 //! The C library's error does not tell them apart: with `hosts: dns files`, glibc reports an unknown name for both.
 
 use crate::name_servers::NameServers;
-use crate::names::{entry, known};
+use crate::table::{Outcome, entry, is_withdrawn, known};
 use std::net::{IpAddr, SocketAddr, ToSocketAddrs as _};
 use std::path::PathBuf;
 use std::{fs, io};
-
-/// The result of a lookup.
-pub(crate) enum Outcome {
-    /// The name has addresses.
-    Found {
-        /// The addresses, with port 0.
-        addresses: Vec<SocketAddr>,
-        /// Whether the hosts file lists one of them for the name.
-        is_from_hosts_file: bool,
-    },
-    /// The lookup has failed, and the name may still exist.
-    Failed(io::Error),
-    /// The lookup has failed, and the name servers confirm that the name has no address.
-    Deleted(io::Error),
-}
 
 /// The places in which a deletion is confirmed.
 pub(crate) struct Sources {
@@ -81,7 +66,7 @@ impl Sources {
 
     /// Whether `error` is due to a deletion. The name servers are asked only if there are addresses to withdraw.
     fn confirm_deletion(&self, host: &str, error: &io::Error) -> bool {
-        if is_temporary(error) || known(host, 0).is_empty() || crate::is_withdrawn(host) {
+        if is_temporary(error) || known(host, 0).is_empty() || is_withdrawn(host) {
             return false;
         }
         let Ok(runtime) = tokio::runtime::Builder::new_current_thread().enable_all().build() else {

@@ -2,8 +2,8 @@
 
 mod access;
 
-use crate::lookup::Outcome;
-use crate::names::{FRESH, entry, start_lookup};
+use crate::names::{FRESH, start_lookup};
+use crate::table::{Outcome, entry};
 use crate::*;
 use std::future::pending;
 use std::io;

@@ -2,7 +2,8 @@
 
 use super::{Answer, answer, at, lookup};
 use crate::lookup::Sources;
-use crate::names::{ACCESS_PATIENCE, FRESH, OUTAGE_MEMORY, await_access, entry, start_lookup};
+use crate::names::{FRESH, await_access, start_lookup};
+use crate::table::{ACCESS_PATIENCE, OUTAGE_MEMORY, entry};
 use crate::{NameServers, is_withdrawn, known, resolve_for_access};
 use simple_dns::rdata::RData;
 use simple_dns::{CLASS, Packet, PacketFlag, QTYPE, RCODE, ResourceRecord, TYPE};
