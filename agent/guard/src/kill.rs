@@ -113,7 +113,7 @@ impl Instance {
         self.is_postgres(pid).ok().flatten().map(|()| handle)
     }
 
-    /// The PIDs of the instance's known processes. Zombies are omitted, because they no longer run any code.
+    /// The PIDs of the instance's known processes. Zombies and killed commands that hang are omitted, because they no longer run any code.
     pub fn processes(&self) -> Vec<i32> {
         self.scan().left.into_iter().map(|(pid, _)| pid).collect()
     }
@@ -143,7 +143,8 @@ impl Instance {
             }
         }
         let known = ours.into_iter().filter_map(|pid| Some((pid, *all.get(&pid)?)));
-        scan.left = known.filter(|(pid, stat)| !stat.zombie && *pid != own_pid()).collect();
+        let has_ended = |stat: &Stat| stat.zombie || stat.is_stuck_command();
+        scan.left = known.filter(|(pid, stat)| !has_ended(stat) && *pid != own_pid()).collect();
         scan
     }
 
@@ -267,6 +268,13 @@ impl Instance {
                 kill_process(pid, Signal::KILL).unwrap_or_default();
             }
         }
+    }
+
+    /// Whether the calling process has children, and all are killed commands that hang in the kernel.
+    pub(crate) fn has_only_stuck_children(&self) -> bool {
+        let children = self.proc.own_children().unwrap_or_default();
+        let is_stuck = |pid: &i32| matches!(self.proc.stat(*pid), Ok(Some(stat)) if stat.is_stuck_command());
+        !children.is_empty() && children.iter().all(is_stuck)
     }
 
     /// The parent's children and grandchildren: the postmaster and its backends. Needs no scan of all processes.

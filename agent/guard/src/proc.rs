@@ -21,6 +21,9 @@ const RESERVE: usize = 4;
 /// A bit of the flags in `/proc/PID/stat`.
 const PF_EXITING: u32 = 4;
 
+/// The bit of `SIGKILL` among the pending signals there.
+const SIGKILL_PENDING: u64 = 1 << (libc::SIGKILL - 1);
+
 /// An open handle to `/proc`, with descriptors held in reserve for fencing.
 #[derive(Debug)]
 pub struct Proc {
@@ -44,6 +47,16 @@ pub(crate) struct Stat {
     /// The state letter of `proc_pid_stat(5)`.
     pub state: char,
     pub named_postgres: bool,
+    /// The process ends when it leaves the kernel.
+    pub killed: bool,
+}
+
+impl Stat {
+    /// Whether this is a killed program other than PostgreSQL that waits uninterruptibly, as an `archive_command` does for a lost file
+    /// server. It runs no more code and has none of the server's shared memory, so nothing has to wait for its exit.
+    pub(crate) fn is_stuck_command(&self) -> bool {
+        self.killed && self.state == 'D' && !self.named_postgres
+    }
 }
 
 impl Proc {
@@ -194,7 +207,7 @@ fn locked<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
 /// the last `) `.
 fn parse_stat(stat: &str) -> Option<Stat> {
     let (name, rest) = stat.rsplit_once(") ")?;
-    let fields: Vec<&str> = rest.split(' ').take(20).collect();
+    let fields: Vec<&str> = rest.split(' ').take(29).collect();
     let zombie = matches!(*fields.first()?, "Z" | "X");
     Some(Stat {
         parent: fields.get(1)?.parse().ok()?,
@@ -203,6 +216,10 @@ fn parse_stat(stat: &str) -> Option<Stat> {
         exiting: fields.get(6)?.parse::<u32>().ok()? & PF_EXITING != 0,
         state: rest.chars().next()?,
         named_postgres: is_postgres_name(name),
+        killed: fields
+            .get(28)
+            .and_then(|mask| mask.parse::<u64>().ok())
+            .is_some_and(|mask| mask & SIGKILL_PENDING != 0),
     })
 }
 
@@ -218,6 +235,20 @@ mod tests {
         assert_eq!((stat.parent, stat.started, stat.zombie), (7, 98_765, false));
         assert!(parse_stat("42 (a) Z 7 42 42 0 -1 4194304 1 2 3 4 5 6 7 8 20 0 1 0 1 1 2").unwrap().zombie);
         assert_eq!(parse_stat("rubbish"), None);
+    }
+
+    #[test]
+    fn only_a_killed_command_in_the_kernel_is_stuck() {
+        let is_stuck = |name: &str, state: char, pending: u32| {
+            let text = format!(
+                "42 ({name}) {state} 7 42 42 0 -1 0 1 2 3 4 5 6 7 8 20 0 1 0 9 1 2 3 4 5 6 7 8 {pending} 0"
+            );
+            parse_stat(&text).unwrap().is_stuck_command()
+        };
+        assert!(is_stuck("pgbackrest", 'D', 256));
+        assert!(!is_stuck("pgbackrest", 'D', 4));
+        assert!(!is_stuck("pgbackrest", 'R', 256));
+        assert!(!is_stuck("postgres", 'D', 256));
     }
 
     #[test]

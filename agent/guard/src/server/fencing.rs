@@ -86,11 +86,15 @@ impl Guard {
         }
     }
 
+    fn has_exiting_children(&self) -> bool {
+        reap() && !self.instance.has_only_stuck_children()
+    }
+
     /// Kills the instance and waits up to `wait` for its processes to exit. Returns whether they have.
     pub(super) fn kill(&mut self, wait: Duration, why: &str) -> Result<bool, String> {
         let end = Instant::now() + wait;
         // While children are exiting there is no need to scan all processes again.
-        let exiting = self.stage == Stage::Signalled && reap();
+        let exiting = self.stage == Stage::Signalled && self.has_exiting_children();
         let outcome = if exiting { Ok(()) } else { self.signal_all(why) };
         let reason = outcome.as_ref().err();
         if let Some(reason) = reason.filter(|reason| self.last_kill_error.as_ref() != Some(reason)) {
@@ -98,7 +102,7 @@ impl Guard {
         }
         self.last_kill_error = reason.cloned();
         loop {
-            if outcome.is_ok() && !reap() && !self.instance.any_left() {
+            if outcome.is_ok() && !self.has_exiting_children() && !self.instance.any_left() {
                 return Ok(true);
             }
             // Sleep even after a failure: at real-time priority, a loop that never sleeps would occupy a
