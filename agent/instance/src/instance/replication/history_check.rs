@@ -168,6 +168,19 @@ impl LocalHistory {
         Ok(Verdict::Behind)
     }
 
+    /// Compares this WAL with the archive that `command` reads, and bridges the placeholders before recovery may read it.
+    ///
+    /// # Errors
+    /// As [`LocalHistory::check_archive`].
+    pub async fn check_and_bridge(self, command: String) -> Result<Verdict, Error> {
+        let verdict = self.check_archive(&command).await?;
+        if verdict == Verdict::Continues {
+            // After a failure, recovery fetches them itself.
+            let _ = self.bridge_placeholders(command).await;
+        }
+        Ok(verdict)
+    }
+
     async fn archive(&self, command: &str) -> Result<Archive, Error> {
         Ok(self.postgres.archive(environment(), deadline(CHECK_TIMEOUT)).await?.read_with(command))
     }
@@ -254,6 +267,11 @@ impl SourceCheck {
     /// Whether the first result is awaited.
     pub fn is_running(&self) -> bool {
         self.verdict().is_none() && self.task.borrow().is_some()
+    }
+
+    /// Whether any result is awaited.
+    pub fn is_busy(&self) -> bool {
+        self.task.borrow().is_some()
     }
 
     pub fn reset(&self) {

@@ -171,7 +171,7 @@ impl Remote {
 
     /// Whether the next probe may be able to start streaming.
     pub fn is_verifying(&self) -> bool {
-        !self.is_verified() && self.check.borrow().is_some() || self.archive.is_running()
+        !self.is_verified() && self.check.borrow().is_some() || self.archive.is_busy()
     }
 
     fn is_verified(&self) -> bool {
@@ -192,7 +192,9 @@ impl Remote {
         if !is_applied {
             return self.reconnect().await;
         }
-        if self.archive.poll_archive(local.clone(), restore_command(&settings)).await {
+        if let Some(command) = restore_command(&settings)
+            && self.archive.poll(local.clone().check_and_bridge(command)).await
+        {
             self.reconnect().await;
         }
         if let Some(how) = self.archive.verdict().and_then(difference).filter(|_| cluster.hosts.is_empty()) {
