@@ -40,7 +40,7 @@ tests:
             exp_annotations:
               summary: "Cluster main has more than one primary"
               description: "Stop one primary, save the logs and report a bug."
-              manual: docs/concepts/guarantees-and-limits.md
+              manual: docs/operations/runbook.md#two-primaries
   - input_series:
       - series: 'up{job="primacy",instance="db1:8008"}'
         values: 1x19 0x40
@@ -376,6 +376,21 @@ tests:
               summary: "The newest commits of cluster main cannot be recovered from its backups"
               description: "Run primacy doctor for the cause."
               manual: docs/operations/backups.md#monitoring
+  - input_series:
+      - series: 'primacy_backup_other_writer{job="primacy",instance="db1:8008",scope="main",name="db1"}'
+        values: 0x19 1x70
+    interval: 1m
+    alert_rule_test:
+      - alertname: PrimacyBackupOtherWriter
+        eval_time: 20m
+      - alertname: PrimacyBackupOtherWriter
+        eval_time: 21m
+        exp_alerts:
+          - exp_labels: {job: primacy, scope: main, severity: critical}
+            exp_annotations:
+              summary: "Another cluster writes to the backups of cluster main"
+              description: "Give that cluster another stanza."
+              manual: docs/operations/backups.md#two-clusters-in-one-stanza
   - input_series:
       - series: 'primacy_backup_recent_gap{job="primacy",instance="db1:8008",scope="main",name="db1"}'
         values: 0x19 1x70

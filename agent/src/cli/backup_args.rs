@@ -60,7 +60,13 @@ pub enum BackupCommand {
         /// Follow this timeline [default: the one that the cluster had at the target]
         #[arg(long, value_name = "NUMBER")]
         timeline: Option<u32>,
+        /// Restore only this backup [default: the newest intact one before the target]
+        #[arg(long, value_name = "LABEL")]
+        backup: Option<String>,
     },
+    /// Restore the files for bootstrap.from_backup; the agent runs this
+    #[command(hide = true)]
+    RestoreFiles(crate::setup::restore_files::Request),
 }
 
 /// The arguments of `backup setup`.
@@ -94,6 +100,9 @@ pub struct SetupArgs {
     /// Take all settings from bootstrap.dcs.primacy.backup in this member's file, as the Helm chart writes it
     #[arg(long, conflicts_with_all = ["repository", "repository_access", "full_every", "incremental_every", "verify_every", "check_every", "start", "retention"])]
     pub from_config: bool,
+    /// Continue a stanza of the same database whose cluster is gone for good
+    #[arg(long, conflicts_with = "from_config")]
+    pub take_over: bool,
     /// Do not ask before the rolling restart
     #[arg(long)]
     pub force: bool,
@@ -159,6 +168,9 @@ pub struct RestoreArgs {
     /// Follow this timeline [default: the one that the cluster had at the target time, or else its present one]
     #[arg(long, value_name = "NUMBER", requires = "to")]
     pub timeline: Option<u32>,
+    /// Restore only this backup [default: the newest intact one before the target]
+    #[arg(long, value_name = "LABEL", requires = "to")]
+    pub backup: Option<String>,
     /// Output format
     #[arg(short = 'o', long = "format", default_value = "pretty")]
     pub output: Format,

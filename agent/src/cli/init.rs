@@ -3,14 +3,15 @@
 use super::connecting::Routes;
 use super::failure::Failure;
 use super::provision::{Format, Invitation, Provisioned, StartArgs, duration, read_secret};
-use super::terminal::print;
+use super::terminal::{notify, print};
+use crate::backup::plan::Selection;
 use crate::backup::target::Target;
 use crate::config::Section;
 use crate::host::account::Account;
 use crate::pki::Token;
 use crate::setup::from_backup::Source;
 use crate::setup::init::{self, NewCluster};
-use crate::setup::{Options, Sizing};
+use crate::setup::{Options, Sizing, restore_files};
 use crate::store::snapshot::Snapshot;
 use jiff::Timestamp;
 use serde_json::json;
@@ -54,6 +55,9 @@ pub struct InitArgs {
     /// Follow this timeline [default: the last one, or that of the target time]
     #[arg(long, value_name = "NUMBER", requires = "from_backup", help_heading = "Restoring from a backup")]
     timeline: Option<u32>,
+    /// Restore only this backup [default: the newest intact one before the target]
+    #[arg(long, value_name = "LABEL", requires = "from_backup", help_heading = "Restoring from a backup")]
+    backup: Option<String>,
     #[command(flatten, next_help_heading = "Restoring from a backup")]
     access: super::backup_args::Access,
 }
@@ -75,11 +79,15 @@ pub async fn run(args: &InitArgs) -> Result<(), Failure> {
             "the options for a repository need --from-backup; for new backups, run `primacy backup setup` afterwards",
         ));
     }
+    let selection = Selection { timeline: args.timeline, backup: args.backup.clone() };
     let backups =
-        args.from_backup.as_ref().map(|_| Source::new(repository, secrets, args.to.clone(), args.timeline));
+        args.from_backup.as_ref().map(|_| Source::new(repository, secrets, args.to.clone(), selection));
     let installed =
         init::prepare_from(&Account::service()?, &args.member, cluster, sizing, backups.as_ref()).await?;
     let provisioned = Provisioned::start(&installed, &args.start).await?;
+    if backups.is_some() {
+        restore_files::warnings(&installed).lines().for_each(notify);
+    }
     // No token of a new cluster has been revoked, so etcd need not be running.
     let token = Token::issue(&installed.authority()?, 0, Timestamp::now(), args.token_ttl)?;
     let invitation = Invitation { token, members: vec![installed.settings.rest.connect.clone()] };

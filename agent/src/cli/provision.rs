@@ -90,6 +90,12 @@ impl Provisioned<'_> {
         let Installed { settings, config, account, is_new } = self.installed;
         let (name, scope) = (&settings.name, &settings.scope);
         let command = match (&self.role, &self.unit) {
+            (Some(role), _) if role == service::BLOCKED_PRIMARY => {
+                return format!(
+                    "{name} is the primary of cluster {scope}. Because synchronous_mode_strict is on, clients and backups wait until \
+                     another host has joined."
+                );
+            }
             (Some(role), _) => return format!("{name} is {role} of cluster {scope}."),
             (None, Some(unit)) => format!("sudo systemctl enable --now {unit}"),
             (None, None) => {

@@ -105,6 +105,9 @@ enum LabCommand {
         /// Keeps the logs of cases that pass, too.
         #[arg(long)]
         logs: bool,
+        /// Fails if a case is skipped.
+        #[arg(long)]
+        no_skips: bool,
     },
     /// Checks that a primary with many sessions commits nothing after its lease deadline.
     Fence(fence::Arguments),
@@ -234,9 +237,10 @@ fn run(arguments: Arguments, args: &[String]) -> Result<bool> {
                 Lab::find(&options.name).map_or(options.etcd.is_managed, |lab| lab.has_managed_etcd());
             fault(&options, &faults::select(&ids, is_managed)?, times, json)
         }
-        LabCommand::Case { names, logs } => {
+        LabCommand::Case { names, logs, no_skips } => {
             packages::check()?;
-            Ok(print_totals(&cases::run(&cases::select(&names)?, &options, logs)))
+            let tally = cases::run(&cases::select(&names)?, &options, logs);
+            Ok(print_totals(&tally) && !(no_skips && tally.skipped > 0))
         }
         LabCommand::Predict(arguments) => {
             let lab = ready(&options)?;
@@ -473,8 +477,9 @@ fn tools(options: &Options) -> Result<bool> {
 }
 
 /// Prints the totals and returns whether all checks passed.
-fn print_totals(Tally { passed, failed }: &Tally) -> bool {
-    println!("test result: {passed} passed; {failed} failed");
+fn print_totals(Tally { passed, failed, skipped }: &Tally) -> bool {
+    let skipped = if *skipped > 0 { format!("; {skipped} skipped") } else { String::new() };
+    println!("test result: {passed} passed; {failed} failed{skipped}");
     *failed == 0
 }
 

@@ -1,10 +1,11 @@
 //! Cases for the options of a logical slot's copies, the restarts that load them, and slots that a new cluster inherits.
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, bail, ensure};
 use serde_json::json;
 
 use super::harness::{Case, Cluster, Node, TIMEOUT, Tool, wait_for, wait_until};
 use super::slots::{LOGICAL_COUNT, has_failover_slots, logical, wait_health};
+use crate::tally::Skipped;
 
 pub const CASES: &[Case] = &[
     Case::full("logical-slot-options", copies_follow_the_options),
@@ -20,8 +21,7 @@ fn plugins_must_be_allowed(cluster: &Cluster) -> Result<()> {
     let [a, b] = cluster.start()?;
     wait_health(&b, "cdc", "ready")?;
     if a.sql("SELECT current_setting('output_plugin_libraries', true) IS NULL")? == "t" {
-        println!("  skipped: this release of PostgreSQL allows every plugin");
-        return Ok(());
+        bail!(Skipped("this release of PostgreSQL allows every plugin".to_owned()));
     }
     let allow = |plugins: &str| {
         let set = format!("ALTER SYSTEM SET output_plugin_libraries = {plugins}");

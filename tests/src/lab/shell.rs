@@ -1,7 +1,7 @@
 //! Runs programs as the user postgres inside a lab host. Powering the host off kills them.
 
 use std::fs::{self, File};
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::{Duration, Instant};
@@ -49,6 +49,18 @@ impl Shell {
         self.directory.join("postgres")
     }
 
+    /// The first directory in `PATH`, which all hosts share.
+    fn programs(&self) -> PathBuf {
+        self.directory.with_file_name("programs")
+    }
+
+    /// Makes all hosts of the lab use `program` in place of the installed one of that name.
+    pub fn add_program(&self, program: &Path) -> Result<()> {
+        fs::create_dir_all(self.programs())?;
+        let link = self.programs().join(program.file_name().context("no file name")?);
+        std::os::unix::fs::symlink(program, link).context("link a program")
+    }
+
     /// Starts a program in the background. `PATH`, `PGDATA` and `PGHOST` refer to the host's PostgreSQL.
     pub fn spawn(&self, args: &[&str]) -> Result<Job> {
         static JOBS: AtomicU64 = AtomicU64::new(0);
@@ -57,7 +69,11 @@ impl Shell {
         // A pipe would be kept open by any daemon that the program starts.
         let output = self.directory.join(format!("job-{}-{number}", std::process::id()));
         let file = File::create(&output)?;
-        let path = format!("{}:/usr/local/bin:/usr/bin:/bin", postgres::bin_dir()?.display());
+        let path = format!(
+            "{}:{}:/usr/local/bin:/usr/bin:/bin",
+            self.programs().display(),
+            postgres::bin_dir()?.display()
+        );
         let child = Command::new("nsenter")
             .args(["--target", &init, "--mount", "--pid", "--net", "--uts", "--ipc"])
             .args(["setpriv", "--reuid=postgres", "--regid=postgres", "--init-groups", "env", "--chdir"])

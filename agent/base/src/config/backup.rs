@@ -260,6 +260,12 @@ pub(super) fn apply(
     postgres.restore_command.get_or_insert_with(|| format!("{program} archive-get %f %p"));
 }
 
+/// The path of this executable, as a word of a command. Linux adds a suffix to it after a package upgrade.
+fn own_program() -> Option<String> {
+    let path = std::env::current_exe().ok()?;
+    Some(shell_word(path.to_str()?.trim_end_matches(" (deleted)")))
+}
+
 /// The bootstrap method that `bootstrap.from_backup` stands for. Its commands name paths of this host.
 fn bootstrap_method(document: &Value, postgres: &Postgres, errors: &mut Errors) -> Option<BootstrapMethod> {
     let given = &document["bootstrap"]["from_backup"];
@@ -290,6 +296,15 @@ fn bootstrap_method(document: &Value, postgres: &Postgres, errors: &mut Errors) 
         ("set".to_owned(), json!(label)),
         ("pg1-path".to_owned(), json!(data_dir)),
     ]);
+    if given["fall_back"] == true
+        && let Some(program) = own_program()
+        && let Some(mut section) = document["bootstrap"]["dcs"]["primacy"]["backup"].as_object().cloned()
+    {
+        section.insert("stanza".to_owned(), json!(stanza));
+        keys.insert("command".to_owned(), json!(format!("{program} backup restore-files")));
+        keys.insert("pgbackrest-config".to_owned(), json!(config));
+        keys.insert("section".to_owned(), Value::Object(section));
+    }
     keys.extend(
         recovery.get("recovery_target_timeline").map(|it| ("target-timeline".to_owned(), it.clone())),
     );

@@ -7,6 +7,9 @@ use primacy_core::{Name, Node, Position, Time, lineage};
 /// A part of the reason of a member that would be rewound if the last leader returned.
 pub const HAS_MORE_WAL: &str = "this member has WAL that";
 
+/// A part of the reason of a primary that lacks the standbys for strict mode.
+pub const LACKS_STANDBYS: &str = "are blocked by synchronous_mode_strict";
+
 /// Describes a wait that may never end without an operator, if there is one. `prefix` is the cluster's key prefix in etcd.
 pub fn wait_reason(node: &Node, now: Time, prefix: &str) -> Option<String> {
     if let Some(source) = primacy_core::policy::restore::awaited_source(node.view())
@@ -25,7 +28,7 @@ pub fn wait_reason(node: &Node, now: Time, prefix: &str) -> Option<String> {
     }
     Some(match node.status(now).blocked? {
         Blocked::SyncStandbysMissing { required, streaming } => format!(
-            "{} are blocked by synchronous_mode_strict: {streaming} of {required} required synchronous standbys are \
+            "{} {LACKS_STANDBYS}: {streaming} of {required} required synchronous standbys are \
              streaming",
             if node.is_primary(now) { "commits" } else { "clients" }
         ),

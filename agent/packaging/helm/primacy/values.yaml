@@ -61,7 +61,7 @@ application:
   # The default is the name of the database.
   owner: ""
 
-# Managed backups. All keys of primacy.backup are accepted, such as s3_region, encrypted, stanza, retention and check_every.
+# Managed backups. All keys of primacy.backup are accepted, such as s3_region, encrypted, retention and check_every.
 backup:
   # s3://BUCKET/PATH, or a directory on a shared volume.
   repository: ""
@@ -75,6 +75,8 @@ recovery:
   # A time with its zone, an LSN, or latest.
   to: ""
   timeline: 0
+  # The label of the only backup to restore.
+  backup: ""
 
 readiness:
   # The replay lag above which a standby leaves the Service RELEASE-replicas.

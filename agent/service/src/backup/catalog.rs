@@ -6,6 +6,7 @@ use crate::config::backup::original_stanza;
 use anyhow::{Context as _, bail};
 use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use primacy_postgres::names::ACCEPTED_AT;
 use primacy_postgres::{Position, parse_lsn, segment_name, segment_start_lsn};
 use serde::{Deserialize, Serialize};
@@ -17,6 +18,9 @@ const ANNOTATION: &str = "primacy";
 /// The status codes of `pgbackrest info` for a stanza that exists, and for one that does not.
 const PRESENT: [u64; 2] = [0, 2];
 const ABSENT: [u64; 2] = [1, 3];
+
+/// How many history files are read at once. The promotion of a standby cluster adds more than 128.
+const READS_MAX: usize = 8;
 
 /// A stanza, limited to its current database.
 #[derive(Clone, Debug, Default)]
@@ -166,6 +170,7 @@ impl Archive {
         }
     }
 
+    #[cfg(any(test, fuzzing))]
     pub(crate) fn add_history(&mut self, timeline: u32, text: &str, archived: i64) {
         self.histories.insert(timeline, History::parse(text, archived));
     }
@@ -246,6 +251,14 @@ impl PgBackRest {
             .collect())
     }
 
+    /// Whether the archive of `stanza` has the complete segment `name`.
+    pub(super) async fn has_segment(&self, stanza: &Stanza, name: &str) -> anyhow::Result<bool> {
+        let dir = format!("archive/{}/{}/{}", stanza.name, stanza.archive_id, &name[..16]);
+        let listing =
+            self.output(self.for_all_stanzas(&["repo-ls", &format!("--filter=^{name}-"), &dir])).await?;
+        Ok(listing.lines().any(|file| file.starts_with(name) && !file.ends_with(".tmp")))
+    }
+
     /// Lists the WAL of `stanza`, and reads the histories that can matter for its backups.
     ///
     /// # Errors
@@ -262,16 +275,20 @@ impl PgBackRest {
             serde_json::from_str(&listing).context("could not list the archived WAL")?;
         let mut archive = Archive::of(stanza);
         let oldest = stanza.backups.iter().map(|backup| backup.timeline).min().unwrap_or(u32::MAX);
+        let mut reads = Vec::new();
         for (path, time) in files.iter().filter_map(|(path, file)| Some((path, file.time?))) {
             let name = path.rsplit('/').next().unwrap_or(path);
             match timeline_of(name) {
                 Some(timeline) if name.ends_with(".history") && timeline >= oldest => {
                     let get = self.for_all_stanzas(&["repo-get", &format!("{dir}/{name}")]);
-                    archive.add_history(timeline, &self.output(get).await?, time);
+                    reads.push(async move {
+                        anyhow::Ok((timeline, History::parse(&self.output(get).await?, time)))
+                    });
                 }
                 _ => archive.add_segment(name, time),
             }
         }
+        archive.histories = stream::iter(reads).buffer_unordered(READS_MAX).try_collect().await?;
         Ok(archive)
     }
 

@@ -5,7 +5,7 @@ use crate::config::Settings;
 use crate::host::account::create_all;
 use crate::host::{directories, files};
 use anyhow::{Context as _, ensure};
-use primacy_postgres::{Bytes, format, layout, names, parameters_in, quoted};
+use primacy_postgres::{Bytes, Version, format, layout, names, parameters_in, quoted};
 use rustix::process::{Pid, Signal};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
@@ -57,6 +57,9 @@ const INHERITED: [&str; 9] = [
     "track_commit_timestamp",
     "timezone",
 ];
+
+/// Those that a copy of another major version still takes from the member. It may lack the other parameters, and the libraries.
+const LIMITS: [&str; 3] = ["max_locks_per_transaction", "max_prepared_transactions", "max_replication_slots"];
 
 /// The contents of a copy's `copy.json`.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -350,10 +353,13 @@ impl Copy {
         let mut inherited = BTreeMap::<String, String>::new();
         let in_files = [&data, &settings.postgres.data_dir]
             .map(|dir| CONFIGURATION.map(|name| parameters_in(&dir.join(name))));
-        let [[old, old_altered], [live, live_altered]] = in_files;
-        for (name, value) in
-            [old, old_altered, settings.postgres.parameters.clone(), live, live_altered].into_iter().flatten()
-        {
+        let [old, live] = in_files;
+        let is_same_version = Version::of_data(&data).ok()
+            == Version::of_data(&settings.postgres.data_dir).ok()
+            || !settings.postgres.data_dir.join("PG_VERSION").exists();
+        let present = [settings.postgres.parameters.clone()].into_iter().chain(live).flatten();
+        let present = present.filter(|(name, _)| is_same_version || LIMITS.contains(&name.as_str()));
+        for (name, value) in old.into_iter().flatten().chain(present) {
             let number = |text: &String| text.parse::<u64>().ok();
             if inherited.get(&name).and_then(number) <= number(&value) {
                 inherited.insert(name, value);

@@ -1,7 +1,9 @@
 //! Compares the repository with what the cluster has archived. Nothing here performs I/O.
 
 use super::catalog::{Archive, BackupSet};
+use super::other_writer::Trace;
 use super::plan::Lineage;
+use super::target::time_text;
 use crate::status::backup::Period;
 use primacy_core::Epoch;
 use primacy_core::archive::{Ledger, Segments};
@@ -14,26 +16,46 @@ pub(super) struct Expected {
     pub ledger: Ledger,
     /// The segments that a member has yet to archive.
     pub pending: Segments,
+    /// The time, in seconds since 1970.
+    pub now: i64,
 }
 
 /// What can be recovered.
+#[derive(Default)]
 pub(super) struct Coverage {
     /// Oldest first.
     pub periods: Vec<Period>,
     /// Why the newest archived commit is in none of them.
     pub gap: Option<String>,
+    /// What shows that another cluster writes to the stanza.
+    pub other_writer: Option<String>,
+}
+
+/// For how many seconds WAL of a lower timeline is reported after another cluster has archived it.
+const WRITER_MEMORY: i64 = 86_400;
+
+/// WAL of a higher timeline is reported for as long as it exists, because a default restore with pgBackRest would follow it.
+fn other_writer(lineage: &Lineage, now: i64) -> Option<String> {
+    let recent = lineage.concurrent_wal().filter(|trace| now - trace.archived < WRITER_MEMORY);
+    let Trace { timeline, archived } = lineage.higher_wal().or(recent)?;
+    Some(format!(
+        "it has archived WAL of timeline {timeline}, last at {}; this cluster is on timeline {}",
+        time_text(archived),
+        lineage.timeline
+    ))
 }
 
 /// Returns `None` while a new timeline has not reached the archive.
 pub(super) fn assess(archive: &Archive, backups: &[BackupSet], expected: &Expected) -> Option<Coverage> {
-    let Expected { timeline, ledger, pending } = expected;
+    let Expected { timeline, ledger, pending, now } = expected;
     let lineage = Lineage::of(archive, backups, *timeline);
     let periods = lineage.ranges().iter().map(|range| Period::new(range.from, range.to)).collect();
+    let other_writer = other_writer(&lineage, *now);
     let is_current = ledger.timeline == Epoch(*timeline);
     let Some(newest) = lineage.backups.last() else {
         let has_history = is_current && ledger.histories >= ledger.timeline;
         let gap = (!backups.is_empty()).then(|| format!("no backup leads to timeline {timeline}"));
-        return has_history.then_some(Coverage { periods, gap });
+        return has_history.then_some(Coverage { periods, gap, other_writer });
     };
     let missing = lineage.first_missing(newest);
     // After a failover, or with parallel archiving, a pending segment can follow later ones.
@@ -46,7 +68,7 @@ pub(super) fn assess(archive: &Archive, backups: &[BackupSet], expected: &Expect
             newest.label
         )
     });
-    Some(Coverage { periods, gap })
+    Some(Coverage { periods, gap, other_writer })
 }
 
 #[cfg(test)]
@@ -80,7 +102,7 @@ mod tests {
         let mut ledger = Ledger::default();
         ledger.timeline = Epoch(timeline);
         ledger.segments = segments.filter(|it| Some(*it) != absent).collect();
-        Expected { timeline, ledger, pending: Segments::default() }
+        Expected { timeline, ledger, pending: Segments::default(), now: 0 }
     }
 
     fn gap(archive: &Archive, backups: &[BackupSet], expected: &Expected) -> Option<String> {

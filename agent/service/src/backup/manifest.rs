@@ -1,13 +1,13 @@
 //! The manifest of a backup, without which pgBackRest can neither restore it nor base another on it.
 
-use super::Progress;
-use super::catalog::Stanza;
 use super::pgbackrest::{BRIEF, PgBackRest};
-use super::plan::Plan;
 use anyhow::{Context as _, bail};
 use serde::Deserialize;
 use serde_json::Value;
 use std::path::{Path, PathBuf};
+
+/// The status code of `pgbackrest info --set` for a backup without a manifest.
+const BACKUP_NOT_FOUND: u64 = 6;
 
 /// A tablespace in a backup.
 #[derive(Deserialize)]
@@ -19,18 +19,16 @@ pub(super) struct Tablespace {
     pub destination: PathBuf,
 }
 
-/// A plan whose backup has a readable manifest.
-pub(crate) struct Readable {
-    pub plan: Plan,
-    pub(super) tablespaces: Vec<Tablespace>,
-}
-
-/// The error for a manifest that can be fetched, but not parsed.
+/// The error for a backup that is listed, but has no usable manifest.
 #[derive(Debug, thiserror::Error)]
-#[error(
-    "pgBackRest cannot read the manifest of backup {0}, as happens with a line break in the name of a database"
-)]
-pub(super) struct Unreadable(String);
+pub(super) enum Unreadable {
+    #[error(
+        "pgBackRest cannot read the manifest of backup {0}, as happens with a line break in the name of a database"
+    )]
+    Malformed(String),
+    #[error("the manifest of backup {0} is missing")]
+    Missing(String),
+}
 
 impl PgBackRest {
     /// Has pgBackRest load the manifest of the backup `label`, and returns its tablespaces. The error can be [`Unreadable`].
@@ -43,9 +41,13 @@ impl PgBackRest {
             return Ok(Option::deserialize(&listed["tablespace"])?.unwrap_or_default());
         }
         let error = info[0]["repo"][0]["status"]["message"].as_str().unwrap_or_default();
-        let is_malformed = ["FormatError", "ChecksumError"].iter().any(|name| error.contains(name));
+        let is_malformed =
+            ["FormatError", "ChecksumError", "CryptoError"].iter().any(|name| error.contains(name));
         if is_malformed && error.contains("unable to load backup manifest") {
-            bail!(Unreadable(label.to_owned()));
+            bail!(Unreadable::Malformed(label.to_owned()));
+        }
+        if info[0]["status"]["code"] == BACKUP_NOT_FOUND {
+            bail!(Unreadable::Missing(label.to_owned()));
         }
         Err(self.explain(error).context(format!("could not read backup {label}")))
     }
@@ -72,27 +74,6 @@ impl PgBackRest {
     pub(super) fn expires_automatically(&self) -> bool {
         let configured = self.backup.options.get("expire-auto").cloned();
         std::env::var("PGBACKREST_EXPIRE_AUTO").ok().or(configured).is_none_or(|value| value != "n")
-    }
-
-    /// Returns the plan that `choose` makes for `stanza` once the [`Unreadable`] backups are left out, with its backup's tablespaces.
-    pub(crate) async fn plan_with_readable(
-        &self,
-        stanza: &Stanza,
-        choose: impl AsyncFn(&Stanza) -> anyhow::Result<Plan>,
-        progress: Progress<'_>,
-    ) -> anyhow::Result<Readable> {
-        let mut stanza = stanza.clone();
-        loop {
-            let plan = choose(&stanza).await?;
-            match self.load_manifest(&plan.backup.label).await {
-                Ok(tablespaces) => return Ok(Readable { plan, tablespaces }),
-                Err(error) if error.is::<Unreadable>() && stanza.backups.len() > 1 => {
-                    progress(&format!("warning: {error}; trying an earlier backup"));
-                    stanza.backups.retain(|backup| backup.label != plan.backup.label);
-                }
-                Err(error) => return Err(error),
-            }
-        }
     }
 }
 

@@ -128,7 +128,7 @@ impl Member {
             "it has no primacy.tls.dir in which to keep secrets; put them into primacy.backup_secrets in each member's file, and \
              repeat the command without the files"
         );
-        let secrets = proposal.secrets.or(Secrets::load(settings, &document, &backup)?);
+        let secrets = proposal.secrets.clone().or(Secrets::load(settings, &document, &backup)?);
         let secrets = secrets.or(Secrets::load(settings, &document, current.as_ref().unwrap_or(&backup))?);
         let scratch =
             tempfile::Builder::new().prefix("backup-setup").tempdir_in(settings.postgres.run_dir())?;
@@ -152,13 +152,9 @@ impl Member {
                     .await?;
                 if let Some(stanza) = tool.stanza().await? {
                     check_system(&self.status, &backup, &stanza)?;
-                    ensure!(
-                        !(is_new && proposal.is_new_stanza) || stanza.backups.is_empty(),
-                        "{} has backups, which may be another cluster's; choose a new stanza{}. If they are this cluster's own, run \
-                         `primacy backup setup` with options instead of --from-config",
-                        backup.location(),
-                        crate::host::machine::or_value("backup.stanza")
-                    );
+                    if is_new {
+                        self.check_unused(&backup, &stanza, &proposal)?;
+                    }
                 }
                 tool.check_options().await?;
                 probe.iter().try_for_each(|path| check_directory(path, &proposal.probe, step == Step::Lead))
@@ -176,6 +172,25 @@ impl Member {
                 secrets.save(settings, &backup)?;
                 configure(settings, &self.source)
             }
+        }
+    }
+
+    /// Fails if another cluster with the same system identifier may write to `stanza`, which this one does not use at present.
+    fn check_unused(&self, backup: &Backup, stanza: &Stanza, proposal: &Proposal) -> anyhow::Result<()> {
+        let location = backup.location();
+        ensure!(
+            !proposal.is_new_stanza || stanza.backups.is_empty(),
+            "{location} has backups, which may be another cluster's; choose a new stanza{}. If they are this cluster's own, run \
+             `primacy backup setup` with options instead of --from-config",
+            crate::host::machine::or_value("backup.stanza")
+        );
+        let sign = stanza.sign_of_other_cluster(self.status.view().epoch().0);
+        match sign.filter(|_| proposal.refuses_other_writer) {
+            Some(sign) => bail!(
+                "another cluster of the same database may write to {location}: {sign}. A drill site or a clone needs another --stanza. \
+                 If those backups are this cluster's, or their cluster is gone for good, add --take-over"
+            ),
+            None => Ok(()),
         }
     }
 

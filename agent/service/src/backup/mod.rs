@@ -9,9 +9,9 @@
 //! | `worker` | the agent's thread, which runs the jobs that `schedule` finds due |
 //! | [`accept`] | the checks and preparations before a copy replaces the cluster's data |
 //! | [`restore`], [`copy`], `origin`, `restore_points` | a temporary server at a recovery target |
-//! | [`plan`], [`target`] | the choice of a backup and a timeline |
-//! | [`catalog`], `manifest` | the contents of the repository |
-//! | `coverage`, [`checksums`] | whether those are complete and intact |
+//! | [`plan`], [`target`], `fallback` | the choice of a backup and a timeline |
+//! | [`catalog`], `manifest`, `labels` | the contents of the repository |
+//! | `coverage`, [`checksums`], `other_writer` | whether those are complete, intact and of one cluster |
 //! | [`pgbackrest`], [`secrets`], `process` | pgBackRest's configuration, processes and errors |
 
 pub mod accept;
@@ -19,9 +19,12 @@ pub mod catalog;
 pub mod checksums;
 pub mod copy;
 mod coverage;
+pub(crate) mod fallback;
+mod labels;
 mod manifest;
 pub mod member;
 mod origin;
+mod other_writer;
 pub mod pgbackrest;
 pub mod plan;
 mod process;

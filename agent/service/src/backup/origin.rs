@@ -26,7 +26,9 @@ pub(super) fn skip_timelines(
 ) -> anyhow::Result<(u32, String)> {
     let timeline =
         used.max(plan.timeline) + SKIPPED + u32::try_from(random::nonzero_u64()? % u64::from(SKIPPED))? + 1;
-    for skipped in plan.timeline + 1..timeline {
+    // PostgreSQL would also fetch the placeholder of each number between the backup's timeline and the plan's.
+    let passed = (plan.backup.timeline + 1..plan.timeline).filter(|number| !plan.ancestors.contains(number));
+    for skipped in passed.chain(plan.timeline + 1..timeline) {
         std::fs::File::create(history_path(copy, skipped))?;
     }
     Ok((timeline, format!("if [ -e pg_wal/%f ] && [ ! -s pg_wal/%f ]; then exit 1; fi; {command}")))

@@ -15,6 +15,9 @@ use tokio::process::Command;
 /// The limit in seconds for each request of a command that only reads metadata. pgBackRest retries for that long.
 pub(super) const BRIEF: &str = "--io-timeout=10";
 
+/// The defaults for archiving to S3, where each segment needs several round trips.
+const S3_ARCHIVING: [(&str, &str); 2] = [("archive-async", "y"), ("process-max", "4")];
+
 /// A repository, with a configuration file that describes it.
 #[derive(Clone, Debug)]
 pub struct PgBackRest {
@@ -28,6 +31,11 @@ impl PgBackRest {
     /// Uses the file that this member's agent maintains.
     pub fn of_member(settings: &Settings, backup: Backup) -> PgBackRest {
         PgBackRest { config: config_path(&settings.postgres), backup, server: server_version(settings) }
+    }
+
+    /// Uses an existing file, and connects to no server.
+    pub(crate) fn with_file(config: &Path, backup: Backup) -> PgBackRest {
+        PgBackRest { config: config.to_owned(), backup, server: None }
     }
 
     /// Writes the file `config`. With the settings of a `member`, it also describes that member's server.
@@ -48,6 +56,12 @@ impl PgBackRest {
         if !backup.options.contains_key("spool-path") {
             writeln!(text, "spool-path={}", config.with_file_name("pgbackrest.spool").display())?;
         }
+        if backup.directory().is_none() {
+            writeln!(text, "\n[global:archive-push]")?;
+            for (name, value) in S3_ARCHIVING.iter().filter(|(name, _)| !backup.options.contains_key(*name)) {
+                writeln!(text, "{name}={value}")?;
+            }
+        }
         if let Some(postgres) = member.map(|settings| &settings.postgres) {
             let data_dir = crate::host::directories::resolve(&postgres.data_dir)?;
             writeln!(text, "\n[{}]\npg1-path={}", backup.stanza, data_dir.display())?;
@@ -59,6 +73,14 @@ impl PgBackRest {
             files::replace(config, &text, files::PRIVATE)?;
         }
         Ok(PgBackRest { config: config.to_owned(), backup, server: member.and_then(server_version) })
+    }
+
+    /// Whether a segment can reach the archive before an earlier one.
+    pub(super) fn archives_in_parallel(&self) -> bool {
+        match self.backup.options.get("archive-async") {
+            Some(value) => value == "y",
+            None => self.backup.directory().is_none(),
+        }
     }
 
     /// A command for the whole repository.
@@ -86,10 +108,20 @@ impl PgBackRest {
     /// Runs a backup or a restore, and reports its steps. `copying` describes the main one.
     pub(crate) async fn transfer(
         &self,
-        mut command: Command,
+        command: Command,
         copying: &str,
         progress: Progress<'_>,
     ) -> anyhow::Result<()> {
+        self.try_transfer(command, copying, progress).await?.map_err(|text| self.explain(&text))
+    }
+
+    /// Like [`PgBackRest::transfer`]. The inner error is pgBackRest's own text.
+    pub(super) async fn try_transfer(
+        &self,
+        mut command: Command,
+        copying: &str,
+        progress: Progress<'_>,
+    ) -> anyhow::Result<Result<(), String>> {
         let report = |line: &str| {
             if let Some(percent) = percentage(line) {
                 progress(&format!("{copying}: {percent} %"));
@@ -97,7 +129,7 @@ impl PgBackRest {
                 progress("waiting for the backup's WAL to be archived");
             }
         };
-        run(command.arg("--log-level-console=detail"), report).await?.map_err(|text| self.explain(&text))
+        run(command.arg("--log-level-console=detail"), report).await
     }
 
     /// Turns pgBackRest's message into one with a remedy. Only the first line of an error is quoted, because the others can have

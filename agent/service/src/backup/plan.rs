@@ -17,6 +17,8 @@ pub struct Lineage<'a> {
     pub(super) archive: &'a Archive,
     /// The backups that lead to it, oldest first.
     pub(super) backups: Vec<&'a BackupSet>,
+    /// The end of the newest of those. WAL up to there has existed, even if the archive ends before it.
+    backups_end: u64,
 }
 
 /// A period to any time of which a recovery is possible, as far as metadata shows that. Times are in seconds since 1970.
@@ -26,15 +28,27 @@ pub struct Range {
     pub from: i64,
     /// When its last segment was archived.
     pub to: i64,
-    /// The segment that is missing after it, if later ones exist.
+    /// The segment that is missing after it, if later segments or backups exist.
     pub missing_segment: Option<String>,
+}
+
+/// What the operator has chosen in place of the defaults.
+#[derive(Clone, Debug, Default)]
+pub struct Selection {
+    pub timeline: Option<u32>,
+    /// The label of the only backup to use.
+    pub backup: Option<String>,
 }
 
 /// How a target is reached.
 #[non_exhaustive]
 pub struct Plan {
     pub backup: BackupSet,
+    /// Its label, and those of the earlier backups that reach the target with the same parameters. Newest first.
+    pub labels: Vec<String>,
     pub timeline: u32,
+    /// The timelines from which that descends.
+    pub ancestors: Vec<u32>,
     /// The recovery parameters, without `restore_command`. They include that of [`EndCheck`].
     pub parameters: BTreeMap<&'static str, String>,
     /// The WAL that follows the backup.
@@ -42,6 +56,43 @@ pub struct Plan {
 }
 
 impl<'a> Lineage<'a> {
+    /// The lineage for `target` with the operator's `selection`. `current` is as for [`Lineage::choose`].
+    ///
+    /// # Errors
+    /// If it is unclear which of two histories is meant, or the selected backup is unsuitable.
+    pub fn select(
+        archive: &'a Archive,
+        backups: &'a [BackupSet],
+        current: Option<u32>,
+        target: &Target,
+        selection: &Selection,
+    ) -> anyhow::Result<Lineage<'a>> {
+        let mut lineage = match selection.timeline {
+            Some(timeline) => Lineage::of(archive, backups, timeline),
+            None => Lineage::choose(archive, backups, current, target),
+        };
+        if selection.timeline.is_none() && current.is_none() {
+            lineage.require_one_history()?;
+        }
+        let Some(label) = &selection.backup else { return Ok(lineage) };
+        let labels: Vec<&str> = lineage.backups.iter().map(|backup| backup.label.as_str()).collect();
+        let named = backups.iter().find(|backup| backup.label == *label).with_context(|| {
+            format!(
+                "there is no backup {label:?}; these lead to the target's timeline: {}",
+                labels.join(", ")
+            )
+        })?;
+        ensure!(
+            labels.contains(&label.as_str()),
+            "backup {label} does not lead to timeline {}; add --timeline {}, or choose one of these: {}",
+            lineage.timeline,
+            named.timeline,
+            labels.join(", ")
+        );
+        lineage.backups = vec![named];
+        Ok(lineage)
+    }
+
     /// The lineage for `target`. `current` is the timeline of the cluster, if that is known; a later one is another server's.
     pub fn choose(
         archive: &'a Archive,
@@ -80,7 +131,14 @@ impl<'a> Lineage<'a> {
             backup.timeline == timeline
                 || forks.iter().any(|it| it.timeline == backup.timeline && backup.stop_lsn <= it.lsn)
         };
-        Lineage { timeline, forks, archive, backups: backups.iter().filter(leads_here).collect() }
+        let backups: Vec<_> = backups.iter().filter(leads_here).collect();
+        let backups_end = backups.iter().map(|backup| backup.stop_lsn).max().unwrap_or(0);
+        Lineage { timeline, forks, archive, backups, backups_end }
+    }
+
+    /// The backups that lead to it, oldest first.
+    pub(crate) fn backups(&self) -> &[&'a BackupSet] {
+        &self.backups
     }
 
     /// The timeline from which a recovery reads the segment with this number. The segment of a switch is read from the new one.
@@ -107,7 +165,8 @@ impl<'a> Lineage<'a> {
         while let Some(archived) = self.archive.segments.get(&(self.timeline_of(next), next)) {
             (next, to) = (next + 1, to.max(*archived));
         }
-        let missing_segment = (self.segments().next_back() > Some(next)).then(|| self.segment_name(next));
+        let has_later = self.segments().next_back() > Some(next) || self.backups_end > next * size;
+        let missing_segment = has_later.then(|| self.segment_name(next));
         let from = backup.ended + 1;
         (
             next * size,
@@ -118,6 +177,20 @@ impl<'a> Lineage<'a> {
     /// The number of the first segment from the start of `backup` that the archive lacks.
     pub(super) fn first_missing(&self, backup: &BackupSet) -> u64 {
         self.reach(backup).0 / self.archive.segment_size
+    }
+
+    /// The label of `backup`, and those of the earlier backups whose WAL leads to it without a gap. Newest first.
+    pub(crate) fn labels_from(&self, backup: &BackupSet) -> Vec<String> {
+        let size = self.archive.segment_size;
+        let is_archived =
+            |number: u64| self.archive.segments.contains_key(&(self.timeline_of(number), number));
+        let mut first = backup.start_lsn / size;
+        while first > 0 && is_archived(first - 1) {
+            first -= 1;
+        }
+        let earlier = self.backups.iter().rev().filter(|it| it.label < backup.label);
+        let usable = earlier.filter(|it| it.start_lsn / size >= first && it.stop_lsn <= backup.stop_lsn);
+        [&backup].into_iter().chain(usable).map(|it| it.label.clone()).collect()
     }
 
     /// The periods that can be restored, oldest first.
@@ -163,7 +236,8 @@ impl<'a> Lineage<'a> {
         let backup = *self.backups.iter().rfind(precedes).with_context(|| {
             let (time, lsn) = (time_text(oldest.ended + 1), format_lsn(oldest.stop_lsn));
             format!(
-                "{target} is before the end of the oldest backup; the earliest target is {time}, or LSN {lsn}"
+                "{target} is before the end of backup {}; the earliest target is {time}, or LSN {lsn}",
+                oldest.label
             )
         })?;
         let (end, range) = self.reach(backup);
@@ -192,8 +266,9 @@ impl<'a> Lineage<'a> {
             Target::Lsn(lsn) if lsn % size == 0 => *lsn,
             _ => end,
         };
-        // The history file of the backup's own timeline need not be in the archive.
-        let followed = if backup.timeline == timeline { "current".to_owned() } else { timeline.to_string() };
+        // The history file of the backups' own timeline need not be in the archive.
+        let is_only_timeline = self.backups.iter().all(|it| it.timeline == timeline);
+        let followed = if is_only_timeline { "current".to_owned() } else { timeline.to_string() };
         let mut parameters = BTreeMap::from([("recovery_target_timeline", followed)]);
         parameters.insert(EndCheck::PARAMETER, self.segment_name(needed / size - 1));
         match target {
@@ -209,7 +284,22 @@ impl<'a> Lineage<'a> {
             }
             Target::Latest => {}
         }
-        Ok(Plan { backup: backup.clone(), timeline, parameters, range })
+        let ancestors = self.forks.iter().map(|fork| fork.timeline).collect();
+        Ok(Plan {
+            backup: backup.clone(),
+            labels: self.labels_from(backup),
+            timeline,
+            ancestors,
+            parameters,
+            range,
+        })
+    }
+}
+
+impl Plan {
+    /// The value of `recovery_target_timeline`.
+    pub(crate) fn followed_timeline(&self) -> &str {
+        &self.parameters["recovery_target_timeline"]
     }
 }
 
@@ -230,20 +320,23 @@ impl Range {
 }
 
 #[cfg(test)]
-mod tests {
+mod properties;
+
+#[cfg(test)]
+pub(super) mod tests {
     use super::*;
 
-    const SIZE: u64 = 16 << 20;
+    pub const SIZE: u64 = 16 << 20;
 
     /// Segment N is written from second 1000 N on, and archived at its end.
-    fn archive(segments: &[(u32, std::ops::Range<u64>)]) -> Archive {
+    pub fn archive(segments: &[(u32, std::ops::Range<u64>)]) -> Archive {
         let all = segments.iter().flat_map(|(timeline, numbers)| {
             numbers.clone().map(|it| ((*timeline, it), 1_000 * it as i64 + 999))
         });
         Archive { segment_size: SIZE, segments: all.collect(), histories: BTreeMap::new() }
     }
 
-    fn backup(timeline: u32, segment: u64) -> BackupSet {
+    pub fn backup(timeline: u32, segment: u64) -> BackupSet {
         let (label, ended) = (format!("{timeline}:{segment}"), 1_000 * segment as i64 + 10);
         BackupSet {
             label,
@@ -255,7 +348,7 @@ mod tests {
         }
     }
 
-    fn branch(archive: &mut Archive, timeline: u32, segment: u64, archived: i64, is_recovery: bool) {
+    pub fn branch(archive: &mut Archive, timeline: u32, segment: u64, archived: i64, is_recovery: bool) {
         let forks = vec![Position { timeline: 1, lsn: segment * SIZE + 100 }];
         archive.histories.insert(timeline, History { archived, forks, is_recovery });
     }
@@ -286,6 +379,24 @@ mod tests {
             plan(&archive, &backups, 1, &Target::Lsn(9 * SIZE + 1))
                 .contains("the archived WAL ends before it")
         );
+    }
+
+    #[test]
+    fn earlier_backups_are_alternatives_unless_one_is_selected() {
+        let mut archive = archive(&[(1, 1..3), (1, 4..9), (2, 7..9)]);
+        branch(&mut archive, 2, 7, 9_000, false);
+        let backups = [backup(1, 1), backup(1, 4), backup(1, 6), backup(1, 8), backup(2, 8)];
+        let labels = |label: Option<&str>| {
+            let selection = Selection { timeline: None, backup: label.map(str::to_owned) };
+            let lineage = Lineage::select(&archive, &backups, Some(2), &Target::Latest, &selection);
+            let plan = lineage.and_then(|lineage| lineage.plan(&Target::Latest));
+            plan.map_or_else(|error| error.to_string(), |plan| plan.labels.join(" "))
+        };
+        assert_eq!(labels(None), "2:8 1:6 1:4");
+        assert_eq!(labels(Some("1:6")), "1:6");
+        assert!(labels(Some("1:1")).contains("gap at segment"));
+        assert!(labels(Some("1:8")).contains("add --timeline 1"));
+        assert!(labels(Some("x")).ends_with("1:1, 1:4, 1:6, 2:8"));
     }
 
     #[test]

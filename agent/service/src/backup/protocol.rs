@@ -55,6 +55,9 @@ pub struct Proposal {
     /// Whether a new location must have no backups. A recovered cluster has the system identifier of the original.
     #[serde(default)]
     pub is_new_stanza: bool,
+    /// Whether a new location is refused if another cluster of the same database may write to it.
+    #[serde(default)]
+    pub refuses_other_writer: bool,
     /// The value for `primacy.backup`.
     pub section: Value,
     /// They replace the member's own.

@@ -1,10 +1,12 @@
 //! Restores a copy beside the running cluster, for `primacy restore` and for verifications.
 
+mod source;
+
 use super::catalog::{Archive, Stanza};
 use super::copy::{self, Copy, Description, NotPossibleHere, Origin, Space};
-use super::manifest::{self, Readable, Tablespace};
+use super::fallback::{Files, Used};
 use super::pgbackrest::PgBackRest;
-use super::plan::{Lineage, Plan};
+use super::plan::{Lineage, Plan, Range, Selection};
 use super::protocol::{Mark, Request};
 use super::restore_points::Search;
 use super::secrets::Secrets;
@@ -15,7 +17,7 @@ use crate::config::backup::{Backup, strict_restore_command};
 use crate::store::StoreClient;
 use crate::store::directory::Contents;
 use anyhow::{Context as _, anyhow, bail, ensure};
-use primacy_postgres::{Bytes, EndCheck, User, Version, programs, segment_name, superuser_options};
+use primacy_postgres::{EndCheck, User, Version, programs, superuser_options};
 use rustix::process::Signal;
 use std::collections::BTreeMap;
 use std::io::{Read as _, Seek as _, SeekFrom};
@@ -24,8 +26,6 @@ use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
-/// How long the archive may stay unchanged while the primary's last segment is awaited.
-const ARCHIVE_PATIENCE: Duration = Duration::from_secs(30);
 /// The time limit for disabling the subscriptions.
 const SUBSCRIPTIONS_TIMEOUT: Duration = Duration::from_secs(600);
 /// The part of the copy's log that is read, in bytes.
@@ -42,8 +42,7 @@ pub struct Site<'a> {
     progress: Progress<'a>,
     /// The directory for the copy, instead of `DATA_DIR.copies`.
     pub place: Option<PathBuf>,
-    /// The timeline to follow, instead of the cluster's.
-    pub timeline: Option<u32>,
+    pub selection: Selection,
     /// The highest timeline number that the store shows.
     pub used: u32,
 }
@@ -56,17 +55,40 @@ pub struct Restored {
     pub timeline: u32,
     /// The time of its last commit, if that was after the start of the backup.
     pub last_commit: Option<String>,
+    /// It is of another major version than the member's programs, so it cannot be accepted.
+    pub is_other_version: bool,
 }
 
 /// A copy whose server has been promoted.
 struct Recovered {
-    plan: Plan,
-    tablespaces: Vec<Tablespace>,
+    backup: Used,
+    /// The timeline along which it was recovered.
+    followed: u32,
     server: tokio::process::Child,
     /// The system identifier.
     system: u64,
     /// The timeline that it has begun.
     timeline: u32,
+    is_other_version: bool,
+}
+
+/// What a copy is restored from.
+struct Source {
+    stanza: Stanza,
+    archive: Archive,
+    /// The server programs of its major version.
+    bin_dir: PathBuf,
+    /// The timeline of its cluster, if that is known.
+    timeline: Option<u32>,
+}
+
+/// What a copy's server is to replay.
+struct Replay<'a> {
+    target: &'a Target,
+    range: &'a Range,
+    /// The label of the restored backup.
+    label: &'a str,
+    check: &'a EndCheck,
 }
 
 impl<'a> Site<'a> {
@@ -89,7 +111,7 @@ impl<'a> Site<'a> {
             contents,
             progress,
             place: None,
-            timeline: None,
+            selection: Selection::default(),
             used: 0,
         })
     }
@@ -140,12 +162,13 @@ impl<'a> Site<'a> {
             );
         }
         let copy = Copy::create(self.settings, self.place.as_deref(), target.to_string())?;
-        let Recovered { plan, tablespaces, system, timeline, .. } = self.recover(&copy, target, mark).await?;
+        let Recovered { backup, followed, system, timeline, is_other_version, .. } =
+            self.recover(&copy, target, mark).await?;
         let last_commit = after(&log_tail(&copy.log_path()), "last completed transaction was at log time ")
             .map(str::to_owned);
-        let origin = origin::describe(&copy, &tablespaces, system, timeline)?;
+        let origin = origin::describe(&copy, &backup.tablespaces, system, timeline)?;
         let copy = copy.keep(Origin { last_commit: last_commit.clone(), ..origin })?;
-        Ok(Restored { copy, backup: plan.backup.label, timeline: plan.timeline, last_commit })
+        Ok(Restored { copy, backup: backup.label, timeline: followed, last_commit, is_other_version })
     }
 
     /// Restores the newest backup up to a new restore point, checks the result, and discards it. Returns a summary.
@@ -161,7 +184,7 @@ impl<'a> Site<'a> {
         let not_possible = |error| NotPossibleHere(format!("{error:#}"));
         let copy = Copy::create(self.settings, self.place.as_deref(), String::new()).map_err(not_possible)?;
         let mark = self.mark().await.map_err(not_possible)?;
-        let Recovered { plan, mut server, .. } =
+        let Recovered { backup, mut server, .. } =
             self.recover(&copy, &Target::Lsn(mark.point.lsn), Some(mark)).await?;
         (self.progress)("checking tables and indexes with pg_amcheck");
         let mut check = self.client("pg_amcheck", &copy);
@@ -173,7 +196,7 @@ impl<'a> Site<'a> {
         .await?;
         drop(copy);
         server.wait().await?;
-        let label = plan.backup.label;
+        let label = backup.label;
         ensure!(
             findings.is_empty(),
             "pg_amcheck has found damage in the restore of backup {label}: {}",
@@ -202,61 +225,16 @@ impl<'a> Site<'a> {
             .with_context(|| format!("{leader} has created no restore point"))
     }
 
-    /// Reads the stanza, once it has the WAL up to `mark` or receives no more.
-    async fn stanza(&self, mark: Option<Mark>) -> anyhow::Result<Stanza> {
-        let (mut last, mut changed) = (String::new(), Instant::now());
-        loop {
-            let stanza = self
-                .tool
-                .stanza()
-                .await?
-                .with_context(|| format!("there is no {}", self.tool.backup.location()))?;
-            ensure!(
-                !stanza.backups.is_empty(),
-                "{} has no backup yet; see `primacy backup run`",
-                self.tool.backup.location()
-            );
-            let awaited =
-                mark.map(|mark| segment_name(mark.end.timeline, mark.end.lsn - 1, stanza.segment_size()));
-            if stanza.last_segment != last {
-                (last, changed) = (stanza.last_segment.clone(), Instant::now());
-            }
-            if awaited.is_none_or(|awaited| last >= awaited) {
-                return Ok(stanza);
-            }
-            if changed.elapsed() > ARCHIVE_PATIENCE {
-                (self.progress)(
-                    "warning: the primary's last WAL does not reach the archive; `primacy doctor` shows why",
-                );
-                return Ok(stanza);
-            }
-            sleep(POLL_INTERVAL.max(changed.elapsed() / 10)).await;
-        }
-    }
-
-    async fn plan(
-        &self,
-        copy: &Copy,
-        (stanza, archive): (&Stanza, &Archive),
-        target: &Target,
-        mark: Option<Mark>,
-    ) -> anyhow::Result<Plan> {
-        let installed =
-            Version::of_binaries(&self.bin_dir, Instant::now() + ARCHIVE_PATIENCE).await?.to_string();
-        ensure!(
-            installed == stanza.version,
-            "the backups are of PostgreSQL {}, but this member has {installed}; restore them on another host, with `primacy init --from-backup \
-             REPOSITORY --stanza {} --to TARGET`",
-            stanza.version,
-            stanza.name
-        );
-        let lineage = match self.timeline {
-            Some(timeline) => Lineage::of(archive, &stanza.backups, timeline),
-            None => Lineage::choose(archive, &stanza.backups, mark.map(|mark| mark.point.timeline), target),
-        };
+    async fn plan(&self, copy: &Copy, source: &Source, target: &Target) -> anyhow::Result<Plan> {
+        let Source { stanza, archive, bin_dir, timeline } = source;
+        let lineage = Lineage::select(archive, &stanza.backups, *timeline, target, &self.selection)?;
         let Target::Name(name) = target else { return lineage.plan(target) };
-        let (waldump, data_dir) =
-            (programs::path(&self.bin_dir, "pg_waldump"), &self.settings.postgres.data_dir);
+        ensure!(
+            *bin_dir == self.bin_dir,
+            "restore points of another major version cannot be searched for; name a time or an LSN"
+        );
+        let waldump = programs::path(bin_dir, "pg_waldump");
+        let data_dir = &self.settings.postgres.data_dir;
         let search = Search { tool: &self.tool, waldump: &waldump, data_dir, scratch: &copy.dir };
         lineage.plan(&Target::Lsn(search.find(&lineage, name, self.progress).await?))
     }
@@ -264,33 +242,30 @@ impl<'a> Site<'a> {
     /// Fills `copy`, and returns when its server has been promoted at the target.
     async fn recover(&self, copy: &Copy, target: &Target, mark: Option<Mark>) -> anyhow::Result<Recovered> {
         let stanza = self.stanza(mark).await?;
-        let archive = self.tool.archive(&stanza).await?;
-        let choose = async |stanza: &Stanza| self.plan(copy, (stanza, &archive), target, mark).await;
+        let source = Source {
+            archive: self.archive(&stanza, mark).await?,
+            bin_dir: self.programs_for(&stanza).await?,
+            timeline: mark.map(|mark| mark.point.timeline),
+            stanza,
+        };
+        let mut plan = self.plan(copy, &source, target).await?;
         if copy.is_for_verification() {
-            // It must report an unreadable backup, and not skip it.
-            self.tool.load_manifest(&choose(&stanza).await?.backup.label).await?;
+            // It must report a damaged backup, and not replace it.
+            plan.labels.truncate(1);
         }
-        let Readable { plan, tablespaces } =
-            self.tool.plan_with_readable(&stanza, choose, self.progress).await?;
+        let Source { stanza, archive, bin_dir, .. } = source;
         let used = archive.histories.keys().copied().fold(self.used, u32::max);
         let is_leader = self.contents.leader_name() == Some(self.settings.name.as_str());
         let space = copy.space(self.settings, is_leader, plan.backup.bytes)?;
         space.check(plan.backup.bytes)?;
         let work = async {
-            let mut restore = self.tool.command(&[
-                "restore",
-                "--archive-mode=off",
-                "--no-link-all",
-                "--set",
-                &plan.backup.label,
-            ]);
-            restore.arg(format!("--pg1-path={}", copy.data().display()));
-            restore.args(manifest::map_options(&tablespaces, &copy.dir.join("tablespaces"))?);
-            // pgBackRest 2.56 and later allow one restore for each stanza and lock directory.
-            restore.arg(format!("--lock-path={}", copy.dir.join("locks").display()));
-            restore.arg(format!("--target-timeline={}", plan.parameters["recovery_target_timeline"]));
-            let copying = format!("restoring backup {} ({})", plan.backup.label, Bytes(plan.backup.bytes));
-            self.tool.transfer(restore, &copying, self.progress).await?;
+            let files = Files {
+                labels: &plan.labels,
+                timeline: plan.followed_timeline(),
+                data_dir: &copy.data(),
+                copy_dir: Some(&copy.dir),
+            };
+            let backup = self.tool.restore_files(&files, self.progress).await?;
             let mut recovery: BTreeMap<String, String> =
                 plan.parameters.iter().map(|(name, value)| ((*name).to_owned(), value.clone())).collect();
             let command = strict_restore_command(&self.tool.config, &self.tool.backup.stanza, &copy.data());
@@ -299,17 +274,27 @@ impl<'a> Site<'a> {
             let check = EndCheck::prepare(&mut recovery, &copy.data(), archive.segment_size)?;
             let check = check.context("the plan names no last segment")?;
             copy.configure(self.settings, &recovery)?;
-            anyhow::Ok((self.replay(copy, target, &plan, &check).await?, timeline))
+            let server = copy.start(&programs::path(&bin_dir, "postgres"), &[])?;
+            let replay = Replay { target, range: &plan.range, label: &backup.label, check: &check };
+            let server = self.await_promotion(copy, server, &replay).await?;
+            anyhow::Ok(Recovered {
+                backup,
+                followed: plan.timeline,
+                server,
+                system: stanza.system,
+                timeline,
+                is_other_version: bin_dir != self.bin_dir,
+            })
         };
-        let (server, timeline) = tokio::select! {
-            server = work => server?,
+        let recovered = tokio::select! {
+            recovered = work => recovered?,
             error = exhaustion(&space) => return Err(error),
         };
         self.disable_subscriptions(copy).await?;
         if let Err(error) = self.roll_back_prepared(copy).await {
             (self.progress)(&format!("warning: the copy may have prepared transactions: {error:#}"));
         }
-        Ok(Recovered { plan, tablespaces, server, system: stanza.system, timeline })
+        Ok(recovered)
     }
 
     /// A client program for the server of `copy`, on which the user's settings for roles and databases have no effect.
@@ -355,15 +340,14 @@ impl<'a> Site<'a> {
         Ok(())
     }
 
-    /// Runs the server until it has been promoted at the target.
-    async fn replay(
+    /// Waits until `server` has been promoted at the target.
+    async fn await_promotion(
         &self,
         copy: &Copy,
-        target: &Target,
-        plan: &Plan,
-        check: &EndCheck,
+        mut server: tokio::process::Child,
+        replay: &Replay<'_>,
     ) -> anyhow::Result<tokio::process::Child> {
-        let mut server = copy.start(&programs::path(&self.bin_dir, "postgres"), &[])?;
+        let Replay { target, check, .. } = replay;
         while !copy.is_ready_as(server.id()) {
             let has_exited = server.try_wait()?.is_some();
             let log = log_tail(&copy.log_path());
@@ -373,7 +357,7 @@ impl<'a> Site<'a> {
                 {
                     copy.clean_location(self.settings, Path::new(location.trim_matches('"')));
                 }
-                bail!("cannot reach {target}: {}", self.explain(&log, plan, check));
+                bail!("cannot reach {target}: {}", self.explain(&log, replay));
             }
             if let Some((file, _)) = after(&log, "restored log file \"").and_then(|rest| rest.split_once('"'))
             {
@@ -385,7 +369,8 @@ impl<'a> Site<'a> {
         Ok(server)
     }
 
-    fn explain(&self, log: &str, plan: &Plan, check: &EndCheck) -> String {
+    fn explain(&self, log: &str, replay: &Replay<'_>) -> String {
+        let Replay { range, label, check, .. } = replay;
         let last_commit = after(log, "last completed transaction was at log time ");
         let last_commit = last_commit
             .map(|time| format!(". The last commit that was replayed is of {time}"))
@@ -393,15 +378,14 @@ impl<'a> Site<'a> {
         if let Some(record) = after(log, "WAL redo at ").filter(|record| record.contains("Tablespace/CREATE"))
         {
             return format!(
-                "a tablespace was created after backup {}, and replaying that would write into its live location. Choose a target \
+                "a tablespace was created after backup {label}, and replaying that would write into its live location. Choose a target \
                  before LSN {}, or after the next backup; `primacy init --from-backup` on another host can restore any time",
-                plan.backup.label,
                 record.split(' ').next().unwrap_or_default()
             );
         }
         let obstacle = check.obstacle(log);
         if log.contains("recovery ended before configured recovery target was reached") {
-            return obstacle.unwrap_or_else(|| plan.range.describe_end() + &last_commit);
+            return obstacle.unwrap_or_else(|| range.describe_end() + &last_commit);
         }
         let cause = match log.rfind("ERROR: [") {
             Some(at) => format!("{:#}", self.tool.explain(&log[at..])),

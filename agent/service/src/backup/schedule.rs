@@ -127,9 +127,15 @@ pub(super) fn finish(
 pub fn record_result(record: &mut Record, result: &Result<String, String>, location: &str, now: i64) {
     let (Ok(message) | Err(message)) = result;
     (record.ended, record.message) = (now, message.clone());
-    match result {
-        Ok(_) => (record.failures, record.succeeded, record.location) = (0, Some(now), location.to_owned()),
-        Err(_) => record.failures += 1,
+    if result.is_err() {
+        record.failures += 1;
+        return;
+    }
+    record.failures = 0;
+    record.succeeded = Some(now);
+    let before = std::mem::replace(&mut record.location, location.to_owned());
+    if !before.is_empty() && before != location {
+        record.earlier_locations.insert(before);
     }
 }
 

@@ -4,23 +4,37 @@ use super::Progress;
 use super::protocol::{Proposal, Request, Step};
 use super::secrets::Secrets;
 use crate::config::{Endpoint, Settings};
+use crate::store::jobs::Queue;
 use crate::store::snapshot::Snapshot;
 use crate::store::{StoreClient, addresses};
 use anyhow::{Context as _, ensure};
 use futures_util::future::join_all;
 use serde_json::Value;
 
-/// Checks `section` on every member, creates the stanza, and gives the members the `secrets`. It can be repeated. With `is_new_stanza`, a
-/// change to a stanza that has backups is refused.
+/// What the operator asks for.
+pub struct Wanted {
+    /// The value for `primacy.backup`.
+    pub section: Value,
+    /// The location in that section.
+    pub location: String,
+    pub secrets: Secrets,
+    /// A change to a stanza that has backups is refused.
+    pub is_new_stanza: bool,
+    /// The operator has confirmed that no other cluster writes to the stanza.
+    pub takes_over: bool,
+}
+
+/// Checks the `wanted` section on every member, creates the stanza, and gives the members the secrets. It can be repeated.
 ///
 /// # Errors
 /// Names each member that has a problem.
 pub async fn prepare(
     settings: &Settings,
     snapshot: &Snapshot,
-    (section, secrets, is_new_stanza): (Value, Secrets, bool),
+    wanted: Wanted,
     progress: Progress<'_>,
 ) -> anyhow::Result<()> {
+    let Wanted { section, location, secrets, is_new_stanza, takes_over } = wanted;
     let contents = &snapshot.contents;
     ensure!(
         contents.standby_cluster().is_ok_and(|upstream| upstream.is_none()),
@@ -43,7 +57,11 @@ pub async fn prepare(
     if !secrets.is_empty() {
         rest.check = primacy_tls::ServerVerification::Names;
     }
-    let proposal = Proposal { is_new_stanza, section, secrets, probe: crate::host::secret::generate()? };
+    let record = Queue::Backups.find(&contents.notes);
+    let is_own = record.location == location || record.earlier_locations.contains(&location);
+    let refuses_other_writer = !is_own && !takes_over;
+    let probe = crate::host::secret::generate()?;
+    let proposal = Proposal { is_new_stanza, refuses_other_writer, section, secrets, probe };
     let (primary, standbys): (Vec<_>, Vec<_>) = members.iter().cloned().partition(|(name, _)| name == leader);
     let ask = async |step, members: &[(String, Endpoint)]| {
         let request = Request::Setup(step, proposal.clone());

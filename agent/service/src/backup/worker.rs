@@ -5,6 +5,7 @@ mod checks;
 
 use super::catalog::{BackupSet, Origin, Stanza};
 use super::checksums::Damaged;
+use super::labels;
 use super::manifest::Unreadable;
 use super::member::{self, QUERY_TIMEOUT, check_system};
 use super::pgbackrest::{BRIEF, PgBackRest, is_full};
@@ -267,6 +268,11 @@ impl Worker<'_> {
         (state.is_missing, state.report.is_checked, state.report.repository_error) =
             (is_missing, true, error);
         state.taken = checked?.backups;
+        // Those of a higher timeline are another cluster's, and must not count for the schedule.
+        let timeline = self.agent.status.view().epoch().0;
+        if timeline > 0 && self.agent.settings.get().standby_cluster.is_none() {
+            state.taken.retain(|backup| backup.timeline <= timeline);
+        }
         Ok(())
     }
 
@@ -463,6 +469,8 @@ impl Worker<'_> {
         self.sessions.spawn(checkpoint).await??;
         let mut command = tool.command(&["backup", "--type", kind, "--no-expire-auto"]);
         command.envs([self.origin().variable()]);
+        let newest = self.state.borrow().taken.last().map(|backup| backup.label.clone());
+        command.env("TZ", labels::time_zone(newest.as_deref(), seconds()));
         if let Err(error) =
             tool.transfer(command, "copying files", &|step| self.report_progress(Some(step))).await
         {

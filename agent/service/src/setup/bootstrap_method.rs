@@ -2,12 +2,14 @@
 //!
 //! It is for members whose files are written before anybody has read the repository, such as pods. The agent replays the WAL afterwards.
 
-use super::from_backup;
+use super::from_backup::{self, Recovery};
 use crate::backup::Progress;
-use crate::backup::catalog::{Origin, Stanza};
+use crate::backup::catalog::Origin;
+use crate::backup::fallback::Files;
 use crate::backup::pgbackrest::PgBackRest;
+use crate::backup::plan::Selection;
 use crate::backup::secrets::Secrets;
-use crate::backup::target::{Target, time_text};
+use crate::backup::target::Target;
 use crate::config::backup::strict_restore_command;
 use crate::config::{Section, Settings, Source, patch};
 use crate::host::machine::or_value;
@@ -15,7 +17,7 @@ use crate::host::{directories, files};
 use crate::store::StoreClient;
 use crate::store::dynamic_config::{self, Change};
 use anyhow::{Context as _, anyhow, bail, ensure};
-use primacy_postgres::{Bytes, quoted};
+use primacy_postgres::quoted;
 use serde_json::json;
 
 /// What to restore.
@@ -23,7 +25,7 @@ pub struct Request {
     pub stanza: String,
     /// `None` means the end of the archive, unless another stanza has newer backups of the same database.
     pub target: Option<Target>,
-    pub timeline: Option<u32>,
+    pub selection: Selection,
 }
 
 /// Restores a backup into the empty data directory of the member that `source` describes, from the repository of its managed backups.
@@ -50,18 +52,24 @@ pub async fn run(source: &Source, request: Request, progress: Progress<'_>) -> a
     let config = settings.postgres.run_dir().join("pgbackrest.bootstrap.conf");
     let mut tool =
         PgBackRest::configure(&config, own.clone(), &Secrets::load(&settings, &document, &own)?, None)?;
-    check_stanzas(&tool.stanzas().await?, &own.stanza, &request)?;
+    ensure!(
+        tool.stanzas().await?.iter().all(|stanza| stanza.name != own.stanza),
+        "the new cluster would write to the stanza {}, which exists. If that has the newest data, name it with --stanza{}, and remove any \
+         earlier target. In any case, set primacy.backup.stanza{} to a new name",
+        own.stanza,
+        or_value("recovery.stanza"),
+        or_value("backup.stanza")
+    );
     tool.backup.stanza.clone_from(&request.stanza);
     let section = Section::from_iter([("stanza".to_owned(), json!(request.stanza))]);
-    let wanted = from_backup::Source::new(section, Secrets::default(), request.target, request.timeline);
-    let (stanza, version, plan) = wanted.plan(&tool, &settings.scope).await?;
+    let wanted = from_backup::Source::new(section, Secrets::default(), request.target, request.selection);
+    let Recovery { stanza, version, plan, origin } = wanted.plan(&tool, &settings.scope).await?;
     settings.postgres.find_programs(version, None).map_err(|why| {
         anyhow!(
             "the backup is of PostgreSQL {version}, but {why}; install that version{}",
             or_value("change image.tag")
         )
     })?;
-    let origin = stanza.backups.iter().rev().find_map(|backup| backup.origin.clone());
     if let Some(Origin { superuser, .. }) =
         origin.as_ref().filter(|it| it.superuser != settings.postgres.superuser.username)
     {
@@ -69,10 +77,13 @@ pub async fn run(source: &Source, request: Request, progress: Progress<'_>) -> a
             "the superuser of the backup is {superuser}; set postgresql.authentication.superuser.username to that"
         );
     }
-    let mut restore = tool.command(&["restore", "--set", &plan.backup.label]);
-    restore.arg(format!("--pg1-path={}", data_dir.display()));
-    restore.arg(format!("--target-timeline={}", plan.parameters["recovery_target_timeline"]));
-    tool.transfer(restore, &format!("restoring {}", Bytes(plan.backup.bytes)), progress).await?;
+    let files = Files {
+        labels: &plan.labels,
+        timeline: plan.followed_timeline(),
+        data_dir: &data_dir,
+        copy_dir: None,
+    };
+    tool.restore_files(&files, progress).await?;
     let mut parameters = plan.parameters;
     parameters.insert("restore_command", strict_restore_command(&config, &stanza.name, &data_dir));
     let path = data_dir.join("postgresql.auto.conf");
@@ -86,36 +97,6 @@ pub async fn run(source: &Source, request: Request, progress: Progress<'_>) -> a
         origin.map_or_else(|| settings.dynamic.clone(), |it| it.dynamic),
     )
     .await
-}
-
-/// Fails if the new cluster would write into another cluster's stanza, or would silently lack the commits since an earlier recovery or a major upgrade.
-fn check_stanzas(stanzas: &[Stanza], own: &str, request: &Request) -> anyhow::Result<()> {
-    ensure!(
-        stanzas.iter().all(|stanza| stanza.name != own),
-        "the new cluster would write to the stanza {own}, which exists. If that has the newest data, name it with --stanza{}, and remove any \
-         earlier target. In any case, set primacy.backup.stanza{} to a new name",
-        or_value("recovery.stanza"),
-        or_value("backup.stanza")
-    );
-    let Some(named) = stanzas.iter().find(|stanza| stanza.name == request.stanza && request.target.is_none())
-    else {
-        return Ok(());
-    };
-    let newest = |stanza: &Stanza| stanza.backups.last().map(|backup| backup.ended);
-    let is_later = |stanza: &&Stanza| {
-        stanza.is_upgrade_of(named) || stanza.system == named.system && newest(stanza) > newest(named)
-    };
-    match stanzas.iter().filter(is_later).filter_map(|stanza| Some((newest(stanza)?, &stanza.name))).max() {
-        Some((at, name)) => bail!(
-            "a recovery or a major upgrade has continued this database in the stanza {name}, whose newest backup is of {}; name that with \
-             --stanza{}. To restore {} nevertheless, give a target such as latest with --to{}",
-            time_text(at),
-            or_value("recovery.stanza"),
-            named.name,
-            or_value("recovery.to")
-        ),
-        None => Ok(()),
-    }
 }
 
 /// Stores the backup's dynamic configuration with this cluster's backup settings, so that it takes the place of `bootstrap.dcs`.
@@ -143,32 +124,4 @@ async fn restore_dynamic(
         tokio::time::sleep(std::time::Duration::from_secs(5)).await;
     }
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn refuses_a_used_stanza_and_an_outdated_one() {
-        let stanzas = [("shop", 17, 1), ("shop-2", 17, 2), ("shop-2-pg18", 18, 3), ("other", 16, 4)].map(
-            |(name, version, ended)| {
-                let (mut stanza, mut backup) =
-                    (Stanza::default(), crate::backup::catalog::BackupSet::default());
-                backup.ended = ended;
-                (stanza.name, stanza.version, stanza.system, stanza.backups) =
-                    (name.to_owned(), version.to_string(), version, vec![backup]);
-                stanza
-            },
-        );
-        let check = |own, stanza: &str, target| {
-            let result =
-                check_stanzas(&stanzas, own, &Request { stanza: stanza.to_owned(), target, timeline: None });
-            result.err().map(|error| error.to_string()).unwrap_or_default()
-        };
-        assert!(check("shop-2", "shop", None).contains("the stanza shop-2, which exists"));
-        assert!(check("new", "shop", None).contains("in the stanza shop-2,"));
-        assert!(check("new", "shop-2", None).contains("in the stanza shop-2-pg18,"));
-        assert_eq!([check("new", "shop", Some(Target::Latest)), check("new", "shop-2-pg18", None)], ["", ""]);
-    }
 }

@@ -19,7 +19,7 @@ const HOST_KEYS: &[(&str, &[&str])] = &[
     ("/primacy", &["source_addresses", "run_dir", "witness"]),
     ("/primacy/etcd", &["data_dir", "address", "listen", "client_port", "peer_port", "bin"]),
     ("/primacy/tls", &["dir"]),
-    ("/bootstrap/from_backup", &["label", "recovery_conf"]),
+    ("/bootstrap/from_backup", &["label", "fall_back", "recovery_conf"]),
     ("/proxy", &["source_address"]),
 ];
 

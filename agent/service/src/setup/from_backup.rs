@@ -3,9 +3,9 @@
 //! Nothing proves that the original cluster is gone, so the new one always writes to a stanza of its own.
 
 use super::document::section;
-use crate::backup::catalog::Stanza;
+use crate::backup::catalog::{Origin, Stanza};
 use crate::backup::pgbackrest::PgBackRest;
-use crate::backup::plan::{Lineage, Plan};
+use crate::backup::plan::{Lineage, Plan, Selection};
 use crate::backup::secrets::Secrets;
 use crate::backup::target::{Target, time_text};
 use crate::config::backup::Backup;
@@ -23,7 +23,15 @@ pub struct Source {
     secrets: Secrets,
     target: Target,
     is_target_given: bool,
-    timeline: Option<u32>,
+    selection: Selection,
+}
+
+/// The recovery that the repository's contents allow.
+pub(super) struct Recovery {
+    pub stanza: Stanza,
+    pub version: Version,
+    pub plan: Plan,
+    pub origin: Option<Origin>,
 }
 
 /// The result of reading the repository.
@@ -37,13 +45,13 @@ pub(super) struct Choice {
 
 impl Source {
     /// `section` has the repository, and optionally the stanza to restore.
-    pub fn new(section: Section, secrets: Secrets, target: Option<Target>, timeline: Option<u32>) -> Source {
+    pub fn new(section: Section, secrets: Secrets, target: Option<Target>, selection: Selection) -> Source {
         Source {
             section,
             secrets,
             is_target_given: target.is_some(),
             target: target.unwrap_or(Target::Latest),
-            timeline,
+            selection,
         }
     }
 
@@ -54,8 +62,7 @@ impl Source {
         let config = scratch.path().join("pgbackrest.conf");
         let tool =
             PgBackRest::configure(&config, backup.context("no repository is named")?, &self.secrets, None)?;
-        let (stanza, version, plan) = self.plan(&tool, scope).await?;
-        let origin = stanza.backups.iter().rev().find_map(|backup| backup.origin.clone());
+        let Recovery { stanza, version, plan, origin } = self.plan(&tool, scope).await?;
         if origin.is_none() {
             note!(
                 "warning: Primacy has not taken these backups, so the cluster gets the default dynamic configuration"
@@ -70,7 +77,13 @@ impl Source {
         own.insert("stanza".to_owned(), json!(own_stanza));
         own.entry("encrypted").or_insert(json!(false));
         own.entry("s3_ca_file").or_insert(Value::Null);
-        let from_backup = json!({"stanza": stanza.name, "label": plan.backup.label, "timeline": plan.timeline, "recovery_conf": plan.parameters});
+        let from_backup = json!({
+            "stanza": stanza.name,
+            "label": plan.backup.label,
+            "fall_back": self.selection.backup.is_none(),
+            "timeline": plan.timeline,
+            "recovery_conf": plan.parameters,
+        });
         let mut keys =
             section(json!({"bootstrap": {"dcs": {"primacy": {"backup": own}}, "from_backup": from_backup}}));
         patch(&mut keys, self.secrets.section());
@@ -86,11 +99,7 @@ impl Source {
     }
 
     /// Chooses the stanza, the backup and the timeline.
-    pub(super) async fn plan(
-        &self,
-        tool: &PgBackRest,
-        scope: &str,
-    ) -> anyhow::Result<(Stanza, Version, Plan)> {
+    pub(super) async fn plan(&self, tool: &PgBackRest, scope: &str) -> anyhow::Result<Recovery> {
         tool.check_version(None).await?;
         let stanza = self.stanza(tool, scope).await?;
         ensure!(
@@ -101,11 +110,15 @@ impl Source {
         let version = Version::parse(&stanza.version)?;
         tool.check_version(Some(version)).await?;
         let archive = tool.archive(&stanza).await?;
-        let choose = async |stanza: &Stanza| match self.timeline {
-            Some(timeline) => Lineage::of(&archive, &stanza.backups, timeline).plan(&self.target),
-            None => Lineage::choose(&archive, &stanza.backups, None, &self.target).plan(&self.target),
-        };
-        let plan = tool.plan_with_readable(&stanza, choose, &|warning| note!("{warning}")).await?.plan;
+        let lineage = Lineage::select(&archive, &stanza.backups, None, &self.target, &self.selection)?;
+        let plan = lineage.plan(&self.target)?;
+        // With a chosen timeline, a newer backup may be another cluster's.
+        let along = Lineage::of(&archive, &stanza.backups, plan.timeline);
+        let own = self
+            .selection
+            .timeline
+            .and_then(|_| along.backups().iter().rev().find_map(|it| it.origin.clone()));
+        let origin = own.or_else(|| stanza.backups.iter().rev().find_map(|backup| backup.origin.clone()));
         if let Target::Time(time) = &self.target {
             ensure!(
                 time.as_second() <= plan.range.to + 60,
@@ -125,7 +138,7 @@ impl Source {
             "any subscriptions will be disabled, because their publishers would not send the changes after the recovery's end again; the \
              agent's log names those to resynchronize"
         );
-        Ok((stanza, version, plan))
+        Ok(Recovery { stanza, version, plan, origin })
     }
 
     /// The named stanza, or else the only one that can belong to `scope`. One without backups counts, because its WAL may be the newest.
@@ -151,15 +164,8 @@ impl Source {
         let named = self.section.get("stanza").and_then(Value::as_str);
         let is_meant =
             |stanza: &&Stanza| named.map_or(stanza.name.starts_with(scope), |name| stanza.name == name);
-        if let Some(old) = stanzas.iter().find(|stanza| named == Some(&stanza.name) && !self.is_target_given)
-            && let Some(new) = stanzas.iter().rfind(|stanza| stanza.is_upgrade_of(old))
-        {
-            bail!(
-                "a major upgrade has continued this database in the stanza {}; name that with --stanza. To restore {} nevertheless, without \
-                 the commits since the upgrade, add --to latest",
-                new.name,
-                old.name
-            );
+        if let Some(name) = named.filter(|_| !self.is_target_given) {
+            require_newest(&stanzas, name)?;
         }
         let systems: Vec<u64> = stanzas.iter().filter(is_meant).map(|stanza| stanza.system).collect();
         stanzas.retain(|stanza| systems.is_empty() || systems.contains(&stanza.system));
@@ -190,13 +196,38 @@ impl Source {
             target.parse().as_ref() == Ok(&self.target)
                 && self.section.get("repository") == bootstrap.get("repository")
                 && self.section.get("stanza").is_none_or(|stanza| *stanza == earlier["stanza"])
-                && self.timeline.is_none_or(|timeline| earlier["timeline"] == timeline),
+                && self.selection.timeline.is_none_or(|timeline| earlier["timeline"] == timeline)
+                && self.selection.backup.as_ref().is_none_or(|label| earlier["label"] == *label),
             "{} was written with other options, and is left unchanged. To start again, stop its agent and run `primacy etcd stop`, move that \
              file and the member's directory away, and repeat this command",
             config.display()
         );
         Ok(())
     }
+}
+
+/// Fails if the stanza `name` lacks the commits since a recovery or a major upgrade that has continued its database in another one.
+fn require_newest(stanzas: &[Stanza], name: &str) -> anyhow::Result<()> {
+    let Some(named) = stanzas.iter().find(|stanza| stanza.name == name) else { return Ok(()) };
+    let newest = |stanza: &Stanza| stanza.backups.last().map(|backup| backup.ended);
+    let is_later = |stanza: &&Stanza| {
+        stanza.is_upgrade_of(named) || stanza.system == named.system && newest(stanza) > newest(named)
+    };
+    let Some(later) = stanzas.iter().filter(is_later).max_by_key(|stanza| newest(stanza)) else {
+        return Ok(());
+    };
+    let cause =
+        if later.system == named.system { "a recovery or another cluster" } else { "a major upgrade" };
+    let age = newest(later).map_or("which has no backup".to_owned(), |at| {
+        format!("whose newest backup is of {}", time_text(at))
+    });
+    bail!(
+        "{cause} has continued this database in the stanza {}, {age}; name that with --stanza{}. To restore {name} nevertheless, \
+         without the commits since then, add --to latest{}",
+        later.name,
+        or_value("recovery.stanza"),
+        or_value("recovery.to")
+    )
 }
 
 impl Choice {
@@ -207,5 +238,37 @@ impl Choice {
             shared["bootstrap"]["dcs"] = Value::Object(dynamic);
         }
         patch(shared, self.keys);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::backup::catalog::BackupSet;
+
+    fn stanza(name: &str, version: u64, ended: i64) -> Stanza {
+        let mut stanza = Stanza::default();
+        stanza.name = name.to_owned();
+        stanza.version = version.to_string();
+        stanza.system = version;
+        let mut backup = BackupSet::default();
+        backup.ended = ended;
+        stanza.backups.push(backup);
+        stanza
+    }
+
+    #[test]
+    fn an_outdated_stanza_is_not_restored_by_default() {
+        let stanzas = [
+            stanza("shop", 17, 1),
+            stanza("shop-2", 17, 2),
+            stanza("shop-2-pg18", 18, 3),
+            stanza("other", 16, 4),
+        ];
+        let check =
+            |name| require_newest(&stanzas, name).err().map(|error| error.to_string()).unwrap_or_default();
+        assert!(check("shop").contains("in the stanza shop-2,"));
+        assert!(check("shop-2").contains("in the stanza shop-2-pg18,"));
+        assert_eq!(check("shop-2-pg18"), "");
     }
 }

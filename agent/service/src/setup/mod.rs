@@ -28,6 +28,7 @@ mod programs;
 pub mod protocol;
 pub mod proxy;
 mod render;
+pub mod restore_files;
 pub mod service;
 mod sizing;
 

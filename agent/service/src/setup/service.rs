@@ -5,6 +5,7 @@ use super::member::is_plain;
 use super::protocol::EtcdPeer;
 use crate::config::{DEFAULT_PATH, Settings};
 use crate::http;
+use crate::status::wait_reason::LACKS_STANDBYS;
 use crate::store::etcd::etcd_health;
 use anyhow::{Context as _, anyhow, bail, ensure};
 use std::path::Path;
@@ -20,6 +21,9 @@ const OBSTACLE_PATIENCE: Duration = Duration::from_secs(5);
 
 /// The number of restarts after which the agent is assumed to fail for good.
 const RESTARTS_MAX: u64 = 3;
+
+/// The state of a first member whose restored configuration has `synchronous_mode_strict`.
+pub const BLOCKED_PRIMARY: &str = "the waiting primary";
 
 /// The service that runs the member, if this process can control it.
 pub fn unit(installed: &Installed) -> Option<String> {
@@ -144,9 +148,11 @@ enum Unready {
 async fn state(settings: &Settings) -> Result<&'static str, Unready> {
     let status = http::member_status(&settings.rest, &settings.rest.endpoint()).await;
     let status = status.ok_or_else(|| Unready::State("the agent does not answer".to_owned()))?;
+    let lacks_standbys = status.waits.as_ref().is_some_and(|reason| reason.contains(LACKS_STANDBYS));
     let role = match (status.role.as_str(), status.state.as_str()) {
         _ if settings.witness => "a witness",
         ("primary", "running") => "the primary",
+        ("promoted", "running") if lacks_standbys => BLOCKED_PRIMARY,
         _ if status.is_streaming() => "a streaming standby",
         _ if status.is_detached_by_design() => "a standby",
         (_, state) => return Err(Unready::State(state.to_owned())),

@@ -15,6 +15,7 @@ use super::etcd_args::Config;
 use super::failure::{Code, Failure};
 use super::terminal::print_line;
 use crate::backup::member::NOT_SET_UP;
+use crate::backup::plan::Selection;
 use crate::config::backup::Backup;
 use crate::config::{Section, Settings, patch};
 use crate::host::service_user::become_owner_of;
@@ -46,9 +47,14 @@ pub async fn run(command: &BackupCommand) -> Result<(), Failure> {
         BackupCommand::List { config, output } => list::run(&cluster(config), *output).await,
         BackupCommand::Verify { config, checksums: true, .. } => checksums::run(&cluster(config)).await,
         BackupCommand::Verify { config, dir, .. } => restore::verify(&cluster(config), dir.as_deref()).await,
-        BackupCommand::Bootstrap { config, stanza, to, timeline } => {
-            let request =
-                bootstrap_method::Request { stanza: stanza.clone(), target: to.clone(), timeline: *timeline };
+        BackupCommand::RestoreFiles(request) => {
+            let steps = Steps::default();
+            let restored = request.run(&|step| steps.show(step)).await;
+            restored.map_err(|error| Failure::not_done(format!("{error:#}")))
+        }
+        BackupCommand::Bootstrap { config, stanza, to, timeline, backup } => {
+            let selection = Selection { timeline: *timeline, backup: backup.clone() };
+            let request = bootstrap_method::Request { stanza: stanza.clone(), target: to.clone(), selection };
             let file = source(&cluster(config)).snapshot();
             become_owner_of(&settings(&cluster(config))?.postgres.data_dir)?;
             let steps = Steps::default();

@@ -3,6 +3,7 @@
 use super::local::Local;
 use super::progress::Steps;
 use crate::backup::copy::{self, NotPossibleHere, PORT};
+use crate::backup::plan::Selection;
 use crate::backup::restore::{Restored, Site};
 use crate::cli::args::Cluster;
 use crate::cli::backup_args::RestoreArgs;
@@ -13,9 +14,11 @@ use crate::cli::terminal::{notify, print, print_line};
 use crate::host::service_user::become_owner_of;
 use crate::store::jobs::Queue;
 use anyhow::{Context as _, anyhow};
-use serde_json::json;
+use serde_json::{Value, json};
 use std::path::Path;
 use tokio::signal::unix::{SignalKind, signal};
+
+const NO_REPOSITORY: &str = "this cluster has no managed backups; pass --repository for those that it had, or see `primacy backup setup --help`";
 
 /// Runs `work` until it ends or the operator interrupts it. Dropping it discards the copy.
 async fn unless_interrupted<T>(work: impl Future<Output = T>) -> Result<T, Failure> {
@@ -55,13 +58,28 @@ pub async fn run(args: &RestoreArgs) -> Result<(), Failure> {
     let (given, secrets) = (args.access.section(args.repository.as_deref()), args.access.secrets()?);
     let (local, steps) = (Local::read(&super::cluster(&args.config)).await?, Steps::default());
     let progress = |step: &str| steps.show(step);
-    let mut site = Site::new(&local.settings, local.backup()?, &local.contents, &progress)?;
-    if !(given.is_empty() && secrets.is_empty()) {
-        let current = &local.settings.dynamic["primacy"]["backup"];
-        site.read_from(super::changed(current, given, &local.settings.scope)?.1, secrets, &local.document)?;
-    }
-    (site.place, site.timeline, site.used) = (args.dir.clone(), args.timeline, local.used);
-    let restored = unless_interrupted(site.restore(target)).await??;
+    let names_stanza = given.contains_key("stanza");
+    let mut site = if given.is_empty() && secrets.is_empty() {
+        let backup = local.settings.backup().ok_or_else(|| Failure::not_done(NO_REPOSITORY))?;
+        Site::new(&local.settings, backup, &local.contents, &progress)?
+    } else {
+        let current = local.settings.dynamic.get("primacy").map_or(&Value::Null, |keys| &keys["backup"]);
+        let (_, named) = super::changed(current, given, &local.settings.scope)?;
+        let present = local.settings.backup().unwrap_or_else(|| named.clone());
+        let mut site = Site::new(&local.settings, present, &local.contents, &progress)?;
+        site.read_from(named, secrets, &local.document)?;
+        site
+    };
+    site.place = args.dir.clone();
+    site.selection = Selection { timeline: args.timeline, backup: args.backup.clone() };
+    site.used = local.used;
+    let work = async {
+        if !names_stanza {
+            site.look_before_upgrade(target).await?;
+        }
+        site.restore(target).await
+    };
+    let restored = unless_interrupted(work).await??;
     print(&match args.output {
         Format::Pretty => instructions(&local, &super::cluster(&args.config), &restored),
         Format::Json => {
@@ -99,15 +117,20 @@ fn instructions(local: &Local, cluster: &Cluster, restored: &Restored) -> String
         .as_ref()
         .map(|time| format!(" Its last commit is of {time}."))
         .unwrap_or_default();
+    let name = &copy.name;
+    let accept = match restored.is_other_version {
+        true => String::new(),
+        false => format!(
+            "Make it the data of the whole cluster, which discards all later commits:\n\n  {sudo}primacy restore{config} --accept {name}\n\n"
+        ),
+    };
     format!(
         "Copy {name} has reached {target}, from backup {backup} along timeline {timeline}.{last_commit}\n\n\
          Connect to it:\n\n  {as_user}{psql} {to_copy}\n\n\
          Dump a table, and load it into the running cluster:\n\n  \
          {as_user}{pg_dump} {to_copy} -t TABLE > table.sql\n  \
          {as_user}primacy query{config} -d DATABASE -f - -- --single-transaction -v ON_ERROR_STOP=1 < table.sql\n\n\
-         Make it the data of the whole cluster, which discards all later commits:\n\n  {sudo}primacy restore{config} --accept {name}\n\n\
-         Discard it:\n\n  {sudo}primacy restore{config} --discard {name}",
-        name = copy.name,
+         {accept}Discard it:\n\n  {sudo}primacy restore{config} --discard {name}",
         target = copy.target,
         psql = program("psql"),
         pg_dump = program("pg_dump"),

@@ -188,6 +188,8 @@ pub fn backup_metrics(
         "1 on the primary while the newest archived commit cannot be recovered",
         report.gap.is_some(),
     );
+    let help = "1 on the primary if another cluster writes to its stanza";
+    page.flag("other_writer", help, report.other_writer.is_some());
     let help = "1 on the primary for a day after a backup has closed a gap";
     page.flag("recent_gap", help, report.recent_gap(now).is_some());
     if let Some(period) = report.recoverable.last() {

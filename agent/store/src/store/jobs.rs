@@ -4,6 +4,7 @@ use super::backend::{Backend, StoreError};
 use super::hosts::{read, write};
 use crate::status::Notes;
 use serde::{Deserialize, Serialize};
+use std::collections::BTreeSet;
 
 /// A kind of job. Each has one record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,6 +41,9 @@ pub struct Record {
     pub succeeded: Option<i64>,
     /// The stanza and the repository of that job.
     pub location: String,
+    /// The other locations of successful jobs.
+    #[serde(skip_serializing_if = "BTreeSet::is_empty")]
+    pub earlier_locations: BTreeSet<String>,
     /// The last job was a check of the checksums that was completed, and has found damage.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_found_damage: bool,

@@ -20,7 +20,7 @@ fn programs(cluster: &Cluster) -> Result<BTreeMap<Version, PathBuf>> {
         programs.insert(text.split_whitespace().find_map(Version::parse).context(text.clone())?, path);
     }
     for series in SERIES.iter().filter(|series| programs.keys().all(|it| it.series() != Ok(series))) {
-        println!("  skipped: the series of etcd {}; pass a program with --other-etcd", series.oldest);
+        println!("  not covered: the series of etcd {}; pass a program with --other-etcd", series.oldest);
     }
     Ok(programs)
 }
@@ -87,7 +87,7 @@ pub fn upgrade(cluster: &Cluster) -> Result<()> {
     let postmaster = a.processes()?.postmaster;
     for (next, etcd) in &programs {
         if let Err(why) = version::check(*next, Some(*running), &[]) {
-            println!("  skipped: {why}");
+            println!("  not covered: {why}");
             continue;
         }
         println!("  from etcd {running} to {next}");

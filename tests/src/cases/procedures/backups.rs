@@ -1,4 +1,4 @@
-//! The procedures of restore.md and backups.md.
+//! The procedures of restore-own-tool.md and backups.md.
 
 use anyhow::{Result, ensure};
 use serde_json::json;

@@ -1,12 +1,13 @@
 //! The adoption of a data directory on which an operator has run `pg_upgrade`.
 
-use anyhow::{Result, ensure};
+use anyhow::{Result, bail, ensure};
 use serde_json::json;
 
 use super::backups::MOVE_AWAY;
 use super::deployment::refused;
 use crate::cases::harness::Cluster;
 use crate::system::postgres::{self, Choice, MAJORS};
+use crate::tally::Skipped;
 
 /// `$0` is the directory of the new programs.
 const PREPARE: &str = r#"
@@ -24,20 +25,19 @@ const FAILS_RESTORE: &str = "CREATE FUNCTION pg_catalog.omitted() RETURNS int RE
                              CREATE VIEW obstacle AS SELECT omitted()";
 
 /// The directories of the old and the new programs.
-fn versions() -> Result<Option<[String; 2]>> {
+fn versions() -> Result<[String; 2]> {
     let old = postgres::major()?;
     let Some(major) = MAJORS.into_iter().find(|major| *major > old.max(16)) else {
-        println!("  skipped: no version follows PostgreSQL {old}");
-        return Ok(None);
+        bail!(Skipped(format!("no version follows PostgreSQL {old}")));
     };
     let new = Choice::Major(major).provide()?;
     let directories = [postgres::upgradable_to(&new)?, new];
-    Ok(Some(directories.map(|dir| dir.display().to_string())))
+    Ok(directories.map(|dir| dir.display().to_string()))
 }
 
 /// `adopt` refuses the results of an early and of a late failure, and accepts that of a success with `--retain`.
 pub fn after_failure(cluster: &Cluster) -> Result<()> {
-    let Some([old_bin, new_bin]) = versions()? else { return Ok(()) };
+    let [old_bin, new_bin] = versions()?;
     let [a] = cluster.nodes::<1>();
     a.configure(
         json!({"bootstrap": {"initdb": ["data-checksums", {"encoding": "UTF8"}, {"locale": "C.UTF-8"}]}}),

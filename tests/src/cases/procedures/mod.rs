@@ -26,7 +26,7 @@ pub(super) mod upgrade_postgres;
 use super::harness::Case;
 
 pub const CASES: &[Case] = &[
-    // restore.md and backups.md
+    // restore-own-tool.md and backups.md
     Case::full("procedure-point-in-time", backups::point_in_time),
     Case::full("procedure-point-in-time-skipped", backups::point_in_time_skipped),
     Case::full("procedure-point-in-time-twice", backups::second_attempt),

@@ -132,7 +132,7 @@ fn has_server(directory: &Path) -> bool {
     ["postgres", "initdb"].iter().all(|program| directory.join(program).is_file())
 }
 
-/// Arguments: the cache, the major version, the installer's program, and the installer's script. An installation cannot be renamed
+/// Arguments: the cache, the name in it, the installer's program, and the installer's script. An installation cannot be renamed
 /// into place, so the file `complete` marks a finished one.
 const INSTALL: &str = r#"set -eu
 umask 022
@@ -149,23 +149,49 @@ touch "$1/$2/complete"
 const FROM_CONDA: &str =
     r#""$3" create --yes --quiet --prefix "$1" --override-channels --channel conda-forge "postgresql=$2""#;
 
+/// Where a program comes from.
+struct Installer {
+    source: &'static str,
+    program: &'static str,
+    script: &'static str,
+}
+
+const CONDA: Installer = Installer { source: "conda-forge", program: "micromamba", script: FROM_CONDA };
+
+const DEBIAN: Installer = Installer {
+    source: "Debian unstable and experimental",
+    program: "apt-get",
+    script: include_str!("debian_unstable.sh"),
+};
+
+impl Installer {
+    /// Installs `title` into the directory `name` of the cache.
+    fn run(&self, title: &str, name: &str) -> Result<()> {
+        let Installer { source, program, script } = self;
+        let path = paths::program(program).with_context(|| {
+            format!("{title} is not installed. Install its package, or put {program} in PATH to have it installed from {source}")
+        })?;
+        let root = is_root();
+        ensure!(root || can_sudo(), "installing into {CACHE} needs root: run `sudo -v` first");
+        eprintln!("Installing {title} from {source} into {CACHE}/{name}.");
+        let mut command = as_root(root, &["sh", "-c", INSTALL, "install"]);
+        command.arg(CACHE).arg(name).arg(path).arg(script);
+        capture(command).map(drop).with_context(|| format!("install {title} from {source}"))
+    }
+}
+
 fn install(major: u32) -> Result<()> {
-    let (source, program, script) = match major {
-        ..=NEWEST_IN_CONDA => ("conda-forge", "micromamba", FROM_CONDA),
-        _ => ("Debian unstable and experimental", "apt-get", include_str!("postgres_debian.sh")),
-    };
-    let program = paths::program(program).with_context(|| {
-        format!(
-            "PostgreSQL {major} is not installed. Install the package postgresql-{major}, pass --postgres BIN_DIR, \
-             or put {program} in PATH to have it installed from {source}"
-        )
-    })?;
-    let root = is_root();
-    ensure!(root || can_sudo(), "installing into {CACHE} needs root: run `sudo -v` first");
-    eprintln!("Installing PostgreSQL {major} from {source} into {CACHE}/{major}.");
-    let mut command = as_root(root, &["sh", "-c", INSTALL, "install"]);
-    command.arg(CACHE).arg(major.to_string()).arg(program).arg(script);
-    capture(command).map(drop).with_context(|| format!("install PostgreSQL {major} from {source}"))
+    let installer = if major <= NEWEST_IN_CONDA { CONDA } else { DEBIAN };
+    installer.run(&format!("PostgreSQL {major}"), &major.to_string())
+}
+
+/// A pgBackRest that supports the newest versions of PostgreSQL. It is installed if it is missing.
+pub fn newest_pgbackrest() -> Result<PathBuf> {
+    let prefix = Path::new(CACHE).join("pgbackrest");
+    if !prefix.join("complete").exists() {
+        DEBIAN.run("a recent pgBackRest", "pgbackrest")?;
+    }
+    Ok(prefix.join("bin/pgbackrest"))
 }
 
 /// The directory of PostgreSQL's server programs: the installation in [`VARIABLE`], or else Debian's newest.

@@ -20,7 +20,7 @@ groups:
         annotations:
           summary: "Cluster {{ $labels.scope }} has more than one primary"
           description: "Stop one primary, save the logs and report a bug."
-          manual: docs/concepts/guarantees-and-limits.md
+          manual: docs/operations/runbook.md#two-primaries
       - alert: PrimacyTargetDown
         expr: up{job=~"primacy.*"} == 0
         for: 1m
@@ -251,6 +251,15 @@ groups:
           summary: "A recent period of cluster {{ $labels.scope }} cannot be recovered from its backups"
           description: "Run primacy doctor for the cause."
           manual: docs/operations/backups.md#monitoring
+      - alert: PrimacyBackupOtherWriter
+        expr: max by (job, scope) (primacy_backup_other_writer) == 1
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "Another cluster writes to the backups of cluster {{ $labels.scope }}"
+          description: "Give that cluster another stanza."
+          manual: docs/operations/backups.md#two-clusters-in-one-stanza
       - alert: PrimacyBackupDamaged
         expr: max by (job, scope) (primacy_backup_damaged) == 1
         for: 1m

@@ -33,7 +33,7 @@ impl Worker<'_> {
                 || (self.term(), self.state.borrow().taken.last().map(|backup| backup.label.clone()));
             let before = version();
             let (Some(timeline), Some(_)) = &before else {
-                self.record_coverage(Coverage { periods: Vec::new(), gap: None }, 0);
+                self.record_coverage(Coverage::default(), 0);
                 continue;
             };
             let began = Instant::now();
@@ -71,7 +71,8 @@ impl Worker<'_> {
         let Some(mut coverage) = coverage::assess(&archive, &stanza.backups, &expected) else {
             return Ok(None);
         };
-        if let Some(newest) = stanza.backups.last().filter(|it| Some(&it.label) != readable.as_ref()) {
+        let newest = stanza.backups.iter().rfind(|backup| backup.timeline <= timeline);
+        if let Some(newest) = newest.filter(|it| Some(&it.label) != readable.as_ref()) {
             match tool.load_manifest(&newest.label).await {
                 Ok(_) => *readable = Some(newest.label.clone()),
                 Err(error) if error.is::<Unreadable>() => coverage.gap = Some(error.to_string()),
@@ -93,7 +94,12 @@ impl Worker<'_> {
         for status in others.chain([own.clone()]) {
             status.held.ranges().for_each(|range| pending.insert(range));
         }
-        (own.ledger.timeline.0 == timeline).then_some(Expected { timeline, ledger: own.ledger, pending })
+        (own.ledger.timeline.0 == timeline).then_some(Expected {
+            timeline,
+            ledger: own.ledger,
+            pending,
+            now: seconds(),
+        })
     }
 
     /// `found` is when the repository was read.
@@ -108,6 +114,11 @@ impl Worker<'_> {
                 );
             }
         }
+        if let Some(evidence) = coverage.other_writer.as_ref().filter(|_| state.report.other_writer.is_none())
+        {
+            tracing::warn!(evidence, "another cluster writes to this cluster's stanza; see `primacy doctor`");
+        }
+        state.report.other_writer = coverage.other_writer;
         state.report.gap = coverage.gap;
         state.report.recoverable = coverage.periods;
     }

@@ -9,6 +9,7 @@ use crate::status::backup::{Report, Results};
 use serde::Deserialize as _;
 
 const NOT_SET_UP: &str = "there are no managed backups; `primacy backup setup` sets them up";
+const NOT_LISTED: &str = "the primary has not listed the repository yet, or is of an older release";
 
 fn report(status: &MemberStatus) -> Option<Report> {
     status.extensions().backup
@@ -80,11 +81,25 @@ pub(super) fn recoverable(facts: &Facts) -> Vec<Outcome> {
             time_text(period.from),
             time_text(period.to)
         )),
-        (None, None, None) => {
-            Outcome::skipped("the primary has not listed the repository yet, or is of an older release")
-        }
+        (None, None, None) => Outcome::skipped(NOT_LISTED),
     };
     vec![outcome]
+}
+
+pub(super) fn history(facts: &Facts) -> Vec<Outcome> {
+    let mut primaries = answering(facts).filter(|(_, status)| status.role == "primary");
+    let Some(report) = primaries.find_map(|(_, status)| report(status)) else {
+        return for_cluster(facts, |_| Outcome::skipped("no primary has answered"));
+    };
+    vec![match report.other_writer {
+        Some(evidence) => Outcome::critical(
+            format!("another cluster writes to this cluster's stanza: {evidence}"),
+            "give that cluster another stanza, and note this cluster's timeline, for which a recovery now asks \
+             (docs/operations/backups.md#two-clusters-in-one-stanza)",
+        ),
+        None if report.recoverable.is_empty() => Outcome::skipped(NOT_LISTED),
+        None => Outcome::ok("only this cluster writes to its stanza"),
+    }]
 }
 
 pub(super) fn checksums(facts: &Facts) -> Vec<Outcome> {

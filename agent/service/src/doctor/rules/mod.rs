@@ -45,6 +45,7 @@ const CHECKS: &[(&str, Rule)] = &[
     ("backup.repository", backup::repository),
     ("backup.age", backup::age),
     ("backup.recoverable", backup::recoverable),
+    ("backup.history", backup::history),
     ("backup.results", backup::results),
     ("backup.verification", backup::verification),
     ("backup.checksums", backup::checksums),

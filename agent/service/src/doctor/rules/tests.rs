@@ -415,6 +415,7 @@ fn a_gap_or_damage_is_critical_until_a_backup_has_followed() {
         findings(|facts| (0..2).for_each(|member| status(facts, member).primacy["backup"] = report.clone()))
     };
     assert_eq!(with(json!({"gap": "a segment is missing"})), "CRITICAL backup.recoverable");
+    assert_eq!(with(json!({"other_writer": "timeline 130"})), "CRITICAL backup.history");
     let closed = |at: i64| json!({"recoverable": [{"from": 1, "to": 2}, {"from": at, "to": NOW}]});
     assert_eq!(with(closed(NOW - 60)), "WARNING backup.recoverable");
     assert_eq!(with(closed(NOW - 2 * DAY)), "");

@@ -19,8 +19,13 @@ pub const S3_SECRET: &str = s3::SECRET;
 /// A script that waits until pgBackRest copies files on this host, and stops it there.
 pub const FREEZE_BACKUP: &str = "until pkill -STOP -f '^[^ ]*pgbackrest .*backup:local'; do sleep 0.01; done";
 
-pub fn is_supported(cluster: &Cluster) -> Result<bool> {
-    Ok(postgres::major()? <= 15 || cluster.client().run(&["pgbackrest", "version"])? != "pgBackRest 2.45")
+/// Gives all hosts a pgBackRest that supports PostgreSQL `major`. Debian 12's supports up to 15.
+pub fn provide_pgbackrest(cluster: &Cluster, major: u32) -> Result<()> {
+    let client = cluster.client();
+    if major > 15 && client.run(&["pgbackrest", "version"])? == "pgBackRest 2.45" {
+        client.add_program(&postgres::newest_pgbackrest()?)?;
+    }
+    Ok(())
 }
 
 /// Starts `N` members without backups. The first one leads.

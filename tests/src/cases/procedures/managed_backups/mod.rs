@@ -1,10 +1,14 @@
 //! The commands of backups.md and restore.md that manage pgBackRest.
 
+mod archive_speed;
 mod changes;
+mod damaged_backup;
 mod damaged_wal;
 pub(crate) mod fixture;
+mod hanging;
 mod mistakes;
 mod open_api;
+mod other_writer;
 mod privileges;
 mod recovery;
 mod speed;
@@ -13,6 +17,7 @@ mod watching;
 mod whole_cluster;
 
 use crate::cases::harness::{Case, Cluster, Store};
+use crate::system::postgres;
 use anyhow::Result;
 
 pub const CASES: &[Case] = &[
@@ -33,6 +38,11 @@ pub const CASES: &[Case] = &[
     Case::full("backup-unusual-wal", |cluster| run(cluster, changes::unusual_wal)),
     Case::full("backup-unreadable", |cluster| run(cluster, unreadable::manifests)),
     Case::full("backup-damaged-wal", |cluster| run(cluster, damaged_wal::recoveries)),
+    Case::full("backup-damaged-backup", |cluster| run(cluster, damaged_backup::fall_back)),
+    Case::full("backup-ended", |cluster| run(cluster, damaged_backup::after_end)),
+    Case::full("backup-other-writer", |cluster| run(cluster, other_writer::two_histories)),
+    Case::full("backup-hanging-switchover", |cluster| run(cluster, hanging::switchover)),
+    Case::full("backup-archive-speed", |cluster| run(cluster, archive_speed::compare)),
     Case::full("backup-watching", |cluster| run(cluster, watching::gap_and_damage)),
     Case::full("backup-isolation", |cluster| run(cluster, recovery::isolation)),
     Case::full("backup-setup-mistakes", |cluster| run(cluster, mistakes::setup)),
@@ -54,9 +64,6 @@ pub const CASES: &[Case] = &[
 ];
 
 fn run(cluster: &Cluster, case: fn(&Cluster) -> Result<()>) -> Result<()> {
-    if fixture::is_supported(cluster)? {
-        return case(cluster);
-    }
-    println!("  skipped: Debian 12's pgBackRest supports PostgreSQL up to 15");
-    Ok(())
+    fixture::provide_pgbackrest(cluster, postgres::major()?)?;
+    case(cluster)
 }

@@ -52,8 +52,10 @@ pub fn manifests(cluster: &Cluster) -> Result<()> {
     ensure!(copy.sql("TABLE orders")? == "7", "the copy lacks the last commit");
     copy.discard()?;
     let [_, second] = cluster.nodes();
-    let printed = repository.init(&second, &[])?.checked()?;
-    ensure!(printed.contains("trying an earlier backup"), "{printed}");
+    repository.init(&second, &[])?.checked()?;
+    second.start()?;
+    second.wait_log("so the earlier backup")?;
+    second.wait_sql("TABLE orders", "7")?;
 
     a.sql(DROP)?;
     a.cli(&["backup", "run"])?.checked()?;

@@ -2,13 +2,14 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use serde_json::json;
 
 use crate::cases::harness::{Cluster, Job, Node, Output, TIMEOUT, wait_until};
 use crate::cases::procedures::ledger::{self, Ledger};
 use crate::system::paths;
 use crate::system::postgres::{self, Choice};
+use crate::tally::Skipped;
 
 pub const NEW: u32 = 18;
 
@@ -18,8 +19,9 @@ pub const UPGRADE_TIMEOUT: u64 = 900;
 pub fn run(cluster: &Cluster, case: fn(&Cluster) -> Result<()>) -> Result<()> {
     let is_available = Choice::Major(NEW).find().is_some() || paths::program("micromamba").is_some();
     if postgres::major()? >= NEW || !is_available {
-        println!("  skipped: this needs a version before PostgreSQL {NEW}, and that version or micromamba");
-        return Ok(());
+        bail!(Skipped(format!(
+            "this needs a version before PostgreSQL {NEW}, and that version or micromamba"
+        )));
     }
     let old_programs = postgres::upgradable_to(&Choice::Major(NEW).provide()?)?;
     cluster.configure(json!({"postgresql": {"bin_dir": old_programs}}));

@@ -77,14 +77,13 @@ fn back_up_and_restore(cluster: &Cluster, node: &Node) -> Result<()> {
 }
 
 pub fn unusual(cluster: &Cluster) -> Result<()> {
+    backups::provide_pgbackrest(cluster, crate::system::postgres::major()?)?;
     let (ledger, nodes) = start::<2>(cluster)?;
     for (number, name) in NAMES.into_iter().enumerate() {
         create(&nodes, number, name, name)?;
     }
     create(&nodes, NAMES.len(), LINE_BREAK, "plain")?;
-    if backups::is_supported(cluster)? {
-        back_up_and_restore(cluster, &nodes[0])?;
-    }
+    back_up_and_restore(cluster, &nodes[0])?;
 
     let primary = cluster.wait_healthy()?;
     primary.sql(&format!("CREATE DATABASE {}", identifier(LINE_BREAK)))?;

@@ -10,7 +10,7 @@ use super::fixture::{
 use crate::cases::harness::{Cluster, Node, TIMEOUT, wait_for, wait_until};
 use crate::cases::pgbouncer::{Pooler, section};
 use crate::cases::procedures::ledger::{self, Ledger, Rows};
-use crate::cases::procedures::managed_backups::fixture::{Copy, Repository, now, types};
+use crate::cases::procedures::managed_backups::fixture::{Copy, Repository, now, provide_pgbackrest, types};
 use crate::network::CLIENT;
 use crate::system::postgres;
 
@@ -68,13 +68,11 @@ pub fn briefly(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-/// Three members with a tablespace and extensions, and with managed backups if pgBackRest supports the new version.
+/// Three members with a tablespace and extensions, and with managed backups.
 pub fn completely(cluster: &Cluster) -> Result<()> {
-    let has_backups = cluster.client().run(&["pgbackrest", "version"])?.as_str() >= "pgBackRest 2.55";
+    provide_pgbackrest(cluster, NEW)?;
     let repository = Repository::directory(cluster)?;
-    if has_backups {
-        cluster.dcs(json!({"primacy": {"backup": {"repository": repository.location}}}));
-    }
+    cluster.dcs(json!({"primacy": {"backup": {"repository": repository.location}}}));
     let pooler = Pooler::start(&cluster.client(), CLIENT, "")?;
     cluster.configure(section(&[&pooler]));
     let (ledger, nodes) = start::<3>(cluster)?;
@@ -82,13 +80,13 @@ pub fn completely(cluster: &Cluster) -> Result<()> {
     nodes.iter().try_for_each(|node| node.sh("mkdir /dev/shm/space").map(drop))?;
     OBJECTS.iter().try_for_each(|statement| a.sql(statement).map(drop))?;
     a.run(&["pgbench", "-iq", "-s2", "-IdtGvp", "--index-tablespace=space"])?;
-    if has_backups {
-        a.cli(&["backup", "run", "--full"])?.checked()?;
-    }
+    a.cli(&["backup", "run", "--full"])?.checked()?;
     pooler.wait_serves(a.host)?;
     let (loads, writer) =
         ([pooler.pgbench("-c 4 -R 100")?, pooler.pgbench("-c 2 -R 4 -C")?], ledger.keep_writing(&[a])?);
     let (mixed, old_rows) = (a.sql("SELECT sum(hashtext(x::text)) FROM mixed x")?, ledger::rows(a)?);
+    std::thread::sleep(std::time::Duration::from_secs(1));
+    let before = now(a)?;
     nodes.iter().try_for_each(add_earlier_quarantine)?;
     let printed = upgrade(b, &["--accept-loss"])?.checked()?;
     println!("{printed}");
@@ -114,20 +112,14 @@ pub fn completely(cluster: &Cluster) -> Result<()> {
         is_linked(node)?.then_some(()).with_context(|| format!("{node:?} was cloned"))
     })?;
     compare(a, &nodes)?;
-    if has_backups {
-        // The new version has skipped segment numbers.
-        a.cli(&["backup", "run"])?.checked()?;
-        std::thread::sleep(std::time::Duration::from_secs(20));
-        let archive = a.get("/patroni")?.body["archive"].take();
-        ensure!(archive["error"].is_null(), "{archive}");
-    }
+    // The new version has skipped segment numbers.
+    a.cli(&["backup", "run"])?.checked()?;
+    std::thread::sleep(std::time::Duration::from_secs(20));
+    let archive = a.get("/patroni")?.body["archive"].take();
+    ensure!(archive["error"].is_null(), "{archive}");
     let primary = fail_over(cluster, &ledger, &nodes)?;
     nodes.iter().try_for_each(|node| delete_old_directories(node, &printed))?;
     compare(&primary, &nodes)?;
-    if !has_backups {
-        println!("  no restore: PostgreSQL {NEW} needs pgBackRest 2.55");
-        return Ok(());
-    }
     wait_until("a full backup follows", TIMEOUT, || Ok(types(&primary)?.starts_with("full")))?;
     let (count, copy) = (primary.sql("SELECT count(*) FROM ledger")?, Copy::restore(b, &[&now(&primary)?])?);
     ensure!(
@@ -135,7 +127,19 @@ pub fn completely(cluster: &Cluster) -> Result<()> {
         "the copy differs"
     );
     copy.discard()?;
+    read_old_version(b, &before, &mixed)?;
     go_back(cluster, &nodes, &repository, &old_rows)
+}
+
+/// Restores a copy at a `time` before the upgrade, when the table `mixed` had this `sum`.
+fn read_old_version(node: &Node, time: &str, sum: &str) -> Result<()> {
+    let copy = Copy::restore(node, &[time])?;
+    let version = copy.sql("SHOW server_version")?;
+    ensure!(version.starts_with(&postgres::major()?.to_string()), "the copy is of PostgreSQL {version}");
+    ensure!(copy.sql("SELECT sum(hashtext(x::text)) FROM mixed x")? == sum, "the old copy has other rows");
+    let name = copy.fields["copy"].as_str().context("no name")?;
+    ensure!(!node.cli(&["restore", "--accept", name, "--accept-loss"])?.success, "the old copy was accepted");
+    copy.discard()
 }
 
 /// Creates a new cluster from a backup of the old version, which must have the `old_rows`.

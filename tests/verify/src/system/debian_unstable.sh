@@ -1,8 +1,8 @@
 #!/bin/sh
-# Unpacks PostgreSQL from Debian unstable or experimental into a directory, with the libraries that it needs. The host's packages
-# and apt's own state do not change. Arguments: the directory, the major version.
+# Unpacks PostgreSQL or pgBackRest from Debian unstable or experimental into a directory, with the libraries that it needs. The host's
+# packages and apt's own state do not change. Arguments: the directory, and the major version or "pgbackrest".
 set -eu
-prefix=$1 major=$2
+prefix=$1 name=$2
 root=$prefix/root work=$prefix/apt
 mkdir -p "$root" "$work/lists/partial" "$work/empty"
 cd "$work"
@@ -27,7 +27,11 @@ apt-get -c apt.conf -qq --error-on=any update
 
 # The other dependencies serve Debian's maintainer scripts, which do not run.
 libraries() { xargs apt-cache -c apt.conf depends --important "$@" | sed -n 's/^ *Depends: \(z\?lib\)/\1/p'; }
-printf '%s\n' "postgresql-$major" "postgresql-client-$major" libpq5 > own
+if [ "$name" = pgbackrest ]; then
+    printf '%s\n' pgbackrest libpq5 > own
+else
+    printf '%s\n' "postgresql-$name" "postgresql-client-$name" libpq5 > own
+fi
 { echo patchelf; libraries < own | grep -vx libpq5; } > direct
 xargs apt-get -c apt.conf -qq -t experimental download < own
 libraries --recurse < direct > indirect
@@ -38,11 +42,15 @@ for package in ./*.deb; do dpkg-deb --extract "$package" "$root"; done
 # process names, and because the commands that PostgreSQL runs must not inherit a library path.
 lib=$(dirname "$root"/usr/lib/*/libc.so.6)
 loader=$(echo "$lib"/ld-linux*.so.*)
-bin=$root/usr/lib/postgresql/$major/bin
+bin=$root/usr/lib/postgresql/$name/bin
+if [ "$name" = pgbackrest ]; then
+    mkdir -p "$bin"
+    mv "$root/usr/bin/pgbackrest" "$bin"
+fi
 for program in "$bin"/*; do
     "$loader" --library-path "$lib" "$root/usr/bin/patchelf" --set-interpreter "$loader" --force-rpath --set-rpath "$lib" "$program"
 done
 ln -s "$bin" "$prefix/bin"
 cd "$prefix"
 rm -r "$work"
-"$prefix/bin/postgres" --version
+if [ "$name" = pgbackrest ]; then "$bin/pgbackrest" version; else "$bin/postgres" --version; fi
