@@ -11,6 +11,7 @@ use super::service::{Service, Unit};
 use super::store;
 use crate::network::{CLIENT, Host, NODES, SUBNET};
 use crate::system::paths;
+use crate::system::paths::ADDED_PROGRAMS;
 use crate::system::stores::Store;
 
 /// The settings of all hosts of a lab.
@@ -85,8 +86,12 @@ impl Settings {
             Service::Agent => ("postgres", self.agent_command(host), "agent.log"),
         };
         let home = directory.join("postgres").display().to_string();
-        let path =
-            format!("{}:/usr/local/bin:/usr/bin:/bin:/usr/sbin:/sbin", self.postgres_programs.display());
+        let added = directory.with_file_name(ADDED_PROGRAMS);
+        let path = format!(
+            "{}:{}:/usr/local/bin:/usr/bin:/bin:/usr/sbin:/sbin",
+            added.display(),
+            self.postgres_programs.display()
+        );
         let environment =
             [("HOME", home.as_str()), ("USER", user), ("LANG", "C.UTF-8"), ("PATH", path.as_str())];
         Unit {

@@ -9,6 +9,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 
 use crate::network::Host;
+use crate::system::paths::ADDED_PROGRAMS;
 use crate::system::processes;
 use crate::system::{paths, postgres};
 
@@ -51,7 +52,7 @@ impl Shell {
 
     /// The first directory in `PATH`, which all hosts share.
     fn programs(&self) -> PathBuf {
-        self.directory.with_file_name("programs")
+        self.directory.with_file_name(ADDED_PROGRAMS)
     }
 
     /// Makes all hosts of the lab use `program` in place of the installed one of that name.

@@ -3,6 +3,9 @@
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 
+/// The directory in a lab that comes first in the `PATH` of all its hosts.
+pub const ADDED_PROGRAMS: &str = "programs";
+
 /// The directory that holds all files of the named lab. It is outside the repository because the user
 /// postgres cannot read a checkout under /root.
 ///

@@ -50,7 +50,8 @@ pub fn recoveries(cluster: &Cluster) -> Result<()> {
         "BEGIN; INSERT INTO orders VALUES (2); UPDATE orders SET note = '{VICTIM}' WHERE id = 2; COMMIT"
     ))?;
     let name = old.sql("SELECT pg_walfile_name(pg_switch_wal())")?;
-    old.sql("INSERT INTO orders VALUES (3)")?;
+    // A target must be after the second in which the backup has ended.
+    old.sql("SELECT pg_sleep(1); INSERT INTO orders VALUES (3)")?;
     let time = now(&old)?;
     let path = archived(&old, &repository, &name)?;
     let intact = fs::read(&path)?;
