@@ -389,7 +389,7 @@ tests:
           - exp_labels: {job: primacy, scope: main, severity: critical}
             exp_annotations:
               summary: "Another cluster writes to the backups of cluster main"
-              description: "Give that cluster another stanza."
+              description: "Move this cluster to a new stanza."
               manual: docs/operations/backups.md#two-clusters-in-one-stanza
   - input_series:
       - series: 'primacy_backup_recent_gap{job="primacy",instance="db1:8008",scope="main",name="db1"}'

@@ -35,6 +35,8 @@ pub struct Report {
     pub recoverable: Vec<Period>,
     /// On the primary: why the newest archived commit cannot be recovered.
     pub gap: Option<String>,
+    /// On the primary: why its last listing of the repository has failed.
+    pub listing_error: Option<String>,
     /// On the primary: what shows that another cluster writes to the stanza.
     pub other_writer: Option<String>,
 }

@@ -4,7 +4,7 @@ use super::convert::data;
 use super::fencing::environment;
 use super::{adapter, archive, credential_files};
 use crate::config::{Address, Settings};
-use crate::host::random;
+use crate::host::{random, service_user};
 use anyhow::{Context, ensure};
 use futures_util::future::join_all;
 use primacy_core::instance::Data;
@@ -50,7 +50,7 @@ impl Drop for OtherSite {
 }
 
 impl OtherSite {
-    /// Prepares the connections.
+    /// Prepares the connections. Root changes to the agent's user for good, because `psql` runs as that user and must read the files.
     ///
     /// # Errors
     /// If `settings` describe no member with PostgreSQL's programs.
@@ -59,6 +59,7 @@ impl OtherSite {
             !settings.client_only && !settings.witness,
             "this configuration describes no member with a database"
         );
+        service_user::become_owner_of(&settings.postgres.data_dir)?;
         let directory = std::env::temp_dir().join(format!("primacy-site-{:x}", random::nonzero_u64()?));
         let site = OtherSite { postgres: adapter::create(settings, directory.clone())?, directory };
         let created = DirBuilder::new().mode(0o700).create(&site.directory);

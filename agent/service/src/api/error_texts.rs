@@ -12,10 +12,11 @@ use tokio::time::timeout;
 const HIDDEN: &str = "(hidden without REST credentials; run `primacy doctor`, or see the agent's log)";
 
 /// The fields of a member's description that hold such a text.
-const FIELDS: [&str; 7] = [
+const FIELDS: [&str; 8] = [
     "/start_error",
     "/archive/error",
     "/primacy/backup/repository_error",
+    "/primacy/backup/listing_error",
     "/primacy/backup/waits",
     "/primacy/backup/backups/error",
     "/primacy/backup/verifications/error",

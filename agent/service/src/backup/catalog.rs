@@ -19,6 +19,9 @@ const ANNOTATION: &str = "primacy";
 const PRESENT: [u64; 2] = [0, 2];
 const ABSENT: [u64; 2] = [1, 3];
 
+/// The codes of pgBackRest's errors for a file that is malformed, cannot be opened, or cannot be decrypted.
+const FILE_FAULTS: [&str; 3] = [": [029]: ", ": [041]: ", ": [095]: "];
+
 /// How many history files are read at once. The promotion of a standby cluster adds more than 128.
 const READS_MAX: usize = 8;
 
@@ -280,9 +283,10 @@ impl PgBackRest {
             let name = path.rsplit('/').next().unwrap_or(path);
             match timeline_of(name) {
                 Some(timeline) if name.ends_with(".history") && timeline >= oldest => {
-                    let get = self.for_all_stanzas(&["repo-get", &format!("{dir}/{name}")]);
+                    let path = format!("{dir}/{name}");
                     reads.push(async move {
-                        anyhow::Ok((timeline, History::parse(&self.output(get).await?, time)))
+                        let text = self.read_unless_damaged(&path).await?;
+                        anyhow::Ok((timeline, History::parse(&text.unwrap_or_default(), time)))
                     });
                 }
                 _ => archive.add_segment(name, time),
@@ -290,6 +294,15 @@ impl PgBackRest {
         }
         archive.histories = stream::iter(reads).buffer_unordered(READS_MAX).try_collect().await?;
         Ok(archive)
+    }
+
+    /// The text of a file; `None` if it is damaged. Only a recovery that needs the file must fail then.
+    async fn read_unless_damaged(&self, path: &str) -> anyhow::Result<Option<String>> {
+        match self.output(self.for_all_stanzas(&["repo-get", path])).await {
+            Ok(text) => Ok(Some(text)),
+            Err(error) if FILE_FAULTS.iter().any(|code| error.to_string().contains(code)) => Ok(None),
+            Err(error) => Err(error.context(format!("could not read {path}"))),
+        }
     }
 
     /// Deletes the files of backups that have not been completed, and applies the retention. No backup may be running.

@@ -99,6 +99,11 @@ impl PgBackRest {
         let mut command = self.command(&["restore", "--set", label]);
         command.arg(format!("--pg1-path={}", files.data_dir.display()));
         command.arg(format!("--target-timeline={}", files.timeline));
+        // pgBackRest would otherwise wait 15 s before it reads a damaged file for the last time.
+        let has_own_retries = self.backup.options.keys().any(|name| name.starts_with("job-retry"));
+        if self.backup.directory().is_some() && files.labels.len() > 1 && !has_own_retries {
+            command.arg("--job-retry-interval=2");
+        }
         if let Some(dir) = files.copy_dir {
             command.args(["--archive-mode=off", "--no-link-all"]);
             command.args(manifest::map_options(tablespaces, &dir.join("tablespaces"))?);

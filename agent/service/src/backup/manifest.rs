@@ -23,11 +23,13 @@ pub(super) struct Tablespace {
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Unreadable {
     #[error(
-        "pgBackRest cannot read the manifest of backup {0}, as happens with a line break in the name of a database"
+        "pgBackRest cannot read the manifest of backup {0}, which is damaged, or has a line break in the name of a database"
     )]
     Malformed(String),
     #[error("the manifest of backup {0} is missing")]
     Missing(String),
+    #[error("the manifest of backup {0} cannot be opened; check its owner and its permissions")]
+    Closed(String),
 }
 
 impl PgBackRest {
@@ -45,6 +47,9 @@ impl PgBackRest {
             ["FormatError", "ChecksumError", "CryptoError"].iter().any(|name| error.contains(name));
         if is_malformed && error.contains("unable to load backup manifest") {
             bail!(Unreadable::Malformed(label.to_owned()));
+        }
+        if error.contains("[FileOpenError] unable to load backup manifest") {
+            bail!(Unreadable::Closed(label.to_owned()));
         }
         if info[0]["status"]["code"] == BACKUP_NOT_FOUND {
             bail!(Unreadable::Missing(label.to_owned()));

@@ -3,7 +3,7 @@
 //! One cluster writes to one timeline at a time, and its timeline numbers only grow. The WAL that a failover or a recovery abandons
 //! is therefore archived before the WAL that replaces it.
 
-use super::catalog::{Stanza, timeline_of};
+use super::catalog::{BackupSet, Stanza, timeline_of};
 use super::plan::Lineage;
 use super::target::time_text;
 use anyhow::bail;
@@ -47,17 +47,32 @@ impl Lineage<'_> {
         traces.max_by_key(|trace| trace.archived)
     }
 
-    /// Fails if another history may be the one that the operator wants to recover.
-    pub(super) fn require_one_history(&self) -> anyhow::Result<()> {
-        let Some(other) = self.concurrent_wal() else { return Ok(()) };
+    /// The newest of `backups`, if a promotion has abandoned all of it. A failover loses less, and a recovery is deliberate.
+    fn abandoned_backup(&self, backups: &[BackupSet]) -> Option<Trace> {
+        let newest = backups.iter().filter(|it| it.timeline < self.timeline).max_by_key(|it| it.ended)?;
+        let fork = self.forks.iter().rfind(|fork| fork.timeline <= newest.timeline)?;
+        let timelines = self.forks.iter().map(|fork| fork.timeline).chain([self.timeline]);
+        let mut later =
+            timelines.filter(|it| *it > newest.timeline).filter_map(|it| self.archive.histories.get(&it));
+        let is_abandoned = newest.start_lsn > fork.lsn
+            && self.backups.iter().all(|own| own.ended < newest.ended)
+            && !later.any(|history| history.is_recovery);
+        is_abandoned.then_some(Trace { timeline: newest.timeline, archived: newest.ended })
+    }
+
+    /// Fails if another history may be the one that the operator wants to recover. `backups` are those of the whole stanza.
+    pub(super) fn require_one_history(&self, backups: &[BackupSet]) -> anyhow::Result<()> {
+        let Some(other) = self.concurrent_wal().or_else(|| self.abandoned_backup(backups)) else {
+            return Ok(());
+        };
         let own = self.segments().filter_map(|it| self.archive.segments.get(&(self.timeline_of(it), it)));
         let own = Trace { timeline: self.timeline, archived: own.copied().max().unwrap_or_default() };
         let describe = |trace: Trace| {
             format!("\n  --timeline {} (last archived at {})", trace.timeline, time_text(trace.archived))
         };
         bail!(
-            "two clusters have written to this stanza at the same time, as a promoted drill site and production do. Choose the \
-             history to recover:{}{}\nA promoted standby site has skipped more than 100 timeline numbers",
+            "this stanza has two histories, as when a promoted drill site and production have both written to it. Choose the \
+             one to recover:{}{}\nA promoted standby site has skipped more than 100 timeline numbers",
             describe(other),
             describe(own)
         )
@@ -110,6 +125,15 @@ mod tests {
         let mut abandoned = archive.clone();
         abandoned.segments.insert((1, 4), 3_999);
         assert_eq!(select(&abandoned, None, None), Ok(130));
+
+        let asks = |archive, backups: &[BackupSet]| {
+            Lineage::of(archive, backups, 130).require_one_history(backups).is_err()
+        };
+        assert!(asks(&abandoned, &[backup(1, 1), backup(1, 4)]));
+        assert!(!asks(&abandoned, &[backup(1, 1), backup(1, 4), backup(130, 5)]));
+        let mut recovered = abandoned.clone();
+        branch(&mut recovered, 130, 3, 3_500, true);
+        assert!(!asks(&recovered, &[backup(1, 1), backup(1, 4)]));
     }
 
     #[test]

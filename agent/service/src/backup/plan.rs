@@ -8,12 +8,12 @@ use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 
 /// By how many seconds the repository's clock may be behind the database's.
-const CLOCK_MARGIN: i64 = 60;
+pub(super) const CLOCK_MARGIN: i64 = 60;
 
 /// One timeline with its ancestors: the WAL that a recovery along it reads.
 pub struct Lineage<'a> {
     pub(super) timeline: u32,
-    forks: &'a [Position],
+    pub(super) forks: &'a [Position],
     pub(super) archive: &'a Archive,
     /// The backups that lead to it, oldest first.
     pub(super) backups: Vec<&'a BackupSet>,
@@ -72,7 +72,7 @@ impl<'a> Lineage<'a> {
             None => Lineage::choose(archive, backups, current, target),
         };
         if selection.timeline.is_none() && current.is_none() {
-            lineage.require_one_history()?;
+            lineage.require_one_history(backups)?;
         }
         let Some(label) = &selection.backup else { return Ok(lineage) };
         let labels: Vec<&str> = lineage.backups.iter().map(|backup| backup.label.as_str()).collect();
@@ -243,9 +243,13 @@ impl<'a> Lineage<'a> {
         let (end, range) = self.reach(backup);
         let Some(range) = range else {
             let missing = self.segment_name(end / self.archive.segment_size);
+            let earlier = self.backups.iter().rev().filter(|it| it.start_lsn < backup.start_lsn);
+            let offer = earlier.map(|it| self.reach(it)).find(|(_, range)| range.is_some());
+            let offer = offer.map(|(end, _)| format!(". The last target before that is {}", format_lsn(end)));
             bail!(
-                "the archive lacks segment {missing}, which backup {} needs; choose a target before that backup",
-                backup.label
+                "the archive lacks segment {missing}, which backup {} needs; choose a target before that backup{}",
+                backup.label,
+                offer.unwrap_or_default()
             )
         };
         let is_beyond = match target {
@@ -406,7 +410,8 @@ pub(super) mod tests {
         let ranges = Lineage::of(&archive, &backups, 1).ranges();
         let found: Vec<_> = ranges.iter().map(|it| (it.from, it.to, it.missing_segment.as_deref())).collect();
         assert_eq!(found, [(1_011, 3_999, Some("000000010000000000000004")), (7_011, 8_999, None)]);
-        assert!(plan(&archive, &backups, 1, &at(6_000)).contains("which backup 1:4 needs"));
+        let refusal = plan(&archive, &backups, 1, &at(6_000));
+        assert!(refusal.contains("which backup 1:4 needs") && refusal.ends_with("0/4000000"), "{refusal}");
         assert!(
             plan(&archive, &backups[..2], 1, &at(6_000)).contains("gap at segment 000000010000000000000004")
         );

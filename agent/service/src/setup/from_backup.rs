@@ -216,17 +216,22 @@ fn require_newest(stanzas: &[Stanza], name: &str) -> anyhow::Result<()> {
     let Some(later) = stanzas.iter().filter(is_later).max_by_key(|stanza| newest(stanza)) else {
         return Ok(());
     };
-    let cause =
-        if later.system == named.system { "a recovery or another cluster" } else { "a major upgrade" };
-    let age = newest(later).map_or("which has no backup".to_owned(), |at| {
-        format!("whose newest backup is of {}", time_text(at))
-    });
+    let stanza_value = or_value("recovery.stanza");
+    let target_value = or_value("recovery.to");
+    ensure!(
+        later.system == named.system,
+        "a major upgrade has continued this database in the stanza {}; name that with --stanza{stanza_value}. To restore {name} \
+         nevertheless, without the commits since the upgrade, add --to latest{target_value}",
+        later.name
+    );
+    let time = |stanza: &Stanza| newest(stanza).map_or("none".to_owned(), time_text);
     bail!(
-        "{cause} has continued this database in the stanza {}, {age}; name that with --stanza{}. To restore {name} nevertheless, \
-         without the commits since then, add --to latest{}",
+        "this database has newer backups in the stanza {}, whose newest is of {}; that of {name} is of {}. If the other stanza is \
+         only a test cluster's or a drill's, add --to latest{target_value}. If a recovery has continued production there, name it \
+         with --stanza{stanza_value}",
         later.name,
-        or_value("recovery.stanza"),
-        or_value("recovery.to")
+        time(later),
+        time(named)
     )
 }
 
@@ -268,7 +273,7 @@ mod tests {
         let check =
             |name| require_newest(&stanzas, name).err().map(|error| error.to_string()).unwrap_or_default();
         assert!(check("shop").contains("in the stanza shop-2,"));
-        assert!(check("shop-2").contains("in the stanza shop-2-pg18,"));
+        assert!(check("shop-2").contains("in the stanza shop-2-pg18;"));
         assert_eq!(check("shop-2-pg18"), "");
     }
 }

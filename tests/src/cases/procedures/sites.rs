@@ -164,6 +164,10 @@ pub fn switch(cluster: &Cluster, archives: bool) -> Result<()> {
     let ([a, b], west) = (&sites.east, &sites.west);
     let client = sites.deployment.ledger.keep_writing(&[a, b, west])?;
     refused(west.cli(&["promote-cluster", "--force"])?, "is still a writable primary")?;
+    refused(
+        super::access::as_root(cluster, west, &["promote-cluster", "--force"])?,
+        "is still a writable primary",
+    )?;
     refused(a.cli(&["promote-cluster", "--force"])?, "not a standby cluster")?;
     refused(Sites::demote(west, &[a])?, "a standby cluster already")?;
     refused(Sites::demote(a, &[b])?, "a member of this cluster")?;

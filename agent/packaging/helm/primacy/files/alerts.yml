@@ -258,7 +258,7 @@ groups:
           severity: critical
         annotations:
           summary: "Another cluster writes to the backups of cluster {{ $labels.scope }}"
-          description: "Give that cluster another stanza."
+          description: "Move this cluster to a new stanza."
           manual: docs/operations/backups.md#two-clusters-in-one-stanza
       - alert: PrimacyBackupDamaged
         expr: max by (job, scope) (primacy_backup_damaged) == 1

@@ -2,7 +2,7 @@
 
 use super::{POLL_INTERVAL, Site};
 use crate::backup::catalog::{Archive, Stanza};
-use crate::backup::plan::Lineage;
+use crate::backup::plan::{CLOCK_MARGIN, Lineage};
 use crate::backup::protocol::Mark;
 use crate::backup::target::Target;
 use crate::config::backup::stanza_generation;
@@ -34,10 +34,14 @@ impl Site<'_> {
         };
         let stanzas = self.tool.stanzas().await?;
         let earlier = stanzas.iter().filter(|stanza| present.is_upgrade_of(stanza) && reaches(stanza));
-        if let Some(Stanza { name, version, .. }) = earlier.max_by_key(|it| stanza_generation(&it.name)) {
+        let Some(old) = earlier.max_by_key(|it| stanza_generation(&it.name)) else { return Ok(()) };
+        // The present stanza's first backups may have expired instead.
+        let last_archived = self.tool.archive(old).await?.segments.into_values().max();
+        if last_archived.is_some_and(|last| time.as_second() <= last + CLOCK_MARGIN) {
+            let Stanza { name, version, .. } = old;
             (self.progress)(&format!(
-                "warning: {target} is before the first backup since a major upgrade, so the copy is of PostgreSQL {version}. For other \
-                 targets in that period, pass --stanza {name}"
+                "warning: {target} is before a major upgrade, so the copy is of PostgreSQL {version}. For other targets in that \
+                 period, pass --stanza {name}"
             ));
             self.tool.backup.stanza.clone_from(name);
         }

@@ -51,9 +51,15 @@ impl Worker<'_> {
                             "could not check the backup repository for gaps"
                         );
                     }
+                    self.state.borrow_mut().report.listing_error = Some(format!("{error:#}"));
                     RETRY_DELAY
                 }
-                Ok(Ok(None)) | Err(_) => RETRY_DELAY,
+                Err(_) => {
+                    self.state.borrow_mut().report.listing_error =
+                        Some("it has not ended in time".to_owned());
+                    RETRY_DELAY
+                }
+                Ok(Ok(None)) => RETRY_DELAY,
             };
             let until = Instant::now() + pause.max(LISTING_PAUSE_FACTOR * began.elapsed());
             while Instant::now() < until && version() == before {
@@ -119,6 +125,7 @@ impl Worker<'_> {
             tracing::warn!(evidence, "another cluster writes to this cluster's stanza; see `primacy doctor`");
         }
         state.report.other_writer = coverage.other_writer;
+        state.report.listing_error = None;
         state.report.gap = coverage.gap;
         state.report.recoverable = coverage.periods;
     }

@@ -63,6 +63,15 @@ pub(super) fn recoverable(facts: &Facts) -> Vec<Outcome> {
     let Some(report) = primaries.find_map(|(_, status)| report(status)) else {
         return for_cluster(facts, |_| Outcome::skipped("no primary has answered"));
     };
+    if let Some(error) = report.listing_error.as_ref().filter(|_| report.gap.is_none()) {
+        return vec![match report.repository_error {
+            Some(_) => Outcome::skipped("the primary cannot read the repository"),
+            None => Outcome::warning(
+                format!("the primary could not check the repository for gaps: {error}"),
+                "remove the cause, which would also prevent a recovery; `primacy backup list` repeats the attempt",
+            ),
+        }];
+    }
     let outcome = match (&report.gap, report.recent_gap(facts.now), report.recoverable.last()) {
         (Some(gap), ..) => Outcome::critical(
             format!("the newest commits cannot be recovered: {gap}"),
@@ -94,8 +103,8 @@ pub(super) fn history(facts: &Facts) -> Vec<Outcome> {
     vec![match report.other_writer {
         Some(evidence) => Outcome::critical(
             format!("another cluster writes to this cluster's stanza: {evidence}"),
-            "give that cluster another stanza, and note this cluster's timeline, for which a recovery now asks \
-             (docs/operations/backups.md#two-clusters-in-one-stanza)",
+            "move this cluster with `primacy backup setup --stanza NEW` before its next failover, which could otherwise end its \
+             archiving (docs/operations/backups.md#two-clusters-in-one-stanza)",
         ),
         None if report.recoverable.is_empty() => Outcome::skipped(NOT_LISTED),
         None => Outcome::ok("only this cluster writes to its stanza"),

@@ -416,6 +416,7 @@ fn a_gap_or_damage_is_critical_until_a_backup_has_followed() {
     };
     assert_eq!(with(json!({"gap": "a segment is missing"})), "CRITICAL backup.recoverable");
     assert_eq!(with(json!({"other_writer": "timeline 130"})), "CRITICAL backup.history");
+    assert_eq!(with(json!({"listing_error": "no answer"})), "WARNING backup.recoverable");
     let closed = |at: i64| json!({"recoverable": [{"from": 1, "to": 2}, {"from": at, "to": NOW}]});
     assert_eq!(with(closed(NOW - 60)), "WARNING backup.recoverable");
     assert_eq!(with(closed(NOW - 2 * DAY)), "");

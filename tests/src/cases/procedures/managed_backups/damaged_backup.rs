@@ -28,8 +28,8 @@ fn check(node: &Node, arguments: &[&str], label: &str, sum: &str) -> Result<()> 
 pub fn fall_back(cluster: &Cluster) -> Result<()> {
     let (_, [a, b]) = fixture::start(cluster)?;
     let [_, _, new] = cluster.nodes();
-    let repository = Repository::directory(cluster)?;
-    repository.set_up(&a, &["--pgbackrest-option", "job-retry=0"])?.checked()?;
+    let repository = Repository::directory(cluster)?.encrypted(cluster)?;
+    repository.set_up(&a, &[])?.checked()?;
     let primary = cluster.wait_healthy()?;
     let standby = if primary == a { &b } else { &a };
     primary.sql("CREATE TABLE orders (id int)")?;
@@ -43,6 +43,14 @@ pub fn fall_back(cluster: &Cluster) -> Result<()> {
     let incremental = back_up(node, 4, &[])?;
     check(node, &["latest", "--backup", &intact], &intact, "7")?;
     refused(node.cli(&["restore", "--to", "latest", "--backup", "yesterday"])?, &incremental)?;
+
+    println!("  the history file of an earlier timeline is truncated, and a manifest cannot be opened");
+    let history = format!("'{}'/archive/main/*/00000002.history", repository.location);
+    node.sh(&format!("cp {history} history; truncate -s -3 {history}"))?;
+    in_backup(&incremental, "chmod 0 backup.manifest*")?;
+    check(node, &["latest"], &full, "7")?;
+    in_backup(&incremental, "chmod 640 backup.manifest*")?;
+    node.sh(&format!("cp history {history}"))?;
 
     println!("  an incremental backup has invalid contents");
     in_backup(&incremental, "dd if=/dev/zero of=bundle/1 bs=1 count=400 conv=notrunc")?;

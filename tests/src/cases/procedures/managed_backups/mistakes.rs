@@ -98,7 +98,7 @@ pub fn restore(cluster: &Cluster) -> Result<()> {
     repository.set_up(&a, &[])?.checked()?;
     let (started, restore) = (start_time(&a)?, |more: &[&str]| a.cli(&[&["restore", "--to"], more].concat()));
     refused(restore(&["2027-01-01 12:00"])?, "time zone")?;
-    refused(restore(&["2020-01-01 12:00Z"])?, "before the end of the oldest backup")?;
+    refused(restore(&["2020-01-01 12:00Z"])?, "the earliest target is")?;
     refused(restore(&["2099-01-01 12:00Z"])?, "is in the future")?;
     refused(restore(&["FF/0"])?, "the archived WAL ends before it")?;
     a.sql("SELECT pg_create_restore_point('release')")?;
