@@ -127,7 +127,11 @@ pub fn restore(cluster: &Cluster) -> Result<()> {
     wait_finding(&a, "backup.verification\tcritical")?;
     a.cli(&["backup", "run"])?.checked()?;
     a.cli(&["backup", "verify"])?.checked()?;
-    wait_finding(&a, "")?;
+    wait_until("doctor reports only the closed gap", TIMEOUT, || {
+        let found = fixture::findings(&a)?;
+        ensure!(found.starts_with("backup.recoverable\twarning") && found.lines().count() == 1, "{found}");
+        Ok(true)
+    })?;
 
     println!("  an index no longer agrees with its order");
     a.sql("CREATE TABLE damaged AS SELECT generate_series(-99, 99) AS id; CREATE INDEX ON damaged (id)")?;
