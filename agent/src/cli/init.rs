@@ -4,7 +4,6 @@ use super::connecting::Routes;
 use super::failure::Failure;
 use super::provision::{Format, Invitation, Provisioned, StartArgs, duration, read_secret};
 use super::terminal::{notify, print};
-use crate::backup::plan::Selection;
 use crate::backup::target::Target;
 use crate::config::Section;
 use crate::host::account::Account;
@@ -79,9 +78,9 @@ pub async fn run(args: &InitArgs) -> Result<(), Failure> {
             "the options for a repository need --from-backup; for new backups, run `primacy backup setup` afterwards",
         ));
     }
-    let selection = Selection { timeline: args.timeline, backup: args.backup.clone() };
-    let backups =
-        args.from_backup.as_ref().map(|_| Source::new(repository, secrets, args.to.clone(), selection));
+    let source =
+        Source::new(repository, secrets, args.to.clone(), args.timeline).with_backup(args.backup.clone());
+    let backups = args.from_backup.is_some().then_some(source);
     let installed =
         init::prepare_from(&Account::service()?, &args.member, cluster, sizing, backups.as_ref()).await?;
     let provisioned = Provisioned::start(&installed, &args.start).await?;

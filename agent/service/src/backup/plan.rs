@@ -34,7 +34,7 @@ pub struct Range {
 
 /// What the operator has chosen in place of the defaults.
 #[derive(Clone, Debug, Default)]
-pub struct Selection {
+pub(crate) struct Selection {
     pub timeline: Option<u32>,
     /// The label of the only backup to use.
     pub backup: Option<String>,
@@ -60,7 +60,7 @@ impl<'a> Lineage<'a> {
     ///
     /// # Errors
     /// If it is unclear which of two histories is meant, or the selected backup is unsuitable.
-    pub fn select(
+    pub(crate) fn select(
         archive: &'a Archive,
         backups: &'a [BackupSet],
         current: Option<u32>,

@@ -42,7 +42,10 @@ pub struct Site<'a> {
     progress: Progress<'a>,
     /// The directory for the copy, instead of `DATA_DIR.copies`.
     pub place: Option<PathBuf>,
-    pub selection: Selection,
+    /// The timeline to follow, instead of the cluster's.
+    pub timeline: Option<u32>,
+    /// The label of the only backup to use.
+    pub label: Option<String>,
     /// The highest timeline number that the store shows.
     pub used: u32,
 }
@@ -111,7 +114,8 @@ impl<'a> Site<'a> {
             contents,
             progress,
             place: None,
-            selection: Selection::default(),
+            timeline: None,
+            label: None,
             used: 0,
         })
     }
@@ -227,7 +231,8 @@ impl<'a> Site<'a> {
 
     async fn plan(&self, copy: &Copy, source: &Source, target: &Target) -> anyhow::Result<Plan> {
         let Source { stanza, archive, bin_dir, timeline } = source;
-        let lineage = Lineage::select(archive, &stanza.backups, *timeline, target, &self.selection)?;
+        let selection = Selection { timeline: self.timeline, backup: self.label.clone() };
+        let lineage = Lineage::select(archive, &stanza.backups, *timeline, target, &selection)?;
         let Target::Name(name) = target else { return lineage.plan(target) };
         ensure!(
             *bin_dir == self.bin_dir,

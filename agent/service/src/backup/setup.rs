@@ -3,6 +3,7 @@
 use super::Progress;
 use super::protocol::{Proposal, Request, Step};
 use super::secrets::Secrets;
+use crate::config::backup::Backup;
 use crate::config::{Endpoint, Settings};
 use crate::store::jobs::Queue;
 use crate::store::snapshot::Snapshot;
@@ -12,11 +13,11 @@ use futures_util::future::join_all;
 use serde_json::Value;
 
 /// What the operator asks for.
+#[derive(Default)]
+#[non_exhaustive]
 pub struct Wanted {
     /// The value for `primacy.backup`.
     pub section: Value,
-    /// The location in that section.
-    pub location: String,
     pub secrets: Secrets,
     /// A change to a stanza that has backups is refused.
     pub is_new_stanza: bool,
@@ -24,17 +25,31 @@ pub struct Wanted {
     pub takes_over: bool,
 }
 
-/// Checks the `wanted` section on every member, creates the stanza, and gives the members the secrets. It can be repeated.
+/// Like [`prepare_wanted`], and takes over the stanza of any cluster of the same database.
 ///
 /// # Errors
 /// Names each member that has a problem.
 pub async fn prepare(
     settings: &Settings,
     snapshot: &Snapshot,
+    (section, secrets, is_new_stanza): (Value, Secrets, bool),
+    progress: Progress<'_>,
+) -> anyhow::Result<()> {
+    prepare_wanted(settings, snapshot, Wanted { section, secrets, is_new_stanza, takes_over: true }, progress)
+        .await
+}
+
+/// Checks the `wanted` section on every member, creates the stanza, and gives the members the secrets. It can be repeated.
+///
+/// # Errors
+/// Names each member that has a problem.
+pub async fn prepare_wanted(
+    settings: &Settings,
+    snapshot: &Snapshot,
     wanted: Wanted,
     progress: Progress<'_>,
 ) -> anyhow::Result<()> {
-    let Wanted { section, location, secrets, is_new_stanza, takes_over } = wanted;
+    let Wanted { section, secrets, is_new_stanza, takes_over } = wanted;
     let contents = &snapshot.contents;
     ensure!(
         contents.standby_cluster().is_ok_and(|upstream| upstream.is_none()),
@@ -58,7 +73,8 @@ pub async fn prepare(
         rest.check = primacy_tls::ServerVerification::Names;
     }
     let record = Queue::Backups.find(&contents.notes);
-    let is_own = record.location == location || record.earlier_locations.contains(&location);
+    let location = Backup::parse(&section, &settings.scope).ok().flatten().map(|backup| backup.location());
+    let is_own = location.is_some_and(|it| record.location == it || record.earlier_locations.contains(&it));
     let refuses_other_writer = !is_own && !takes_over;
     let probe = crate::host::secret::generate()?;
     let proposal = Proposal { is_new_stanza, refuses_other_writer, section, secrets, probe };

@@ -7,7 +7,6 @@ use crate::backup::Progress;
 use crate::backup::catalog::Origin;
 use crate::backup::fallback::Files;
 use crate::backup::pgbackrest::PgBackRest;
-use crate::backup::plan::Selection;
 use crate::backup::secrets::Secrets;
 use crate::backup::target::Target;
 use crate::config::backup::strict_restore_command;
@@ -25,7 +24,7 @@ pub struct Request {
     pub stanza: String,
     /// `None` means the end of the archive, unless another stanza has newer backups of the same database.
     pub target: Option<Target>,
-    pub selection: Selection,
+    pub timeline: Option<u32>,
 }
 
 /// Restores a backup into the empty data directory of the member that `source` describes, from the repository of its managed backups.
@@ -33,6 +32,19 @@ pub struct Request {
 /// # Errors
 /// If the backups are unsuitable, or the new cluster would write to a stanza that exists.
 pub async fn run(source: &Source, request: Request, progress: Progress<'_>) -> anyhow::Result<()> {
+    run_with_backup(source, request, None, progress).await
+}
+
+/// Like [`run`]. With a `label`, only that backup is restored.
+///
+/// # Errors
+/// As [`run`].
+pub async fn run_with_backup(
+    source: &Source,
+    request: Request,
+    label: Option<String>,
+    progress: Progress<'_>,
+) -> anyhow::Result<()> {
     let (settings, document) = source.read(None).map_err(|error| anyhow!(error))?;
     let data_dir = directories::resolve(&settings.postgres.data_dir)?;
     ensure!(
@@ -62,7 +74,8 @@ pub async fn run(source: &Source, request: Request, progress: Progress<'_>) -> a
     );
     tool.backup.stanza.clone_from(&request.stanza);
     let section = Section::from_iter([("stanza".to_owned(), json!(request.stanza))]);
-    let wanted = from_backup::Source::new(section, Secrets::default(), request.target, request.selection);
+    let wanted = from_backup::Source::new(section, Secrets::default(), request.target, request.timeline)
+        .with_backup(label);
     let Recovery { stanza, version, plan, origin } = wanted.plan(&tool, &settings.scope).await?;
     settings.postgres.find_programs(version, None).map_err(|why| {
         anyhow!(

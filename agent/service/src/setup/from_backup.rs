@@ -45,14 +45,21 @@ pub(super) struct Choice {
 
 impl Source {
     /// `section` has the repository, and optionally the stanza to restore.
-    pub fn new(section: Section, secrets: Secrets, target: Option<Target>, selection: Selection) -> Source {
+    pub fn new(section: Section, secrets: Secrets, target: Option<Target>, timeline: Option<u32>) -> Source {
         Source {
             section,
             secrets,
             is_target_given: target.is_some(),
             target: target.unwrap_or(Target::Latest),
-            selection,
+            selection: Selection { timeline, backup: None },
         }
+    }
+
+    /// Restores only the backup with this `label`, if one is given.
+    #[must_use]
+    pub fn with_backup(mut self, label: Option<String>) -> Source {
+        self.selection.backup = label;
+        self
     }
 
     /// Reads the repository, as the agent's user. `scope` is the name of the new cluster.

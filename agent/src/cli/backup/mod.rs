@@ -15,7 +15,6 @@ use super::etcd_args::Config;
 use super::failure::{Code, Failure};
 use super::terminal::print_line;
 use crate::backup::member::NOT_SET_UP;
-use crate::backup::plan::Selection;
 use crate::config::backup::Backup;
 use crate::config::{Section, Settings, patch};
 use crate::host::service_user::become_owner_of;
@@ -53,12 +52,14 @@ pub async fn run(command: &BackupCommand) -> Result<(), Failure> {
             restored.map_err(|error| Failure::not_done(format!("{error:#}")))
         }
         BackupCommand::Bootstrap { config, stanza, to, timeline, backup } => {
-            let selection = Selection { timeline: *timeline, backup: backup.clone() };
-            let request = bootstrap_method::Request { stanza: stanza.clone(), target: to.clone(), selection };
+            let request =
+                bootstrap_method::Request { stanza: stanza.clone(), target: to.clone(), timeline: *timeline };
             let file = source(&cluster(config)).snapshot();
             become_owner_of(&settings(&cluster(config))?.postgres.data_dir)?;
             let steps = Steps::default();
-            let restored = bootstrap_method::run(&file, request, &|step| steps.show(step)).await;
+            let restored =
+                bootstrap_method::run_with_backup(&file, request, backup.clone(), &|step| steps.show(step))
+                    .await;
             restored.map_err(|error| Failure::not_done(format!("{error:#}")))
         }
     }

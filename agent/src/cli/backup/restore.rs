@@ -3,7 +3,6 @@
 use super::local::Local;
 use super::progress::Steps;
 use crate::backup::copy::{self, NotPossibleHere, PORT};
-use crate::backup::plan::Selection;
 use crate::backup::restore::{Restored, Site};
 use crate::cli::args::Cluster;
 use crate::cli::backup_args::RestoreArgs;
@@ -71,7 +70,8 @@ pub async fn run(args: &RestoreArgs) -> Result<(), Failure> {
         site
     };
     site.place = args.dir.clone();
-    site.selection = Selection { timeline: args.timeline, backup: args.backup.clone() };
+    site.timeline = args.timeline;
+    site.label = args.backup.clone();
     site.used = local.used;
     let work = async {
         if !names_stanza {

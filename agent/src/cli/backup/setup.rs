@@ -1,7 +1,7 @@
 //! `primacy backup setup`.
 
 use super::{await_backup, request, section};
-use crate::backup::setup::{Wanted, prepare};
+use crate::backup::setup::{Wanted, prepare_wanted};
 use crate::cli::backup_args::SetupArgs;
 use crate::cli::cluster::{read_cluster, settings, source, store_client};
 use crate::cli::failure::Failure;
@@ -28,14 +28,12 @@ pub(super) async fn run(args: &SetupArgs) -> Result<(), Failure> {
         given.entry("check_every").or_insert(json!("7d"));
     }
     let (wanted, backup) = super::changed(current, given.clone(), &settings.scope)?;
-    let proposed = Wanted {
-        section: wanted.clone(),
-        location: backup.location(),
-        secrets,
-        is_new_stanza: args.from_config,
-        takes_over: args.take_over,
-    };
-    let prepared = prepare(&settings, &snapshot, proposed, &notify).await;
+    let mut proposed = Wanted::default();
+    proposed.section = wanted.clone();
+    proposed.secrets = secrets;
+    proposed.is_new_stanza = args.from_config;
+    proposed.takes_over = args.take_over;
+    let prepared = prepare_wanted(&settings, &snapshot, proposed, &notify).await;
     prepared
         .map_err(|error| Failure::not_done(format!("{error:#}\nThe cluster's settings are unchanged.")))?;
     if snapshot.contents.members.values().any(|member| !member.more.contains_key("archive")) {
