@@ -39,6 +39,8 @@ pub const POST_BOOTSTRAP_PENDING: &str = "primacy.unfilled";
 pub const POST_BOOTSTRAP_RUNNING: &str = "primacy.filling";
 /// Marks a cluster that a bootstrap method has restored, until its record of the logical slots has been cleared.
 pub const RESTORED: &str = "primacy.restored";
+/// Lists the indexes whose collation has changed in a major upgrade.
+pub(crate) const REINDEX: &str = "primacy.reindex.json";
 /// The files that the agent writes periodically to check that storage responds.
 pub const STORAGE_PROBES: [&str; 2] = ["pg_wal/primacy.alive", "primacy.alive"];
 /// A quarantine manifest inside the data directory. It is never written, but a rewind removes one that it has copied.

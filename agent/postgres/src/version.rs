@@ -58,6 +58,8 @@ pub enum Feature {
     KeptStatistics,
     /// `pg_upgrade` from this version keeps the state of subscriptions.
     KeptSubscriptions,
+    /// The parameter `extension_control_path`.
+    ExtensionPath,
 }
 
 impl Feature {
@@ -77,9 +79,11 @@ impl Feature {
             Feature::ShutdownInOneSignal => OLDEST..=17,
             Feature::ShutdownInTwoSignals => 18..=18,
             Feature::Radius => OLDEST..=18,
-            Feature::ChecksumsByDefault | Feature::Oauth | Feature::OriginLimit | Feature::KeptStatistics => {
-                18..=NEWEST
-            }
+            Feature::ChecksumsByDefault
+            | Feature::Oauth
+            | Feature::OriginLimit
+            | Feature::KeptStatistics
+            | Feature::ExtensionPath => 18..=NEWEST,
             Feature::LogicalOnDemand
             | Feature::SenderShutdownTimeout
             | Feature::PaddedLsns

@@ -677,12 +677,18 @@ pub struct UpgradePostgresArgs {
     #[command(flatten)]
     pub cluster: Cluster,
     /// The new major version, such as 18
-    #[arg(long, value_name = "VERSION")]
-    pub to: String,
-    /// The directory of its programs on the members [default: as postgresql.bin_dir with the new number, or that of the packages]
+    #[arg(long, value_name = "VERSION", required_unless_present = "delete_old")]
+    pub to: Option<String>,
+    /// After an upgrade: check the new data and its backup, and delete the old version's directories on all members
+    #[arg(long, conflicts_with_all = ["to", "bin_dir", "no_rehearsal", "accept_loss"])]
+    pub delete_old: bool,
+    /// With --delete-old: do not require a managed backup of the new version
+    #[arg(long, conflicts_with = "to")]
+    pub without_backup: bool,
+    /// The directory of the new programs on the members [default: as postgresql.bin_dir with the new number, or that of the packages]
     #[arg(long, value_name = "DIR")]
     pub bin_dir: Option<PathBuf>,
-    /// Only check and rehearse the upgrade, while the cluster serves
+    /// Only check and rehearse the upgrade, or check the deletion, while the cluster serves
     #[arg(long)]
     pub check: bool,
     /// Do not rehearse pg_upgrade on a copy of the schema

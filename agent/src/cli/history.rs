@@ -41,8 +41,18 @@ fn changes(snapshot: &Snapshot) -> Vec<Value> {
             let fork = record.fork.map(|fork| json!([fork.epoch, fork.lsn, record.holder]));
             fork == Some(json!([change[0], change[1], change[4]]))
         });
-        let cause = began.and_then(|record| elections::cause(&snapshot.contents.notes, record.epoch));
-        (0..CAUSE).map(|at| change[at].clone()).chain([json!(cause)]).collect()
+        let election = began
+            .and_then(|record| elections::find(&snapshot.contents.notes, record.epoch))
+            .unwrap_or_default();
+        let mut fields: Vec<Value> = (0..CAUSE).map(|at| change[at].clone()).collect();
+        // No promotion has begun the timeline of a restore or an upgrade, so only its note has the time and the member.
+        for (at, noted) in [(3, election.at), (4, election.leader)] {
+            if let Some(noted) = noted.filter(|_| fields[at] == "") {
+                fields[at] = noted.into();
+            }
+        }
+        fields.push(json!(election.cause));
+        fields.into()
     };
     patroni::history(&snapshot.view, &snapshot.contents).iter().map(with_cause).collect()
 }

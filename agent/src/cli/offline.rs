@@ -47,10 +47,14 @@ pub async fn adopt(cluster: &Cluster, args: &AdoptArgs) -> Result<(), Failure> {
         adopt::dns::hold(&adoption).await
     } else if args.revert {
         adopt::revert::run(&adoption).await
+    } else if args.unregister {
+        adopt::debian::unregister(&adoption).await
     } else if args.running {
-        adopt::running::run(&adoption).await
+        adopt::running::run(&adoption).await?;
+        adopt::debian::offer(&adoption).await
     } else {
-        adopt::stopped::run(&adoption).await
+        adopt::stopped::run(&adoption).await?;
+        adopt::debian::offer(&adoption).await
     }
 }
 

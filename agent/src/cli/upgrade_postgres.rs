@@ -11,8 +11,8 @@ use crate::procedure::command::{begin, follow, require_none, result};
 use crate::procedure::old_directories;
 use crate::store::StoreClient;
 use crate::store::directory::{Contents, POSTGRES_MAJOR_FIELD};
-use crate::store::procedure::{find, too_old};
-use primacy_core::policy::procedure::{Goal, Procedure, Upgrade};
+use crate::store::procedure::{find, too_old_for_upgrade};
+use primacy_core::policy::procedure::{Cleanup, Goal, Procedure, Upgrade};
 use primacy_postgres::Version;
 use std::collections::BTreeSet;
 
@@ -22,7 +22,8 @@ started, and the only way back is to restore a backup, which loses all later com
 
 pub async fn run(args: &UpgradePostgresArgs) -> Result<(), Failure> {
     let settings = settings(&args.cluster)?;
-    let to = Version::parse(&args.to).map_err(|error| Failure::not_done(format!("--to: {error}")))?;
+    let Some(to) = &args.to else { return delete_old(&settings, args).await };
+    let to = Version::parse(to).map_err(|error| Failure::not_done(format!("--to: {error}")))?;
     let (contents, store) = (read_cluster(&settings).await?.contents, store_client(&settings)?);
     let is_same = |goal: &Goal| matches!(goal, Goal::Upgrade(it) if !it.is_check && !args.check && it.to == to.to_string());
     let begun = match find(&contents).filter(|it| !it.has_ended() && is_same(&it.goal)) {
@@ -50,6 +51,7 @@ pub async fn run(args: &UpgradePostgresArgs) -> Result<(), Failure> {
             }
             (goal.is_check, goal.rehearses, goal.accepts_loss) =
                 (false, false, args.accept_loss || !losses.is_empty());
+            goal.unregisters = true;
             begin(&store, &Goal::Upgrade(goal), is_same).await?
         }
     };
@@ -72,8 +74,8 @@ async fn old_paths(settings: &Settings) -> String {
     let Ok(snapshot) = read_cluster(settings).await else {
         return format!("The members could not be asked for the old version's directories; {see_manual}.");
     };
-    let mut text = "You may delete these paths of the old version, and only these. Other directories named *.aside-* can hold the only \
-                    copy of some commits.\n"
+    let mut text = "Once the new version has a backup, `primacy upgrade-postgres --delete-old` deletes these paths of the old one. Other \
+                    directories named *.aside-* can hold the only copy of some commits.\n"
         .to_owned();
     let mut names: BTreeSet<&str> = snapshot.view.members.keys().map(|name| name.as_str()).collect();
     names.extend(snapshot.contents.members.keys().map(String::as_str));
@@ -104,12 +106,7 @@ async fn check(
     if !find(contents).is_some_and(|it| is_same(&it.goal)) {
         require_none(contents)?;
     }
-    if let old @ [_, ..] = &too_old(contents)[..] {
-        return Err(refuse(format!(
-            "the agent of {} is of an earlier release, and would ignore the upgrade; upgrade it",
-            old.join(", ")
-        )));
-    }
+    require_recent_agents(contents)?;
     let leader = contents
         .leader_name()
         .ok_or_else(|| refuse("the cluster has no primary; see `primacy list`".to_owned()))?;
@@ -133,9 +130,56 @@ async fn check(
     let ended = follow(store, &begin(store, &Goal::Upgrade(goal.clone()), is_same).await?, notify).await?;
     outcome(&ended, "Nothing was changed")?;
     if let Goal::Upgrade(checked) = ended.goal {
+        warn_about_checksums(&checked);
         goal.losses = checked.losses;
     }
     Ok(goal)
+}
+
+fn require_recent_agents(contents: &Contents) -> Result<(), Failure> {
+    match too_old_for_upgrade(contents).join(", ") {
+        old if old.is_empty() => Ok(()),
+        old => Err(Failure::not_done(format!(
+            "the agent of {old} is of an earlier release, and would not verify its data; upgrade it. Nothing was done"
+        ))),
+    }
+}
+
+/// All members get the primary's setting.
+fn warn_about_checksums(checked: &Upgrade) {
+    for (name, has_checksums) in &checked.checksums {
+        if checked.lacks_checksums(name) {
+            notify(&format!("warning: {name} lacks the primary's data checksums, so it will be cloned"));
+        } else if *has_checksums && checked.checksums.get(&checked.source) == Some(&false) {
+            notify(&format!("warning: {name} will lose its data checksums, because the primary has none"));
+        }
+    }
+}
+
+/// `--delete-old`: has the agents check their data and name the old directories, asks, and has them repeat the checks and delete.
+async fn delete_old(settings: &Settings, args: &UpgradePostgresArgs) -> Result<(), Failure> {
+    let contents = read_cluster(settings).await?.contents;
+    let store = store_client(settings)?;
+    require_none(&contents)?;
+    require_recent_agents(&contents)?;
+    let run = async |is_check: bool| {
+        let mut goal = Cleanup::default();
+        goal.is_check = is_check;
+        goal.waives_backup = args.without_backup;
+        let begun = begin(&store, &Goal::Cleanup(goal), |_| false).await?;
+        let ended = follow(&store, &begun, notify).await?;
+        outcome(&ended, "Nothing was deleted")?;
+        Ok::<_, Failure>(matches!(ended.goal, Goal::Cleanup(found) if !found.members.is_empty()))
+    };
+    if !run(true).await? {
+        return print_line("no member has a directory of an old version to delete");
+    }
+    if args.check {
+        return print_line("these directories can be deleted");
+    }
+    confirm(args.force, "Delete these directories?")?;
+    run(false).await?;
+    print_line("deleted the old version's directories")
 }
 
 fn outcome(ended: &Procedure, consequence: &str) -> Result<(), Failure> {

@@ -3,7 +3,7 @@
 use crate::host::*;
 use primacy_core::instance::Data;
 use primacy_core::policy::procedure::{
-    Facts, Goal, Procedure, Report, Restart, Restore, Stage, Step, Upgrade, next, switch,
+    Cleanup, Facts, Goal, Procedure, Report, Restart, Restore, Stage, Step, Upgrade, next, switch,
 };
 use primacy_core::{DataDirId, Lsn, Message, Name, Position, Revision, Span, SystemId};
 use std::collections::BTreeSet;
@@ -149,4 +149,38 @@ fn only_the_source_of_an_upgrade_is_released_at_its_start() {
         [Stage::Prepare, Stage::Stop, Stage::Start, Stage::Finish].map(holds),
         [[false; 2], [true; 2], [false, true], [false; 2]]
     );
+}
+
+#[test]
+fn source_without_a_verified_directory_resumes_before_the_upgrade_ends() {
+    let (mut a, mut procedure, _) = stopped_for_upgrade();
+    procedure.reports.insert("a".into(), Report::Done);
+    let Step::Enter(resume @ Stage::Resume { .. }) = step(&procedure, &a, &["a"], secs(0)) else {
+        panic!("the upgrade continues")
+    };
+    procedure.enter(resume);
+    assert!(!procedure.holds(&"a".into()) && procedure.holds(&"b".into()) && !procedure.may_abort());
+    assert_eq!(step(&procedure, &a, &["a"], secs(0)), Step::Work);
+    assert!(
+        is_abort(&step(&procedure, &a, &["a"], secs(16))) && is_abort(&step(&procedure, &a, &["b"], secs(0)))
+    );
+    a.step(Message::Hold(false));
+    crate::sync_replication::run_until(&mut a, |a| a.role() == "primary");
+    assert!(is_abort(&step(&procedure, &a, &["a"], secs(0))));
+}
+
+#[test]
+fn removed_member_does_not_block_an_upgrade_or_its_cleanup() {
+    let a = Host::primary();
+    let running = BTreeSet::from([Name::from("a")]);
+    let others: Vec<Name> =
+        a.node.view().members.keys().filter(|name| !running.contains(*name)).cloned().collect();
+    assert!(!others.is_empty());
+    for goal in [upgrade("a"), Goal::Cleanup(Cleanup::default())] {
+        let procedure = in_stage(goal, Stage::Check);
+        let mut facts = Facts::new(&a.node, a.now, &running, a.now);
+        assert!(is_abort(&next(&procedure, &facts)));
+        facts.removed = &others;
+        assert_eq!(next(&procedure, &facts), Step::Work);
+    }
 }

@@ -5,7 +5,9 @@ use crate::rng::Rng;
 use crate::world::World;
 use crate::world::event::{HostId, Site};
 use crate::world::postgres::{Data, Timeline};
-use primacy_core::policy::procedure::{Facts, Goal, Procedure, Report, Stage, Step, next, switch};
+use primacy_core::policy::procedure::{
+    Facts, Goal, NewDirectory, Procedure, Report, Stage, Step, next, switch,
+};
 use primacy_core::policy::restore::highest_used;
 use primacy_core::store::Txn;
 use primacy_core::{DataDirId, Incarnation, Lsn, Name, SystemId, Time, instance};
@@ -21,6 +23,14 @@ pub(super) struct Simulated {
     pub copy: Option<Data>,
     /// The hosts that have linked their files for an upgrade.
     pub linked: BTreeSet<HostId>,
+    /// The hosts whose pages have no checksums.
+    pub without_checksums: BTreeSet<HostId>,
+    /// The hosts that lack a file. Only an upgrade and its cleanup look for that.
+    pub damaged: BTreeSet<HostId>,
+    /// The hosts that have deleted their old directory.
+    pub cleaned: BTreeSet<HostId>,
+    /// The primary when the procedure began, unless a fault may have replaced it.
+    pub undisturbed_leader: Option<HostId>,
     pub has_switched: bool,
     pub runners: Vec<Runner>,
     /// The faults to come, each with the number of the step in which it begins. `None` is an operator's abort.
@@ -74,6 +84,42 @@ fn upgraded(world: &World, host: HostId) -> Option<Data> {
 }
 
 impl Simulated {
+    /// Whether `host` would serve wrong data from its own files, with the control file of `source`.
+    pub fn is_unfit(&self, host: HostId, source: HostId) -> bool {
+        self.damaged.contains(&host)
+            || self.without_checksums.contains(&host) && !self.without_checksums.contains(&source)
+    }
+
+    /// Does the work of `host` in the stage of `seen`.
+    fn work(&mut self, world: &World, host: HostId, seen: &Procedure) -> Report {
+        let me = world.setup.name(host);
+        match (&seen.goal, &seen.stage) {
+            (Goal::Upgrade(goal), Stage::Convert { .. }) if goal.source == *me => {
+                self.copy = upgraded(world, host)
+            }
+            (Goal::Upgrade(goal), Stage::Link { end, .. }) => {
+                let source = world.setup.host(&goal.source).expect("the source is a member");
+                let mut found = NewDirectory::default();
+                found.is_at_checkpoint = own_data(world, host).is_some_and(|data| data.position() == *end);
+                found.has_all_files = !self.damaged.contains(&host);
+                found.has_checksums = !self.without_checksums.contains(&host);
+                found.needs_checksums = !self.without_checksums.contains(&source);
+                if found.defect().is_none() {
+                    self.linked.insert(host);
+                    return Report::Linked { copy: DataDirId(u64::MAX - u64::from(host)) };
+                }
+            }
+            (Goal::Cleanup(_), Stage::Check) if self.damaged.contains(&host) => {
+                return Report::Failed { reason: "a file is missing".into(), is_uncertain: false };
+            }
+            (Goal::Cleanup(goal), Stage::Delete) if goal.members.contains(me) => {
+                self.cleaned.insert(host);
+            }
+            _ => {}
+        }
+        Report::Done
+    }
+
     /// Delivers the stored record to the agent of `host`, after a random delay. Returns whether the agent must be held.
     pub fn watch(&mut self, world: &World, host: HostId) -> bool {
         let (machine, at) = (&world.hosts[usize::from(host)], usize::from(host));
@@ -100,13 +146,15 @@ impl Simulated {
 
     /// Takes the agent's next decision. Returns whether it begins to restart its server.
     pub fn decide(&mut self, world: &World, host: HostId) -> bool {
-        let (runner, rng) = (&mut self.runners[usize::from(host)], &mut self.rng);
+        let at = usize::from(host);
+        let runner = &mut self.runners[at];
         let (Some(node), Some((seen, running)), None) =
-            (world.hosts[usize::from(host)].running(), &runner.seen, &runner.write)
+            (world.hosts[at].running(), runner.seen.clone(), &runner.write)
         else {
             return false;
         };
-        let step = next(seen, &Facts::new(node, world.local(host), running, runner.since));
+        let rng = &mut self.rng;
+        let step = next(&seen, &Facts::new(node, world.local(host), &running, runner.since));
         let write = match (step, runner.work.take()) {
             (Step::Work, None) => {
                 runner.work = Some(world.now + rng.between(0, 1_000_000));
@@ -128,20 +176,7 @@ impl Simulated {
             (Step::Work, _) if rng.permille(20) => {
                 Write::Report(Report::Failed { reason: "a simulated error".into(), is_uncertain: false })
             }
-            (Step::Work, _) => Write::Report(match &seen.stage {
-                Stage::Convert { .. } if matches!(&seen.goal, Goal::Upgrade(it) if it.source == node.config().me) =>
-                {
-                    self.copy = upgraded(world, host);
-                    Report::Done
-                }
-                Stage::Link { end, .. }
-                    if own_data(world, host).is_some_and(|data| data.position() == *end) =>
-                {
-                    self.linked.insert(host);
-                    Report::Linked { copy: DataDirId(u64::MAX - u64::from(host)) }
-                }
-                _ => Report::Done,
-            }),
+            (Step::Work, _) => Write::Report(self.work(world, host, &seen)),
             (Step::Report(report), _) => Write::Report(report),
             (Step::Enter(stage), _) => Write::Enter(stage),
             (Step::Switch, _) => {
@@ -150,12 +185,12 @@ impl Simulated {
                     instance::Data { system: copy.system, position: copy.position(), forks: copy.forks() };
                 match switch(&mut after, node, &found, DataDirId(u64::MAX - u64::from(host))) {
                     Ok(txn) => Write::Switch(Box::new(after), txn),
-                    Err(reason) => Write::Enter(Stage::aborted(reason)),
+                    Err(reason) => Write::Enter(seen.abort_stage(reason)),
                 }
             }
             _ => return false,
         };
-        runner.write = Some((seen.step, write)).filter(|_| is_online(world, host));
+        self.runners[at].write = Some((seen.step, write)).filter(|_| is_online(world, host));
         false
     }
 }

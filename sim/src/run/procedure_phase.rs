@@ -1,9 +1,12 @@
-//! The last phase of some runs, in which a restore of the whole cluster, a major upgrade or a rolling restart is interrupted.
+//! The last phase of some runs, in which a restore of the whole cluster, a major upgrade, its cleanup or a rolling restart is
+//! interrupted.
 //!
 //! I54: the procedure ends complete or aborted, and the cluster then has the copy's data or its own. No member runs `initdb`. After
 //! the switch, the old data is never writable and never rewound, and every member keeps it in quarantine.
 //!
 //! I55: the switch of an upgrade loses no WAL of an elected primary, and lists as many synchronous standbys as commits needed before.
+//! No member installs a directory that lacks files or checksums. An abort without a fault keeps the primary. A cleanup deletes nothing
+//! while any member's data is damaged, and is complete only if all members have deleted their directories.
 
 use super::procedure::{Runner, Simulated, Write};
 use super::state::Run;
@@ -14,7 +17,7 @@ use crate::world::World;
 use crate::world::event::{Event, HostId};
 use crate::world::postgres::{Data, Timeline};
 use primacy_core::instance::Op;
-use primacy_core::policy::procedure::{Goal, Procedure, Restart, Restore, Stage, Upgrade};
+use primacy_core::policy::procedure::{Cleanup, Goal, Procedure, Report, Restart, Restore, Stage, Upgrade};
 use primacy_core::policy::restore::highest_used;
 use primacy_core::store::{Record, Txn};
 use primacy_core::{Command, Epoch, Lsn, Message};
@@ -46,6 +49,10 @@ impl Run {
             stored: None,
             copy: None,
             linked: BTreeSet::new(),
+            without_checksums: BTreeSet::new(),
+            damaged: BTreeSet::new(),
+            cleaned: BTreeSet::new(),
+            undisturbed_leader: None,
             has_switched: false,
             runners,
             faults: Vec::new(),
@@ -72,6 +79,11 @@ impl Run {
                 self.step(&Event::Operate(host, Command::Restart));
             }
         }
+        if let Some(problem) = check_cleanup(&this, self.hosts()).or_else(|| check_abort(&self.world, &this))
+        {
+            self.record_violation(Violation { id: "I55", what: format!("major upgrade: {problem}") });
+            return None;
+        }
         match self.check_procedure(&this) {
             Ok(false) => Some(self.procedure.insert(this).rng.between(10_000, 250_000)),
             Ok(true) => None,
@@ -95,6 +107,8 @@ impl Run {
         let source = if is_upgrade { leader } else { source };
         let goal = if is_upgrade {
             Goal::Upgrade(Upgrade::new(world.setup.name(leader).clone(), "18".into()))
+        } else if rng.permille(250) {
+            Goal::Cleanup(Cleanup::default())
         } else if is_restore {
             let data = world.hosts[usize::from(leader)].postgres.data.as_ref().expect("a primary has data");
             let start = Lsn(rng.between(1, data.end.0));
@@ -108,11 +122,14 @@ impl Run {
             restart.timeout = 30;
             Goal::Restart(restart)
         };
+        let last_step = match goal {
+            Goal::Upgrade(_) => 7,
+            Goal::Cleanup(_) => 1,
+            _ => 4,
+        };
         for _ in 0..rng.between(0, 3) {
-            let (step, host) = (
-                rng.between(0, if is_upgrade { 7 } else { 4 }) as u32,
-                [source, leader, draw(rng)][rng.between(0, 2) as usize],
-            );
+            let (step, host) =
+                (rng.between(0, last_step) as u32, [source, leader, draw(rng)][rng.between(0, 2) as usize]);
             match rng.between(0, 8) {
                 0 | 1 => this.faults.push((step, Some(FaultKind::HostDies(host)))),
                 2 => this.faults.push((step, Some(FaultKind::AgentDies(host)))),
@@ -126,6 +143,9 @@ impl Run {
                 ),
             }
         }
+        this.without_checksums = (0..hosts).filter(|_| rng.permille(120)).collect();
+        this.damaged = (0..hosts).filter(|_| rng.permille(80)).collect();
+        this.undisturbed_leader = Some(leader);
         world.hosts.iter_mut().for_each(|machine| machine.postgres.aside = 0);
         this.runners.iter_mut().for_each(|runner| runner.registered = world.now);
         (this.stored, this.deadline) = (Procedure::begin(None, goal), world.now + END_US);
@@ -145,8 +165,11 @@ impl Run {
             (self.world.now + this.rng.between(0, SECOND / 2), this.rng.between(0, 5 * ttl));
         for (_, fault) in this.faults.extract_if(.., |(at, _)| *at <= step) {
             match fault {
-                Some(kind) => self.schedule_fault(start, length, kind),
-                None if stored.may_abort() => stored.enter(Stage::aborted("an operator has aborted it")),
+                Some(kind) => {
+                    this.undisturbed_leader = None;
+                    self.schedule_fault(start, length, kind);
+                }
+                None if stored.may_abort() => stored.enter(stored.abort_stage("an operator has aborted it")),
                 None => {}
             }
             this.deadline = this.deadline.max(start + length + END_US + 4 * ttl);
@@ -156,11 +179,22 @@ impl Run {
     /// Lets the store receive the write of `host`, after a random delay.
     fn apply_write(&mut self, this: &mut Simulated, host: HostId) {
         let write = this.runners[usize::from(host)].write.take_if(|_| this.rng.permille(600));
+        let unfit: BTreeSet<HostId> = (0..self.hosts()).filter(|other| this.is_unfit(*other, host)).collect();
         let (Some((step, write)), Some(stored)) = (write, &mut this.stored) else { return };
         match write {
             _ if step != stored.step || !self.world.store.up => return,
             Write::Report(report) => {
-                return drop(stored.reports.insert(self.world.setup.name(host).clone(), report));
+                let name = self.world.setup.name(host).clone();
+                if stored.stage == Stage::Check && report == Report::Done {
+                    match &mut stored.goal {
+                        Goal::Upgrade(goal) => {
+                            goal.checksums.insert(name.clone(), !this.without_checksums.contains(&host));
+                        }
+                        Goal::Cleanup(goal) => drop(goal.members.insert(name.clone())),
+                        _ => {}
+                    }
+                }
+                return drop(stored.reports.insert(name, report));
             }
             Write::Enter(stage) => stored.enter(stage),
             Write::Switch(after, txn) if self.world.store.would_commit(&txn) => {
@@ -169,7 +203,7 @@ impl Run {
                     matches!(stored.goal, Goal::Restore(_)),
                 );
                 if let Some(problem) =
-                    check_upgrade(&self.world, copy, &this.linked, &txn).filter(|_| !is_restore)
+                    check_upgrade(&self.world, copy, &this.linked, &unfit, &txn).filter(|_| !is_restore)
                 {
                     return self.record_violation(Violation {
                         id: "I55",
@@ -213,6 +247,8 @@ impl Run {
             (Goal::Restore(_), false) => "restore of the cluster aborted",
             (Goal::Upgrade(_), true) => "cluster upgraded",
             (Goal::Upgrade(_), false) => "major upgrade aborted",
+            (Goal::Cleanup(_), true) => "old directories deleted",
+            (Goal::Cleanup(_), false) => "deletion of old directories aborted",
             _ => "rolling restart ended",
         };
         *self.counts.told.entry(label).or_default() += 1;
@@ -231,7 +267,13 @@ impl Run {
 }
 
 /// Checks I55 for a switch to `copy` that is about to commit.
-fn check_upgrade(world: &World, copy: &Data, linked: &BTreeSet<HostId>, txn: &Txn) -> Option<String> {
+fn check_upgrade(
+    world: &World,
+    copy: &Data,
+    linked: &BTreeSet<HostId>,
+    unfit: &BTreeSet<HostId>,
+    txn: &Txn,
+) -> Option<String> {
     let (view, kept) = (&world.store.view, |data: &Data| {
         data.timeline().is_none_or(|it| copy.holds(it.epoch, it.by, data.end))
     });
@@ -240,11 +282,39 @@ fn check_upgrade(world: &World, copy: &Data, linked: &BTreeSet<HostId>, txn: &Tx
         return Some(format!("the new version lacks WAL of {}", name(leader)));
     }
     let before = view.rule.as_ref().map(|rule| rule.quorum.acks.min(rule.quorum.members.len()))?;
-    let quorum = txn
-        .put
-        .iter()
-        .find_map(|record| if let Record::Rule(rule) = record { Some(&rule.quorum) } else { None })?;
+    let rule =
+        txn.put.iter().find_map(|record| if let Record::Rule(rule) = record { Some(rule) } else { None })?;
+    let quorum = &rule.quorum;
+    let mut installing =
+        quorum.members.keys().chain([&rule.leader]).filter_map(|name| world.setup.host(name));
+    if let Some(host) = installing.find(|host| unfit.contains(host)) {
+        return Some(format!("{} installs a directory that lacks files or checksums", name(host)));
+    }
     let has_linked = |name| world.setup.host(name).is_some_and(|host| linked.contains(&host));
     let is_kept = quorum.acks.min(quorum.members.len()) >= before && quorum.members.keys().all(has_linked);
     (!is_kept).then(|| format!("commits needed {before} standbys, but the quorum is {quorum:?} and the hosts {linked:?} have linked their files"))
+}
+
+/// Checks I55 for an upgrade that was aborted without a fault.
+fn check_abort(world: &World, this: &Simulated) -> Option<String> {
+    let stored = this.stored.as_ref().filter(|it| matches!(it.goal, Goal::Upgrade(_)))?;
+    let Stage::Aborted { reason, .. } = &stored.stage else { return None };
+    let before = this.undisturbed_leader?;
+    let after = progress::healthy(world).ok().filter(|after| *after != before)?;
+    Some(format!("{} was the primary, but {} is after the abort ({reason})", name(before), name(after)))
+}
+
+/// Checks I55 for a cleanup in a cluster of this many `hosts`.
+fn check_cleanup(this: &Simulated, hosts: HostId) -> Option<String> {
+    let stored = this.stored.as_ref().filter(|it| matches!(it.goal, Goal::Cleanup(_)))?;
+    if let Some((cleaned, damaged)) = this.cleaned.first().zip(this.damaged.first()) {
+        return Some(format!(
+            "{} has deleted its old directory, although {} lacks a file",
+            name(*cleaned),
+            name(*damaged)
+        ));
+    }
+    let left =
+        (0..hosts).find(|host| !this.cleaned.contains(host)).filter(|_| stored.stage == Stage::Complete)?;
+    Some(format!("the cleanup is complete, but {} has its old directory", name(left)))
 }

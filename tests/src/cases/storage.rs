@@ -6,6 +6,8 @@ pub(super) mod mounts;
 mod space;
 mod validate;
 
+pub(super) use layouts::private_debian_dirs;
+
 use super::harness::Case;
 
 pub const CASES: &[Case] = &[

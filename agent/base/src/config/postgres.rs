@@ -95,7 +95,10 @@ impl Postgres {
         let ours = resolved(&self.data_dir.join("postgresql.conf"));
         let former = self.former_conf.as_ref().filter(|path| ours.is_none() || resolved(path) != ours);
         let mut former = former.into_iter().flat_map(|path| [path.with_extension("base.conf"), path.clone()]);
-        self.custom_conf.clone().or_else(|| former.find(|path| path.exists()))
+        self.custom_conf
+            .as_deref()
+            .map(primacy_postgres::adoption::after_unregistration)
+            .or_else(|| former.find(|path| path.exists()))
     }
 
     /// Finds the directory of PostgreSQL's programs. After a major upgrade, the data's version takes precedence over `bin_dir`.

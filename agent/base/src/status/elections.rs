@@ -1,7 +1,8 @@
 //! Records why the leader changed, for `primacy history` and the dashboard.
 //!
 //! The new leader writes the note `elections/N`. The former leader of epoch N adds `elections/N/end` if it knows why its
-//! lease ended, and `elections/N/rejoin` if it follows its successor without discarding WAL.
+//! lease ended, and `elections/N/rejoin` if it follows its successor without discarding WAL. The switch of a restore
+//! or a major upgrade writes the note for the timeline of the new data.
 
 use super::{Notes, StatusHandle};
 use crate::host::clock::calendar_now;
@@ -13,11 +14,17 @@ use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::cell::RefCell;
 
+/// The [`Election::cause`] of the timeline that a major upgrade has begun.
+pub const UPGRADE: &str = "upgrade";
+
+/// The [`Election::cause`] of the timeline that a restore of the whole cluster has begun.
+pub const RESTORE: &str = "restore";
+
 /// The note of a successful election. Earlier releases wrote only `cause`.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
 pub struct Election {
-    /// `switchover`, `failover`, `manual failover`, `leader returned` or `recovery`.
+    /// `switchover`, `failover`, `manual failover`, `leader returned`, `recovery`, [`UPGRADE`] or [`RESTORE`].
     pub cause: Option<String>,
     /// The winner.
     pub leader: Option<String>,
@@ -148,6 +155,12 @@ pub fn find(notes: &Notes, epoch: Epoch) -> Option<Election> {
     Election::deserialize(notes.get(&key(epoch))?).ok()
 }
 
+/// The timeline that the last major upgrade has begun.
+pub fn last_upgrade(notes: &Notes) -> Option<Epoch> {
+    let notes = notes.iter().filter(|(_, note)| note["cause"] == UPGRADE);
+    notes.filter_map(|(key, _)| key.strip_prefix("elections/")?.parse().ok().map(Epoch)).max()
+}
+
 /// The epochs whose election made a standby leader.
 pub fn in_standby_cluster(notes: &Notes) -> impl Iterator<Item = Epoch> {
     let notes = notes.iter().filter(|(_, note)| note["standby_cluster"] == true);
@@ -167,7 +180,8 @@ pub fn rejoined_intact(notes: &Notes, epoch: Epoch, election: &Election) -> bool
     election.from_data_dir.is_some_and(|led_with| rejoined_with == Some(led_with.0))
 }
 
-fn key(epoch: Epoch) -> String {
+/// The name of the note about the beginning of `epoch`.
+pub fn key(epoch: Epoch) -> String {
     format!("elections/{epoch}")
 }
 

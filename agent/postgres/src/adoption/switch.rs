@@ -1,5 +1,6 @@
 //! Switches a running server to the agent's configuration files with a reload, and releases it again.
 
+use super::debian::ADOPTED_HEADER;
 use super::links;
 use super::survey::RunningServer;
 use crate::error::Error;
@@ -124,7 +125,7 @@ impl Postgres {
         let main = settings.data_dir.join("postgresql.conf");
         if !links::is_same_file(&server.config_file, &main) {
             let text = format!(
-                "# Written by primacy adopt; your own settings are in {}.\ninclude {}\n",
+                "{ADOPTED_HEADER}; your own settings are in {}.\ninclude {}\n",
                 settings.base_conf().display(),
                 quoted(&main.to_string_lossy())
             );

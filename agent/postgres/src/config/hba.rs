@@ -84,7 +84,7 @@ impl Hba {
         Hba { setup, requested, postmaster, sql, access, rejected_lines, rejected_source, settled }
     }
 
-    pub(super) fn rejects_clients(&self) -> bool {
+    pub(crate) fn rejects_clients(&self) -> bool {
         self.access.lock().clients_rejected
     }
 

@@ -9,6 +9,7 @@ use crate::error::Error;
 use crate::format;
 use crate::handle::Postgres;
 use crate::lsn::Position;
+use crate::major::install::LinkedFrom;
 use crate::names::{
     ACCEPTED, ACCEPTED_AT, ACCEPTED_SUFFIX, COPIES_SUFFIX, IDENTITY, ORIGINAL_PREFIX, RESTORED,
     STANDBY_SIGNAL, UPGRADE_SUFFIX,
@@ -63,6 +64,9 @@ pub struct Upgraded {
     pub lsn: u64,
     /// The directory of the new programs.
     pub bin_dir: PathBuf,
+    /// The state that the old data directory must still have. `None` once that has been checked.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(crate) linked_from: Option<LinkedFrom>,
 }
 
 impl AcceptedCopy {

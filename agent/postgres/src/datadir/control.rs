@@ -39,6 +39,7 @@ pub(crate) struct ControlData {
     pub clean_primary: bool,
     /// Hint bit changes are written to the WAL, because of `wal_log_hints` or data checksums.
     pub logs_hints: bool,
+    pub has_checksums: bool,
     /// `full_page_writes` was on at the latest checkpoint.
     pub full_pages: bool,
     /// The primary's values of [`LIMITS`], which are the minimum for a standby.
@@ -137,6 +138,7 @@ pub(crate) fn parse(text: &str) -> Option<ControlData> {
         segment: number("Bytes per WAL segment").filter(|bytes| is_segment_size(*bytes))?,
         clean_primary: state == "shut down",
         logs_hints: is_on("wal_log_hints setting")? || number("Data page checksum version")? > 0,
+        has_checksums: number("Data page checksum version")? > 0,
         full_pages: is_on("Latest checkpoint's full_page_writes")?,
         state: match state {
             "in production" => State::Production,

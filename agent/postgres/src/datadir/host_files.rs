@@ -26,7 +26,7 @@ const FILES: &str = "PG_VERSION backup_label backup_label.old backup_manifest cu
     tablespace_map tablespace_map.old";
 
 /// The entries that the agent creates.
-const AGENTS: [&str; 20] = [
+const AGENTS: [&str; 21] = [
     names::IDENTITY,
     names::GENERATION,
     names::LAST_SEEN,
@@ -40,6 +40,7 @@ const AGENTS: [&str; 20] = [
     names::POST_BOOTSTRAP_PENDING,
     names::POST_BOOTSTRAP_RUNNING,
     names::RESTORED,
+    names::REINDEX,
     names::STORAGE_PROBES[1],
     names::INNER_MANIFEST,
     names::KEPT,

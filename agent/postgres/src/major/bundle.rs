@@ -1,9 +1,12 @@
 //! The bundle: a line of JSON with the [`Manifest`], followed by the contents of its files.
 
+use super::verify::Expected;
 use super::workspace::{Tree, split_relation};
+use crate::datadir::control::ControlData;
 use crate::datadir::host_files::DIRECTORIES;
 use crate::error::Error;
 use crate::format;
+use crate::names::REINDEX;
 use crate::util::dirs::entry_names;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -20,6 +23,17 @@ pub(crate) struct Origin {
     pub checkpoint: u64,
 }
 
+impl Origin {
+    /// The latest checkpoint of a data directory.
+    pub(super) fn of(control: &ControlData) -> Origin {
+        Origin {
+            system: control.system_id,
+            timeline: control.checkpoint.timeline,
+            checkpoint: control.checkpoint.lsn,
+        }
+    }
+}
+
 /// Describes the new data directory. All paths are relative to a data directory.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 pub(crate) struct Manifest {
@@ -29,6 +43,9 @@ pub(crate) struct Manifest {
     pub(super) files: Vec<Included>,
     /// The new path of each old relation. A member links all forks and segments that it has.
     pub(super) links: BTreeMap<String, String>,
+    /// Release 0.3.0 does not write it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) expected: Option<Expected>,
 }
 
 /// A file in the bundle.
@@ -64,7 +81,7 @@ impl Manifest {
 fn is_inside(path: &str, tablespaces: &BTreeSet<String>) -> bool {
     let parts: Vec<_> = path.split('/').collect();
     let is_known = match parts[..] {
-        ["PG_VERSION"] | ["pg_tblspc"] => true,
+        ["PG_VERSION" | "pg_tblspc" | REINDEX] => true,
         ["pg_tblspc", oid, version, ..] => tablespaces.contains(oid) && version.starts_with("PG_"),
         [first, ..] => first != "pg_tblspc" && DIRECTORIES.split_whitespace().any(|name| name == first),
         [] => false,
@@ -83,19 +100,17 @@ pub(super) fn open(
     Ok((Manifest::parse(&line, tablespaces)?, reader))
 }
 
-/// Writes the bundle for the directory `new`, into which `pg_upgrade` has linked files of `old`. It appears complete or not at all.
+/// Writes the bundle for the directory `new`, which `manifest` describes. It appears complete or not at all.
 pub(super) fn write(
     path: &Path,
-    origin: Origin,
-    old: &Path,
+    manifest: &Manifest,
     new: &Path,
     go_on: &dyn Fn() -> Result<(), Error>,
 ) -> Result<(), Error> {
-    let manifest = describe(origin, old, new)?;
     let (partial, failed) =
         (path.with_extension("partial"), || Error::io(format!("write {}", path.display())));
     let mut writer = BufWriter::new(File::create(&partial).map_err(failed())?);
-    writeln!(writer, "{}", serde_json::json!(format::versioned(&manifest))).map_err(failed())?;
+    writeln!(writer, "{}", serde_json::json!(format::versioned(manifest))).map_err(failed())?;
     for file in &manifest.files {
         go_on()?;
         File::open(new.join(&file.path))
@@ -105,7 +120,8 @@ pub(super) fn write(
     writer.flush().and_then(|()| fs::rename(&partial, path)).map_err(failed())
 }
 
-fn describe(origin: Origin, old: &Path, new: &Path) -> Result<Manifest, Error> {
+/// Describes the directory `new`, into which `pg_upgrade` has linked files of `old`.
+pub(super) fn describe(origin: Origin, old: &Path, new: &Path) -> Result<Manifest, Error> {
     let inode = |dir: &Path, path: &str| {
         let found =
             dir.join(path).metadata().map_err(Error::io(format!("access {}", dir.join(path).display())))?;
@@ -122,7 +138,7 @@ fn describe(origin: Origin, old: &Path, new: &Path) -> Result<Manifest, Error> {
     let present = entry_names(new)?;
     let names = DIRECTORIES
         .split_whitespace()
-        .chain(["PG_VERSION"])
+        .chain(["PG_VERSION", REINDEX])
         .filter(|name| present.iter().any(|it| it == name));
     let Tree { directories, files } = Tree::read(new, &names.collect::<Vec<_>>())?;
     let mut linked = BTreeMap::new();
@@ -144,7 +160,7 @@ fn describe(origin: Origin, old: &Path, new: &Path) -> Result<Manifest, Error> {
         .filter(|(new, _)| !unlogged.contains(new))
         .map(|(new, old)| (old.clone(), new.to_owned()))
         .collect();
-    Ok(Manifest { origin, directories, files: included, links })
+    Ok(Manifest { origin, directories, files: included, links, expected: None })
 }
 
 /// Finds the zeros at the end of a file, which make up nearly all of a new WAL segment.

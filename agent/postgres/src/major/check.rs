@@ -1,5 +1,6 @@
 //! The checks before an upgrade, which run while the server does.
 
+use super::convert::copied_bytes;
 use super::scratch::Scratch;
 use super::survey::Survey;
 use super::workspace::{MajorUpgrade, blocking, unlimited};
@@ -15,6 +16,7 @@ use crate::util::{files, programs};
 use crate::version::{Feature, Version};
 use std::collections::BTreeSet;
 use std::fs;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -28,7 +30,7 @@ const NEW_PROGRAMS: [&str; 7] =
 const SCRATCH_BYTES: u64 = 64 << 20;
 
 impl MajorUpgrade {
-    /// Checks that this host can run the surveyed databases on the new version, and returns the configured parameters that it will
+    /// Checks that this host can run the surveyed databases on the new version with its configuration, and returns the configured parameters that it will
     /// ignore. The primary needs more programs and space.
     ///
     /// # Errors
@@ -46,11 +48,9 @@ impl MajorUpgrade {
                 path.display()
             )));
         }
-        // The primary has the catalogs in both temporary directories, in the bundle and in its new data directory.
-        let bytes = (survey.catalog_bytes + 2 * survey.number("wal_segment_size") + SCRATCH_BYTES)
-            * if is_primary { 4 } else { 2 };
         self.reset().await?;
-        blocking(move |_| check_directories(&old, &dir, bytes)).await?;
+        let own = survey.clone();
+        blocking(move |_| check_directories(&old, &dir, needed_bytes(&old, &own, is_primary)?)).await?;
         let config = self.postgres.desired_config();
         let ignored = &self.new_instance().binaries.unknown_parameters(&config).await
             - &self.postgres.binaries.unknown_parameters(&config).await;
@@ -58,7 +58,9 @@ impl MajorUpgrade {
         scratch.create(survey).await?;
         scratch.start().await?;
         let checked = self.check_extensions(&scratch, survey).await;
-        scratch.stop().await.and(checked).map(|()| ignored)
+        scratch.stop().await.and(checked)?;
+        self.try_configuration(&scratch, survey).await?;
+        Ok(ignored)
     }
 
     pub(super) fn new_scratch(&self, survey: &Survey) -> Scratch {
@@ -114,13 +116,14 @@ impl MajorUpgrade {
         self.client(&live.bin_dir, "pg_dumpall")
             .args(options)
             .args(omitted)
+            // The dump does not create the role that has made it.
+            .args(["--role", &survey.superuser])
             .arg("--file")
             .arg(&dump)
             .run(unlimited())
             .await?;
         old.create(survey).await?;
         old.start().await?;
-        // The dump creates the superuser, unless that has made it.
         let psql = old.settings.program("psql").args([
             "-Xq",
             "-d",
@@ -136,6 +139,7 @@ impl MajorUpgrade {
         let loaded =
             psql.env("PGOPTIONS", &old.session_options()).arg("-f").arg(&dump).finish(unlimited()).await?;
         old.stop().await?;
+        // Some minor releases create that role nevertheless.
         let harmless = format!("role \"{}\" already exists", survey.superuser);
         let mut errors =
             loaded.err.lines().filter_map(|line| line.split_once("ERROR:")).map(|(_, error)| error.trim());
@@ -174,6 +178,15 @@ impl MajorUpgrade {
     }
 }
 
+/// The space for the files of an upgrade.
+fn needed_bytes(old: &Setup, survey: &Survey, is_primary: bool) -> Result<u64, Error> {
+    let copied = copied_bytes(&old.data_dir, survey)?;
+    let overhead = 2 * survey.number("wal_segment_size") + SCRATCH_BYTES;
+    // Every member has the bundle and its new data directory. The primary also has the input and the result of `pg_upgrade`.
+    let result = copied.new + overhead;
+    Ok(if is_primary { copied.old + overhead + 3 * result } else { 2 * result })
+}
+
 /// Checks that `dir` has room for `bytes`, that files can be linked into it, and that the data directory can be quarantined.
 fn check_directories(old: &Setup, dir: &Path, bytes: u64) -> Result<(), Error> {
     let data_dir =
@@ -196,11 +209,20 @@ fn check_directories(old: &Setup, dir: &Path, bytes: u64) -> Result<(), Error> {
         dir.display()
     );
     fs::hard_link(data_dir.join("PG_VERSION"), &link).map_err(Error::io(failed))?;
+    let inode = |path: &Path| path.metadata().map(|found| (found.dev(), found.ino())).ok();
+    let is_same_file = inode(&link) == inode(&data_dir.join("PG_VERSION"));
     files::remove(&link)?;
+    if !is_same_file {
+        return Err(Error::Unfit(format!(
+            "the file system of {} reports different inode numbers for the hard links of one file; mount a FUSE file system with \
+             use_ino, or move the data to another one",
+            data_dir.display()
+        )));
+    }
     let volume = rustix::fs::statvfs(dir).map_err(|why| Error::io("read the free space")(why.into()))?;
     match volume.f_bavail * volume.f_frsize {
         free if free < bytes => Err(Error::Unfit(format!(
-            "too little space at {}: {} are free, but the copies of the catalogs need {}; free some space",
+            "too little space at {}: {} are free, but the copies of the catalogs and of the transaction status need {}; free some space",
             data_dir.display(),
             Bytes(free),
             Bytes(bytes)

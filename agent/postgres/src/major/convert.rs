@@ -3,6 +3,7 @@
 use super::bundle::{self, Origin};
 use super::scratch::Scratch;
 use super::survey::Survey;
+use super::verify;
 use super::workspace::{MajorUpgrade, Tree, blocking, split_relation, unlimited};
 use crate::archive::history_name;
 use crate::datadir::control::ControlData;
@@ -31,16 +32,20 @@ impl MajorUpgrade {
     /// If `initdb` fails, or a file cannot be written.
     pub async fn prepare(&self, survey: &Survey) -> Result<(), Error> {
         self.reset().await?;
-        let (dir, text) = (self.dir(), serde_json::json!(survey).to_string());
-        blocking(move |_| files::replace(&dir.join(SURVEY), text.as_bytes())).await?;
-        self.new_scratch(survey).create(survey).await
+        let changed = self.changed_collations(survey).await?;
+        let path = self.dir().join(SURVEY);
+        let text = serde_json::json!(survey).to_string();
+        blocking(move |_| files::replace(&path, text.as_bytes())).await?;
+        let scratch = self.new_scratch(survey);
+        scratch.create(survey).await?;
+        self.record_indexes(&changed, scratch.dir()).await
     }
 
     /// Writes the bundle for the stopped primary, whose WAL has this `end`. The new version continues on `timeline`, so that the
     /// names of its WAL files differ from all earlier ones. Returns whether extensions have later versions.
     ///
     /// # Errors
-    /// If `pg_upgrade` fails. The call cannot be repeated without [`prepare`](Self::prepare).
+    /// If `pg_upgrade` fails, or omits a relation. The call cannot be repeated without [`prepare`](Self::prepare).
     pub async fn convert(&self, end: Position, timeline: u32) -> Result<bool, Error> {
         let (live, path) = (self.postgres.setup(), self.dir().join(SURVEY));
         let survey = blocking(move |_| {
@@ -59,13 +64,13 @@ impl MajorUpgrade {
         old.configure(&survey).await?;
         let has_updates = new.upgrade_from(&old).await?;
         self.begin_timeline(&new, end, timeline).await?;
-        let origin = Origin {
-            system: control.system_id,
-            timeline: control.checkpoint.timeline,
-            checkpoint: control.checkpoint.lsn,
-        };
-        let (from, to, bundle) = (old.dir().to_owned(), new.dir().to_owned(), self.bundle());
-        blocking(move |go_on| bundle::write(&bundle, origin, &from, &to, go_on)).await?;
+        let bundle = self.bundle();
+        blocking(move |go_on| {
+            let mut manifest = bundle::describe(Origin::of(&control), old.dir(), new.dir())?;
+            manifest.expected = Some(verify::measure(&live.data_dir, end.lsn, &survey, &manifest)?);
+            bundle::write(&bundle, &manifest, new.dir(), go_on)
+        })
+        .await?;
         Ok(has_updates)
     }
 
@@ -101,7 +106,31 @@ impl MajorUpgrade {
     }
 }
 
-/// Copies the data directory `from`, with empty files in place of the surveyed data. A relation that is newer than the survey is
+/// The bytes that an upgrade copies, besides the WAL.
+pub(super) struct CopiedBytes {
+    /// For the input of `pg_upgrade`.
+    pub old: u64,
+    /// For its result: the catalogs, and the status of transactions.
+    pub new: u64,
+}
+
+/// Measures the files that [`copy_catalogs`] would copy from the running server's directory `from`.
+pub(super) fn copied_bytes(from: &Path, survey: &Survey) -> Result<CopiedBytes, Error> {
+    let mut bytes = CopiedBytes { old: 0, new: survey.catalog_bytes };
+    for name in Tree::read(from, &COPIED)?.files {
+        if survey.is_replaced(split_relation(&name).0) {
+            continue;
+        }
+        let size = from.join(&name).metadata().map_or(0, |found| found.len());
+        bytes.old += size;
+        if name.starts_with("pg_xact/") || name.starts_with("pg_multixact/") {
+            bytes.new += size;
+        }
+    }
+    Ok(bytes)
+}
+
+/// Copies the data directory `from`, with empty files in place of the surveyed data and of orphaned files. A relation that is newer than the survey is
 /// copied too. The tablespaces get directories beside `to`.
 fn copy_catalogs(
     from: &Path,
@@ -126,8 +155,8 @@ fn copy_catalogs(
     for name in &tree.files {
         go_on()?;
         let copied = match split_relation(name) {
-            (relation, "") if survey.data.contains(relation) => File::create(to.join(name)).map(drop),
-            (relation, _) if survey.data.contains(relation) => continue,
+            (relation, "") if survey.is_replaced(relation) => File::create(to.join(name)).map(drop),
+            (relation, _) if survey.is_replaced(relation) => continue,
             _ => fs::copy(from.join(name), to.join(name)).map(drop),
         };
         copied.map_err(Error::io(format!("copy {} to {}", from.join(name).display(), to.display())))?;

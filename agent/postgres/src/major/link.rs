@@ -1,9 +1,12 @@
-//! Builds a member's new data directory from the bundle and its own files, and installs or discards it.
+//! Builds a member's new data directory from the bundle and its own files, or discards it.
 
 use super::bundle::{self, Manifest, Origin};
+use super::install::LinkedFrom;
 use super::scratch::PORT;
+use super::verify;
 use super::workspace::{MajorUpgrade, Tree, blocking, split_relation, unlimited};
 use crate::datadir::accepted::{AcceptedCopy, Upgraded};
+use crate::datadir::control::ControlData;
 use crate::datadir::external::{is_renamable, storage_dirs, tablespace_links};
 use crate::datadir::inspect::{DataDirInfo, DataDirState};
 use crate::datadir::orphans::kill_creators;
@@ -11,11 +14,11 @@ use crate::error::Error;
 use crate::handle::Postgres;
 use crate::lsn::{Position, parse_lsn};
 use crate::names::{ACCEPTED, BACKUP_LABEL, UPGRADE_SUFFIX};
-use crate::util::dirs::{create_directory, remove_all, remove_entry, rename_durably};
+use crate::util::dirs::{create_directory, remove_all, remove_entry};
 use crate::util::syncfs::{FileSystems, syncfs_is_reliable};
 use crate::util::{files, layout};
-use serde_json::Value;
-use std::collections::{BTreeMap, BTreeSet};
+use primacy_core::policy::procedure::{Defect, NewDirectory};
+use std::collections::BTreeMap;
 use std::fs::{self, File, Permissions};
 use std::io::{self, Read};
 use std::os::unix::fs::{MetadataExt as _, OpenOptionsExt as _, PermissionsExt as _, symlink};
@@ -25,6 +28,26 @@ use tokio::time::{Instant, sleep};
 
 /// A standby whose replay has not advanced for this long will not reach the primary's shutdown checkpoint.
 const REPLAY_PATIENCE: Duration = Duration::from_secs(2);
+
+/// The result of [`MajorUpgrade::link_and_verify`].
+#[derive(Clone, Debug, PartialEq, Eq)]
+#[non_exhaustive]
+pub enum Linking {
+    /// The new data directory is complete and durable.
+    Verified,
+    /// This member cannot use its own files, for this reason. It has no new data directory.
+    Unfit(String),
+}
+
+/// A new data directory.
+struct Built {
+    /// The first file that is not as it should be.
+    difference: Option<String>,
+    /// For the OID of each tablespace, the place of the new version's files after the installation.
+    tablespaces: BTreeMap<String, PathBuf>,
+    /// The end of the primary's WAL, if the bundle has it.
+    end: Option<u64>,
+}
 
 impl MajorUpgrade {
     /// Deletes what an earlier step has left, and creates the directory for the [bundle](Self::bundle).
@@ -60,56 +83,77 @@ impl MajorUpgrade {
         self.postgres.checkpoint(unlimited()).await
     }
 
-    /// Builds the new data directory durably, and gives it the ID `id`. Returns false, and builds none, unless this member's latest
-    /// checkpoint is the primary's shutdown checkpoint: nothing else shows that its files have all commits.
+    /// Like [`link_and_verify`](Self::link_and_verify), but only returns whether this member has a new data directory.
     ///
     /// # Errors
     /// If the bundle is invalid, or a file cannot be created.
     pub async fn link(&self, id: u64) -> Result<bool, Error> {
-        let (live, dir, path) = (self.postgres.setup(), self.dir(), self.bundle());
+        Ok(self.link_and_verify(id).await? == Linking::Verified)
+    }
+
+    /// Builds the new data directory durably, verifies it, and gives it the ID `id`. This member's latest checkpoint must be the
+    /// primary's shutdown checkpoint: nothing else shows that its files have all commits.
+    ///
+    /// # Errors
+    /// If the bundle is invalid, or a file cannot be created.
+    pub async fn link_and_verify(&self, id: u64) -> Result<Linking, Error> {
+        let live = self.postgres.setup();
         let control = live.control(unlimited()).await?;
-        let own = Origin {
-            system: control.system_id,
-            timeline: control.checkpoint.timeline,
-            checkpoint: control.checkpoint.lsn,
-        };
         let volumes = FileSystems::open(storage_dirs(&live.data_dir)?).await?;
-        let tablespaces = blocking(move |go_on| {
-            let locations: BTreeMap<_, _> = tablespace_links(&live.data_dir)?
-                .into_iter()
-                .map(|(link, to)| (name_of(&link), to))
-                .collect();
-            let (manifest, contents) = bundle::open(&path, &locations.keys().cloned().collect())?;
-            if manifest.origin != own
-                || control.in_backup
-                || files::exists(&live.data_dir.join(BACKUP_LABEL))?
-            {
-                return Ok(None);
+        let built = match self.build_verified(&control).await? {
+            Ok(built) => built,
+            Err(reason) => {
+                let dir = self.dir();
+                blocking(move |_| remove_linked(&dir)).await?;
+                return Ok(Linking::Unfit(reason));
             }
-            remove_linked(&dir)?;
-            build(&live.data_dir, &dir.join("data"), &locations, &manifest, contents, go_on)?;
-            let version_dirs = manifest
-                .directories
-                .iter()
-                .filter_map(|path| path.strip_prefix("pg_tblspc/")?.split_once('/'));
-            let places = version_dirs
-                .filter(|(_, name)| !name.contains('/'))
-                .map(|(oid, name)| (oid.to_owned(), locations[oid].join(name)));
-            Ok(Some(places.collect()))
-        });
-        let Some(tablespaces) = tablespaces.await? else { return Ok(false) };
+        };
         let new = self.new_version();
         if syncfs_is_reliable() {
-            volumes.sync(storage_dirs(&self.postgres.setup().data_dir)?).await?;
+            volumes.sync(storage_dirs(&live.data_dir)?).await?;
         } else {
             new.program("initdb").args(["--sync-only", "-D"]).arg(&new.data_dir).run(unlimited()).await?;
             [&new.data_dir, &self.dir()].into_iter().try_for_each(|dir| files::sync_parent(dir))?;
         }
         let DataDirInfo { system_id: system, position: Position { timeline, lsn }, .. } =
             self.inspect().await?;
-        let upgrade =
-            Some(Upgraded { procedure: self.id, system, timeline, lsn, bin_dir: self.bin_dir.clone() });
-        AcceptedCopy { upgrade, ..AcceptedCopy::new(id, tablespaces) }.save(&self.dir()).await.map(|()| true)
+        let linked_from =
+            LinkedFrom { origin: Origin::of(&control), end: built.end, bin_dir: live.bin_dir.clone() };
+        let upgraded = Upgraded {
+            procedure: self.id,
+            system,
+            timeline,
+            lsn,
+            bin_dir: self.bin_dir.clone(),
+            linked_from: Some(linked_from),
+        };
+        let copy = AcceptedCopy { upgrade: Some(upgraded), ..AcceptedCopy::new(id, built.tablespaces) };
+        copy.save(&self.dir()).await?;
+        Ok(Linking::Verified)
+    }
+
+    /// The inner error says why the data with the control file `own` cannot be linked.
+    async fn build_verified(&self, own: &ControlData) -> Result<Result<Built, String>, Error> {
+        let old = self.postgres.setup().data_dir.clone();
+        let dir = self.dir();
+        let bundle = self.bundle();
+        let control = own.clone();
+        let built = blocking(move |go_on| build_from(&bundle, &old, &control, &dir, go_on)).await?;
+        let mut found = NewDirectory::default();
+        found.has_checksums = own.has_checksums;
+        if let Some(built) = &built {
+            found.is_at_checkpoint = true;
+            found.has_all_files = built.difference.is_none();
+        }
+        if found.has_all_files {
+            found.needs_checksums = self.new_version().control(unlimited()).await?.has_checksums;
+        }
+        Ok(match (found.defect(), built) {
+            (None, Some(built)) => Ok(built),
+            (Some(Defect::Files), Some(built)) => Err(built.difference.unwrap_or_default()),
+            (Some(Defect::Checksums), _) => Err("it lacks the primary's data checksums".to_owned()),
+            _ => Err("its latest checkpoint is not the primary's shutdown checkpoint".to_owned()),
+        })
     }
 
     /// The state of the new data directory.
@@ -128,6 +172,35 @@ impl MajorUpgrade {
 
 fn name_of(path: &Path) -> String {
     path.file_name().unwrap_or_default().to_string_lossy().into_owned()
+}
+
+/// Builds the new data directory in `dir` from the `bundle` and the directory `old`, and compares its files. `None` unless
+/// `old` is at the primary's shutdown checkpoint.
+fn build_from(
+    bundle: &Path,
+    old: &Path,
+    control: &ControlData,
+    dir: &Path,
+    go_on: &dyn Fn() -> Result<(), Error>,
+) -> Result<Option<Built>, Error> {
+    let locations: BTreeMap<_, _> =
+        tablespace_links(old)?.into_iter().map(|(link, to)| (name_of(&link), to)).collect();
+    let (manifest, contents) = bundle::open(bundle, &locations.keys().cloned().collect())?;
+    if manifest.origin != Origin::of(control) || control.in_backup || files::exists(&old.join(BACKUP_LABEL))?
+    {
+        return Ok(None);
+    }
+    remove_linked(dir)?;
+    let new = dir.join("data");
+    build(old, &new, &locations, &manifest, contents, go_on)?;
+    let difference = verify::difference(old, &new, &manifest)?;
+    let version_dirs =
+        manifest.directories.iter().filter_map(|path| path.strip_prefix("pg_tblspc/")?.split_once('/'));
+    let tablespaces = version_dirs
+        .filter(|(_, name)| !name.contains('/'))
+        .map(|(oid, name)| (oid.to_owned(), locations[oid].join(name)))
+        .collect();
+    Ok(Some(Built { difference, tablespaces, end: manifest.expected.map(|expected| expected.end) }))
 }
 
 /// Creates the directory `new`. Each tablespace gets a directory on the file system of its location.
@@ -170,22 +243,15 @@ fn build(
         io::copy(&mut io::repeat(0).take(included.size.saturating_sub(included.stored)), &mut file)
             .map_err(failed(&path))?;
     }
-    let mut missing: BTreeSet<_> = manifest.links.keys().collect();
     for path in &Tree::read(old, &["base", "pg_tblspc"])?.files {
         go_on()?;
         let (relation, suffix) = split_relation(path);
         if let Some(to) = manifest.links.get(relation).map(|relation| new.join(format!("{relation}{suffix}")))
         {
             fs::hard_link(old.join(path), &to).map_err(failed(&to))?;
-            missing.remove(path);
         }
     }
-    missing.first().map_or(Ok(()), |path| {
-        Err(Error::Unfit(format!(
-            "{} is missing, although the primary has it; run `primacy reinit` for this member",
-            old.join(path).display()
-        )))
-    })
+    Ok(())
 }
 
 /// A place for the new version's files of the tablespace at `location`, which the quarantine of the old ones does not move.
@@ -217,24 +283,6 @@ impl Postgres {
     /// The ID and the description of the complete data directory that [`MajorUpgrade::link`] has built, until it is installed.
     pub fn upgraded_copy(&self) -> Option<(u64, Upgraded)> {
         AcceptedCopy::load(&self.setup().upgrade_dir()).and_then(|copy| Some((copy.id, copy.upgrade?)))
-    }
-
-    /// Moves that directory into the place of the quarantined old one, which cannot be started afterwards: the new server changes
-    /// the files that they share.
-    ///
-    /// # Errors
-    /// As [`Postgres::install_copy`].
-    pub async fn install_upgrade(&self, identity: &Value, deadline: Instant) -> Result<(), Error> {
-        let (id, copy) = self
-            .upgraded_copy()
-            .ok_or_else(|| Error::Unfit("the upgraded data directory is missing".to_owned()))?;
-        let old = self.quarantined_dirs()?.pop().map(|old| old.path.join("global/pg_control"));
-        if let Some(control) = old.filter(|control| control.exists()) {
-            rename_durably(&control, &control.with_extension("old"))?;
-        }
-        self.install_copy(id, Position { timeline: copy.timeline, lsn: copy.lsn }, identity, deadline)
-            .await?;
-        files::remove(&self.setup().upgrade_dir().join(ACCEPTED))
     }
 
     /// Deletes all files of an upgrade, after killing its temporary servers.

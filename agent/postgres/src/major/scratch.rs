@@ -1,6 +1,6 @@
 //! Temporary data directories, their servers, and `pg_upgrade` between two of them. Nothing here is durable.
 
-use super::survey::Survey;
+use super::survey::{EXTENSION_PATH, Survey};
 use super::workspace::{Tree, blocking, unlimited};
 use crate::error::Error;
 use crate::settings::{Settings, User};
@@ -10,7 +10,7 @@ use crate::sql::session::{Libraries, Repeat, session_config};
 use crate::util::child_process::Program;
 use crate::util::files;
 use crate::util::layout::client_socket_dir;
-use crate::util::quoting::quoted;
+use crate::util::quoting::{identifier, quoted};
 use crate::version::{Feature, Version};
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -21,6 +21,13 @@ pub(super) const PORT: u16 = 2;
 /// The most lines of `pg_upgrade`'s reports in an error.
 const REPORT_LINES: usize = 25;
 
+/// The most databases that `pg_upgrade` dumps and restores at once.
+const JOBS_MAX: usize = 16;
+
+/// Parts of the lines in a server's log that do not explain a failed start.
+const ROUTINE_LINES: [&str; 5] =
+    ["starting PostgreSQL", "listening on", "database system", "background worker", "cannot match because"];
+
 /// The server has only a socket in the private run directory, and runs no background worker that could reach another host.
 const PARAMETERS: &str = "\
 listen_addresses = ''
@@ -30,7 +37,6 @@ autovacuum = off
 max_worker_processes = 0
 max_logical_replication_workers = 0
 max_wal_senders = 0
-max_wal_size = '128MB'
 huge_pages = off
 dynamic_shared_memory_type = mmap
 ";
@@ -109,18 +115,25 @@ impl Scratch {
     pub async fn configure(&self, survey: &Survey) -> Result<(), Error> {
         let origins =
             survey.number("max_replication_slots").max(survey.number("max_active_replication_origins"));
+        // PostgreSQL needs room for two segments.
+        let wal_megabytes = (2 * (survey.number("wal_segment_size") >> 20)).max(128);
+        // The lock table has this many entries for each of 100 connections, and a dump locks all tables of its database.
+        let locks = 64 + survey.all_tables.min(survey.tables * JOBS_MAX as u64) / 50;
         let mut own = vec![
             ("port", PORT.to_string()),
-            (
-                "unix_socket_directories",
-                format!("\"{}\"", self.settings.run_dir.to_string_lossy().replace('"', "\"\"")),
-            ),
-            ("max_locks_per_transaction", (64 + survey.tables / 50).to_string()),
+            ("unix_socket_directories", self.socket_directories()),
+            ("min_wal_size", format!("{wal_megabytes}MB")),
+            ("max_wal_size", format!("{wal_megabytes}MB")),
+            ("max_locks_per_transaction", locks.to_string()),
             ("max_replication_slots", origins.to_string()),
         ];
-        let kept = ["shared_preload_libraries", "dynamic_library_path", "max_prepared_transactions"];
+        let mut kept = vec!["shared_preload_libraries", "dynamic_library_path", "max_prepared_transactions"];
+        kept.extend(self.version.has(Feature::ExtensionPath).then_some(EXTENSION_PATH));
         let wanted = |name| survey.wanted.get(name).filter(|_| self.is_new).cloned();
-        own.extend(kept.map(|name| (name, wanted(name).unwrap_or_else(|| survey.setting(name).to_owned()))));
+        own.extend(
+            kept.into_iter()
+                .map(|name| (name, wanted(name).unwrap_or_else(|| survey.setting(name).to_owned()))),
+        );
         own.extend(
             self.version
                 .has(Feature::OriginLimit)
@@ -145,21 +158,37 @@ impl Scratch {
         .await
     }
 
+    /// The value of `unix_socket_directories`.
+    pub fn socket_directories(&self) -> String {
+        identifier(&self.settings.run_dir.to_string_lossy())
+    }
+
     /// Starts the server as `pg_upgrade` does. It outlives a cancellation, and is killed when the upgrade is discarded.
     pub async fn start(&self) -> Result<(), Error> {
-        let log = self.dir().with_extension("log");
-        if self.pg_ctl("start").args(["-o", "-b", "-l"]).arg(&log).finish(unlimited()).await?.succeeded {
-            return Ok(());
+        let Err(reason) = self.start_with("-b").await? else { return Ok(()) };
+        let lacks_library =
+            ["could not access file", "could not load library"].iter().any(|it| reason.contains(it));
+        let remedy = if lacks_library {
+            ". Install the libraries in shared_preload_libraries for that version"
+        } else {
+            ""
+        };
+        Err(Error::Unfit(format!("PostgreSQL {} does not start: {reason}{remedy}", self.version)))
+    }
+
+    /// Starts the server with these command-line `options`. The inner error is the reason in its log.
+    pub async fn start_with(&self, options: &str) -> Result<Result<(), String>, Error> {
+        let path = self.dir().with_extension("log");
+        files::remove(&path)?;
+        if self.pg_ctl("start").args(["-o", options, "-l"]).arg(&path).finish(unlimited()).await?.succeeded {
+            return Ok(Ok(()));
         }
-        let text = files::tail(&log, 4096);
-        let reason = text
-            .lines()
-            .find_map(|line| line.split_once("FATAL:"))
-            .map_or(&*text, |(_, reason)| reason.trim());
-        Err(Error::Unfit(format!(
-            "PostgreSQL {} does not start: {reason}. Install the libraries in shared_preload_libraries for that version",
-            self.version
-        )))
+        Ok(Err(failure_in(&self.log())))
+    }
+
+    /// The end of the server's log since its last start.
+    pub fn log(&self) -> String {
+        files::tail(&self.dir().with_extension("log"), 1 << 14)
     }
 
     pub async fn stop(&self) -> Result<(), Error> {
@@ -186,7 +215,7 @@ impl Scratch {
         // The new version knows all settings of the old one.
         let options = old.session_options();
         let (new, old, parent) = (&self.settings, &old.settings, self.dir().with_file_name(""));
-        let jobs = std::thread::available_parallelism().map_or(1, |cores| cores.get().min(16));
+        let jobs = std::thread::available_parallelism().map_or(1, |cores| cores.get().min(JOBS_MAX));
         let upgrade =
             new.program("pg_upgrade").in_dir(&parent).env("PGCTLTIMEOUT", "600").env("PGOPTIONS", &options);
         let upgrade =
@@ -209,6 +238,24 @@ impl Scratch {
         let words = blocking(move |_| Ok(explain(&(output.out + &output.err), &dir))).await?;
         Err(Error::Program { program: "pg_upgrade", words })
     }
+}
+
+/// The messages in a server's `log` that explain why it has not started.
+pub(super) fn failure_in(log: &str) -> String {
+    let mut messages = Vec::new();
+    let mut is_routine = false;
+    for line in log.lines() {
+        let Some((level, message)) = line.split_once(":  ") else { continue };
+        // These lines belong to the message before them.
+        if !["DETAIL", "HINT", "CONTEXT"].iter().any(|detail| level.ends_with(detail)) {
+            is_routine = !level.ends_with("FATAL") && ROUTINE_LINES.iter().any(|part| message.contains(part));
+        }
+        if !is_routine {
+            messages.push(message.trim());
+        }
+    }
+    messages.truncate(REPORT_LINES);
+    if messages.is_empty() { log.trim().to_owned() } else { messages.join("; ") }
 }
 
 /// Summarizes a failure from the `output` of `pg_upgrade` and from its files in `dir`, which are about to be deleted. The statements

@@ -1,6 +1,7 @@
 //! Asks the running server for everything that an upgrade depends on.
 
-use super::workspace::MajorUpgrade;
+use super::collations::{COLLATIONS, UsedCollation};
+use super::workspace::{MajorUpgrade, Tree, blocking, split_relation};
 use crate::error::Error;
 use crate::handle::Postgres;
 use crate::settings::DesiredConfig;
@@ -9,6 +10,7 @@ use crate::sql::session::{Libraries, Repeat, session_config};
 use crate::util::child_process::ProgramOutput;
 use crate::util::quoting::quoted;
 use crate::version::Feature;
+use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -31,12 +33,18 @@ const PLUGINS: &str = "$libdir/plugins/";
 /// Earlier versions take this limit from `max_replication_slots`. A server does not start with more origins.
 const ORIGIN_LIMIT: &str = "max_active_replication_origins";
 
+/// Where the server looks for extensions.
+pub(super) const EXTENSION_PATH: &str = "extension_control_path";
+
+/// PostgreSQL's `FirstNormalObjectId`.
+const FIRST_USER_OID: u32 = 16384;
+
 /// The columns of `pg_database` and the parameters depend on the version.
 const CLUSTER: &str = "\
 SELECT json_build_object(
   'superuser', (SELECT rolname FROM pg_roles WHERE oid = 10),
   'settings', (SELECT jsonb_object_agg(name, setting) FROM pg_settings WHERE name ~ '^max_' OR name IN
-                 ('data_checksums', 'wal_segment_size', 'shared_preload_libraries', 'dynamic_library_path'))
+                 ('data_checksums', 'wal_segment_size', 'shared_preload_libraries', 'dynamic_library_path', 'extension_control_path'))
     || (SELECT jsonb_strip_nulls(jsonb_build_object('encoding', pg_encoding_to_char(encoding), 'collate', datcollate, 'ctype', datctype,
                  'rules', fields -> 'daticurules', 'provider', fields -> 'datlocprovider', 'locale', coalesce(fields ->> 'datlocale', fields ->> 'daticulocale')))
           FROM pg_database, to_jsonb(pg_database) AS fields WHERE datname = 'template0'),
@@ -48,23 +56,34 @@ SELECT json_build_object(
                       FROM pg_database WHERE datname = 'template0' AND datallowconn
                     UNION ALL
                     SELECT format('pg_upgrade refuses the line break in the name of the database %s; use ALTER DATABASE ... RENAME', to_json(datname))
-                      FROM pg_database WHERE datname ~ '[\\n\\r]'),
+                      FROM pg_database WHERE datname ~ '[\\n\\r]'
+                    UNION ALL
+                    SELECT format('pg_upgrade connects as %1$I, which initdb has created; use ALTER ROLE %1$I LOGIN SUPERUSER', rolname)
+                      FROM pg_roles WHERE oid = 10 AND NOT (rolcanlogin AND rolsuper)),
+  'rewrites_catalog', EXISTS (SELECT FROM pg_locks WHERE relation < 16384 AND mode = 'AccessExclusiveLock'),
   'preloaded', ARRAY(SELECT entry FROM pg_db_role_setting, unnest(setconfig) AS entry WHERE entry ~* '^session_preload_libraries='),
   'origins', ARRAY(SELECT roname FROM pg_replication_origin WHERE roname !~ '^pg_'),
   'subscriptions', ARRAY(SELECT subname FROM pg_subscription),
   'prepared', ARRAY(SELECT gid FROM pg_prepared_xacts))";
 
-/// The small tables of extensions count as catalogs, because an extension may read them while the schema is dumped.
+/// The small tables of extensions count as catalogs, because an extension may read them while the schema is dumped. `pg_upgrade`
+/// transfers neither invalid indexes nor the tables in the system's schemas.
 const DATABASE: &str = "\
 WITH heaps AS (
-  SELECT oid, reltoastrelid, oid IN (SELECT objid FROM pg_depend WHERE classid = 'pg_class'::regclass AND deptype = 'e') AS of_extension
+  SELECT oid, reltoastrelid, oid IN (SELECT objid FROM pg_depend WHERE classid = 'pg_class'::regclass AND deptype = 'e') AS of_extension,
+         relpersistence = 'p' AND (oid < 16384 OR relnamespace NOT IN (SELECT oid FROM pg_namespace
+           WHERE nspname IN ('pg_catalog', 'information_schema', 'binary_upgrade', 'pg_toast') OR nspname ~ '^pg_(toast_)?temp_')) AS is_kept
     FROM pg_class WHERE relkind IN ('r', 'm') AND relpersistence <> 't' AND (oid >= 16384 OR relname = 'pg_largeobject')),
-tables AS (SELECT oid, of_extension FROM heaps UNION SELECT reltoastrelid, of_extension FROM heaps),
-relations AS (SELECT * FROM tables UNION SELECT indexrelid, of_extension FROM pg_index JOIN tables ON oid = indrelid),
-files AS (SELECT path, CASE WHEN of_extension THEN (pg_stat_file(path, true)).size END AS size
+tables AS (SELECT oid, of_extension, is_kept FROM heaps UNION SELECT reltoastrelid, of_extension, is_kept FROM heaps),
+relations AS (SELECT * FROM tables
+              UNION SELECT indexrelid, of_extension, is_kept AND indisvalid AND indisready FROM pg_index JOIN tables ON oid = indrelid),
+files AS (SELECT path, is_kept, CASE WHEN of_extension THEN (pg_stat_file(path, true)).size END AS size
             FROM relations, pg_relation_filepath(oid) AS path WHERE path IS NOT NULL)
 SELECT json_build_object(
   'data', ARRAY(SELECT path FROM files WHERE size IS NULL OR size > 16 << 20),
+  'required', ARRAY(SELECT path FROM files WHERE is_kept),
+  'owned', ARRAY(SELECT path FROM pg_class, pg_relation_filepath(oid) AS path WHERE path IS NOT NULL),
+  'examined', ARRAY(SELECT oid::text FROM pg_database WHERE datname = current_database()),
   'tables', (SELECT count(*) FROM pg_class WHERE oid >= 16384 AND relkind IN ('r', 'p', 'S')),
   'catalog_bytes', (SELECT coalesce(sum(size), 0) FROM files WHERE size <= 16 << 20)
     + (SELECT sum(pg_total_relation_size(oid)) FROM pg_class WHERE oid < 16384 AND relkind = 'r' AND relname <> 'pg_largeobject'),
@@ -109,6 +128,21 @@ pub struct Survey {
     pub unlogged: Vec<String>,
     /// The first file of each table and index whose contents `pg_upgrade` does not read.
     pub(super) data: BTreeSet<String>,
+    /// The first file of each table and index that `pg_upgrade` must transfer.
+    pub(super) required: BTreeSet<String>,
+    /// The first file of each relation in the catalogs. It is emptied once `unowned` is known.
+    owned: BTreeSet<String>,
+    /// The OIDs of the databases that have been examined.
+    examined: BTreeSet<String>,
+    /// A transaction may be writing a new file for a catalog, which is not `owned` until it commits.
+    rewrites_catalog: bool,
+    /// The first files that a crash has left, or that an open transaction has created for a table or an index.
+    unowned: BTreeSet<String>,
+    /// The collations that have a version, and the indexes that depend on them.
+    #[serde(skip)]
+    pub(super) collations: Vec<UsedCollation>,
+    /// The tables and sequences of all databases.
+    pub(super) all_tables: u64,
     /// The most tables and sequences in one database. A dump locks all of them.
     pub(super) tables: u64,
     pub(super) catalog_bytes: u64,
@@ -117,6 +151,42 @@ pub struct Survey {
 }
 
 impl Survey {
+    /// The settings of an empty cluster in which every ICU collation can be created.
+    pub(super) fn of_empty_cluster(&self) -> Survey {
+        let settings =
+            [("encoding", "UTF8"), ("collate", "C"), ("ctype", "C"), ("wal_segment_size", "1048576")];
+        let mut settings = BTreeMap::from(settings.map(|(name, value)| (name.to_owned(), value.to_owned())));
+        settings.insert("max_prepared_transactions".to_owned(), "0".to_owned());
+        Survey { superuser: self.superuser.clone(), settings, ..Survey::default() }
+    }
+
+    /// Whether `pg_upgrade` gets an empty file in place of the relation with this first file.
+    pub(super) fn is_replaced(&self, relation: &str) -> bool {
+        self.data.contains(relation) || self.unowned.contains(relation)
+    }
+
+    /// Finds the relations among `files`, which were listed before the catalogs were read, that no catalog has.
+    fn find_unowned(&mut self, files: &[String]) {
+        let owned = std::mem::take(&mut self.owned);
+        if self.rewrites_catalog {
+            return;
+        }
+        for file in files {
+            let (relation, _) = split_relation(file);
+            let mut parts = relation.rsplit('/');
+            let number = parts.next().and_then(|name| name.parse::<u32>().ok());
+            let is_examined = parts.next().is_some_and(|database| self.examined.contains(database));
+            if is_examined && number >= Some(FIRST_USER_OID) && !owned.contains(relation) {
+                self.unowned.insert(relation.to_owned());
+            }
+        }
+    }
+
+    /// Whether the server has data checksums.
+    pub fn has_checksums(&self) -> bool {
+        self.setting("data_checksums") == "on"
+    }
+
     pub(super) fn setting(&self, name: &str) -> &str {
         self.settings.get(name).map_or("", String::as_str)
     }
@@ -137,12 +207,18 @@ impl MajorUpgrade {
     /// # Errors
     /// If the server does not answer, or has something with which the upgrade would fail.
     pub async fn survey(&self, deadline: Instant) -> Result<Survey, Error> {
+        let data_dir = self.postgres.setup().data_dir.clone();
+        let tree = blocking(move |_| Tree::read(&data_dir, &["base", "pg_tblspc"])).await?;
         let mut survey = self.postgres.survey_databases(deadline).await?;
+        survey.find_unowned(&tree.files);
+        let mut names = WANTED.to_vec();
+        names.extend(self.to.has(Feature::OriginLimit).then_some(ORIGIN_LIMIT));
+        names.extend(self.to.has(Feature::ExtensionPath).then_some(EXTENSION_PATH));
         let mut preloaded = std::mem::take(&mut survey.preloaded);
         let (new, desired) = (self.new_instance(), self.postgres.desired_config());
         for config in [Some(&desired), desired.primary.as_deref()].into_iter().flatten() {
             let text = self.configuration(&new.binaries.without_unknown(config).await);
-            for name in WANTED.into_iter().chain(self.to.has(Feature::OriginLimit).then_some(ORIGIN_LIMIT)) {
+            for &name in &names {
                 let value = self.value_of(new.binaries.try_config(name, text.clone(), deadline).await?)?;
                 preloaded.extend(name.contains("_librar").then(|| format!("{name}={value}")));
                 survey.wanted.insert(name.to_owned(), value);
@@ -171,16 +247,17 @@ impl MajorUpgrade {
     }
 
     /// The user's configuration, in the order in which the server reads it.
-    fn configuration(&self, config: &DesiredConfig) -> String {
+    pub(super) fn configuration(&self, config: &DesiredConfig) -> String {
         let live = self.postgres.setup();
         let include = |path: PathBuf| format!("include_if_exists {}\n", quoted(&path.to_string_lossy()));
-        let parameters =
-            config.parameters.iter().map(|(name, value)| format!("{name} = {}\n", quoted(value)));
-        [include(live.base_conf())]
-            .into_iter()
-            .chain(parameters)
-            .chain([include(live.data_dir.join("postgresql.auto.conf"))])
-            .collect()
+        let mut text = include(live.base_conf());
+        for (name, value) in live.required_parameters() {
+            text += &format!("{name} = {}\n", quoted(&value));
+        }
+        for (name, value) in &config.parameters {
+            text += &format!("{name} = {}\n", quoted(value));
+        }
+        text + &include(live.data_dir.join("postgresql.auto.conf"))
     }
 
     /// The value that `postgres -C` has printed. The agent omits unknown parameters from its own file, but cannot do so in the user's.
@@ -217,13 +294,20 @@ fn libraries(setting: &str) -> impl Iterator<Item = String> {
 }
 
 impl Postgres {
+    /// Runs a query that returns JSON in a session of its own.
+    pub(super) async fn ask<T: DeserializeOwned>(
+        &self,
+        database: &str,
+        query: &str,
+        deadline: Instant,
+    ) -> Result<T, Error> {
+        let config = session_config(&self.setup(), database, Libraries::Skip);
+        let json = Sessions::value_in(&config, WHAT, query, Repeat::Harmless, deadline).await?;
+        serde_json::from_str(&json).map_err(|why| Error::io(WHAT)(why.into()))
+    }
+
     async fn survey_databases(&self, deadline: Instant) -> Result<Survey, Error> {
-        let ask = async |database: &str, query| {
-            let config = session_config(&self.setup(), database, Libraries::Skip);
-            let json = Sessions::value_in(&config, WHAT, query, Repeat::Harmless, deadline).await?;
-            serde_json::from_str::<Survey>(&json).map_err(|why| Error::io(WHAT)(why.into()))
-        };
-        let mut survey = ask(&self.options.database, CLUSTER).await?;
+        let mut survey: Survey = self.ask(&self.options.database, CLUSTER, deadline).await?;
         for (database, accepts_connections) in survey.databases.clone() {
             if !accepts_connections {
                 return Err(Error::Unfit(format!(
@@ -231,7 +315,13 @@ impl Postgres {
                      ALLOW_CONNECTIONS true"
                 )));
             }
-            let found = ask(&database, DATABASE).await?;
+            let found: Survey = self.ask(&database, DATABASE, deadline).await?;
+            let collations: Vec<UsedCollation> = self.ask(&database, COLLATIONS, deadline).await?;
+            survey.collations.extend(collations);
+            survey.required.extend(found.required);
+            survey.owned.extend(found.owned);
+            survey.examined.extend(found.examined);
+            survey.all_tables += found.tables;
             survey.data.extend(found.data);
             survey.synchronizing.extend(found.synchronizing);
             survey.unlogged.extend(found.unlogged);
@@ -247,6 +337,21 @@ impl Postgres {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_unknown_relations_of_examined_databases_are_unowned() {
+        let files =
+            ["base/5/1259", "base/5/16400", "base/5/16401.1", "base/5/pg_filenode.map", "base/4/16402"];
+        let unowned = |rewrites_catalog| {
+            let owned = ["base/5/16400".to_owned()].into();
+            let mut survey =
+                Survey { owned, examined: ["5".to_owned()].into(), rewrites_catalog, ..Survey::default() };
+            survey.find_unowned(&files.map(str::to_owned));
+            Vec::from_iter(survey.unowned)
+        };
+        assert_eq!(unowned(false), ["base/5/16401"]);
+        assert!(unowned(true).is_empty());
+    }
 
     #[test]
     fn local_libraries_stay_in_their_directory() {

@@ -8,6 +8,7 @@ use crate::settings::{Settings, Setup};
 use crate::util::dirs::{CancelOnDrop, entry_names};
 use crate::util::layout::side_path;
 use crate::version::Version;
+use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
@@ -123,7 +124,12 @@ impl Tree {
         }
         self.directories.push(path.clone());
         let failed = || Error::io(format!("read {}", data_dir.join(&path).display()));
-        for entry in data_dir.join(&path).read_dir().map_err(failed())? {
+        let entries = match data_dir.join(&path).read_dir() {
+            // A running server may have dropped the database meanwhile.
+            Err(error) if error.kind() == ErrorKind::NotFound && path.contains('/') => return Ok(()),
+            entries => entries.map_err(failed())?,
+        };
+        for entry in entries {
             let entry = entry.map_err(failed())?;
             let (name, kind) = (entry.file_name(), entry.file_type().map_err(failed())?);
             // PostgreSQL's own names are ASCII.

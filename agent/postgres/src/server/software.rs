@@ -77,6 +77,9 @@ pub struct SoftwareReport {
     pub versions: BTreeMap<String, String>,
     /// The databases that could not be examined.
     pub unchecked: Vec<String>,
+    /// By database, the indexes that have not been rebuilt since a major upgrade has changed their collation.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub indexes_to_rebuild: BTreeMap<String, Vec<String>>,
 }
 
 impl Postgres {
@@ -86,7 +89,8 @@ impl Postgres {
     /// If the databases cannot be listed.
     pub async fn check_software(&self, deadline: Instant) -> Result<SoftwareReport, Error> {
         let databases: Vec<(String, String)> = parse(&self.sql.value(WHAT, DATABASES, deadline).await?)?;
-        let mut report = SoftwareReport::default();
+        let indexes_to_rebuild = self.indexes_to_rebuild(deadline).await?;
+        let mut report = SoftwareReport { indexes_to_rebuild, ..SoftwareReport::default() };
         for (database, locale) in databases {
             let (problems, versions) = match self.examine_software(&database, deadline).await {
                 Ok(found) => found,

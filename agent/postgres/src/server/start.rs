@@ -88,6 +88,7 @@ impl Postgres {
         // of this user had reused the process ID, as can happen after a reboot.
         files::remove(&self.setup().data_dir.join("postmaster.pid"))?;
         files::remove(&self.setup().data_dir.join(CURRENT_LOGFILES))?;
+        self.setup().finish_unregistration();
         self.sql.pool.clear();
         self.sockets.remove_locks(&self.requested.for_role()).await?;
         let log = self.postmaster.log_path();

@@ -4,6 +4,7 @@
 use super::response::ApiResponse;
 use super::state::Api;
 use crate::doctor::collect::{host, routes, software};
+use crate::doctor::facts::DEBIAN_FIELD;
 use crate::host::tasks::blocking;
 use crate::memory::ServerMemory;
 use crate::procedure::old_directories;
@@ -28,11 +29,12 @@ pub(super) async fn get(State(api): State<Api>, uri: Uri) -> ApiResponse {
     }
     let settings = api.settings.get();
     let postmaster = api.status.overview().details.postmaster;
-    let (mut report, routes, memory, copies) = tokio::join!(
+    let (mut report, routes, memory, copies, debian) = tokio::join!(
         host::diagnostics(&settings),
         routes::inspect(&settings, &api.status, &api.directory),
         host::memory(postmaster),
-        host::copies(settings.clone())
+        host::copies(settings.clone()),
+        host::debian_clusters(&settings)
     );
     report.host.scheduling = Some(host::scheduling(&settings, postmaster));
     (report.host.routes, report.finished_ms) = (Some(routes), jiff::Timestamp::now().as_millisecond());
@@ -40,6 +42,7 @@ pub(super) async fn get(State(api): State<Api>, uri: Uri) -> ApiResponse {
         Ok(mut document) => {
             document[ServerMemory::FIELD] = serde_json::json!(memory);
             document["copies"] = serde_json::json!(copies);
+            document[DEBIAN_FIELD] = serde_json::json!(debian);
             ApiResponse::json(StatusCode::OK, &document)
         }
         Err(error) => ApiResponse::text(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()),

@@ -11,6 +11,9 @@ use std::time::Duration;
 /// An observation, or the reason why it could not be made.
 pub type Fact<T> = Result<T, String>;
 
+/// The key in the body of `GET /diagnostics` with the registrations of the data directory with Debian's tools.
+pub(crate) const DEBIAN_FIELD: &str = "debian_clusters";
+
 /// Everything that one run has observed.
 #[derive(Clone, Debug)]
 pub struct Facts {

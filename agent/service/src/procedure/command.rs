@@ -14,6 +14,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(200);
 /// For how long the store may be unreachable, or a stage may exceed its time limit, before a command stops waiting.
 const PATIENCE: Duration = Duration::from_secs(120);
 
+/// The state of an upgrade after its first commit.
+pub(super) const ACCEPTS_WRITES: &str = "the cluster accepts writes again; collecting statistics";
+
 /// The goal, as a noun without an article.
 pub fn title(goal: &Goal) -> String {
     match goal {
@@ -25,6 +28,10 @@ pub fn title(goal: &Goal) -> String {
             format!("check of an upgrade to PostgreSQL {}", upgrade.to)
         }
         Goal::Upgrade(upgrade) => format!("upgrade to PostgreSQL {}", upgrade.to),
+        Goal::Cleanup(cleanup) if cleanup.is_check => {
+            "check before deleting the old version's directories".to_owned()
+        }
+        Goal::Cleanup(_) => "deletion of the old version's directories".to_owned(),
         _ => "procedure of a later release".to_owned(),
     }
 }
@@ -32,13 +39,17 @@ pub fn title(goal: &Goal) -> String {
 /// What happens in the stage, or how the procedure has ended.
 pub fn describe(procedure: &Procedure) -> String {
     let is_upgrade = matches!(procedure.goal, Goal::Upgrade(_));
+    let has_committed = matches!(&procedure.goal, Goal::Upgrade(upgrade) if upgrade.has_committed);
     match &procedure.stage {
         Stage::Prepare if is_upgrade => "creating the new version's data directory".to_owned(),
         Stage::Convert { .. } => "running pg_upgrade".to_owned(),
-        Stage::Link { .. } => "linking the files of each member".to_owned(),
+        Stage::Link { .. } => "linking and verifying the files of each member".to_owned(),
         Stage::Install { .. } => "switched to the new version; starting the servers".to_owned(),
         Stage::Start if is_upgrade => "promoting the primary".to_owned(),
-        Stage::Finish => "collecting statistics; the cluster accepts writes again".to_owned(),
+        Stage::Finish if has_committed => ACCEPTS_WRITES.to_owned(),
+        Stage::Finish => "waiting for the first commit; `primacy list` shows the members".to_owned(),
+        Stage::Resume { .. } => "aborting; the primary returns to the old version".to_owned(),
+        Stage::Delete => "deleting".to_owned(),
         Stage::Choose => "choosing the next member".to_owned(),
         Stage::Restart { member, .. } => format!("restarting {member}"),
         Stage::Switchover { leader, candidate } => format!("switching over from {leader} to {candidate}"),
@@ -113,9 +124,13 @@ pub async fn follow(
                 }
                 if stage.0.replace(stored.step) != Some(stored.step) {
                     stage.1 = Instant::now();
+                    let line = describe(&stored);
                     // The log of a rolling restart has its stages.
-                    matches!(stored.goal, Goal::Restore(_) | Goal::Upgrade(_))
-                        .then(|| report(&describe(&stored)));
+                    let has_stages =
+                        matches!(stored.goal, Goal::Restore(_) | Goal::Upgrade(_) | Goal::Cleanup(_));
+                    if has_stages && !stored.log.contains(&line) {
+                        report(&line);
+                    }
                 }
                 if matches!(&stored.goal, Goal::Restart(it) if stage.1.elapsed() > Duration::from_secs(it.timeout.into()) + PATIENCE)
                 {
@@ -147,6 +162,9 @@ pub async fn abort(store: &StoreClient) -> Result<Procedure, Failure> {
         let stored = stored
             .filter(|it| !it.has_ended())
             .ok_or_else(|| Failure::not_done("no procedure is in progress"))?;
+        if matches!(stored.stage, Stage::Resume { .. }) {
+            return Ok(stored);
+        }
         if !stored.may_abort() {
             return Err(Failure::not_done(format!(
                 "the {} has passed its point of no return ({}); see \"Procedures\" in docs/operations/maintenance.md",
@@ -154,7 +172,7 @@ pub async fn abort(store: &StoreClient) -> Result<Procedure, Failure> {
                 describe(&stored)
             )));
         }
-        let change = |it: &mut Procedure| it.enter(Stage::aborted("an operator has aborted it"));
+        let change = |it: &mut Procedure| it.enter(it.abort_stage("an operator has aborted it"));
         if update(store, &stored, change).await.map_err(Failure::write_failed)? {
             return Ok(stored);
         }

@@ -9,6 +9,7 @@ use crate::host::clock::now;
 use crate::host::tasks::Permanent;
 use crate::http::Outcome;
 use crate::store::StoreError;
+use crate::store::directory::Contents;
 use crate::store::procedure::{self as stored, find, update};
 use primacy_core::policy::procedure::{Facts, Goal, Procedure, Report, Stage, Step, next, switch};
 use primacy_core::{Message, Name, Node, Time};
@@ -86,7 +87,10 @@ async fn advance(
 ) -> Result<(), StoreError> {
     let Some(node) = agent.status.node() else { return Ok(()) };
     let running = agent.directory.get().members.keys().map(|name| Name::from(name.as_str())).collect();
-    let step = next(procedure, &Facts::new(&node, now(), &running, stage.since));
+    let removed = removed_members(&agent.directory.get());
+    let mut facts = Facts::new(&node, now(), &running, stage.since);
+    facts.removed = &removed;
+    let step = next(procedure, &facts);
     if step != Step::Work {
         stage.work = JoinSet::new();
     }
@@ -104,6 +108,11 @@ async fn advance(
         _ => {}
     }
     Ok(())
+}
+
+/// The members that `primacy forget` or the removal of their host has recorded.
+fn removed_members(contents: &Contents) -> Vec<Name> {
+    contents.notes.keys().filter_map(|key| key.strip_prefix("removed/")).map(Name::from).collect()
 }
 
 /// Switches to the restored or upgraded copy, or aborts the procedure if that is no longer as it was prepared.
@@ -127,56 +136,72 @@ async fn switch_to_copy(
     match txn.await {
         Ok(txn) => stored::switch(&agent.client, seen, &next, &txn).await.map(drop),
         Err(error) => {
-            let aborted = Stage::aborted(format!("{}: {error:#}", node.config().me));
+            let aborted = seen.abort_stage(format!("{}: {error:#}", node.config().me));
             update(&agent.client, seen, |it| it.enter(aborted.clone())).await.map(drop)
         }
     }
 }
 
+/// Why a member's work has failed.
+struct WorkFailure {
+    reason: String,
+    outcome: Outcome,
+}
+
+impl From<anyhow::Error> for WorkFailure {
+    fn from(error: anyhow::Error) -> WorkFailure {
+        WorkFailure { reason: format!("{error:#}"), outcome: Outcome::Failed }
+    }
+}
+
 /// Does this member's work of the stage, and stores the report.
 async fn work(agent: Handles, postgres: Postgres, procedure: Procedure, began: Instant) {
-    let (_permanent, me) = (Permanent::here(), agent.settings.get().name.clone());
-    let (mut findings, failed) =
-        (Findings::default(), |error: anyhow::Error| (format!("{error:#}"), Outcome::Failed));
+    let _permanent = Permanent::here();
+    let me = agent.settings.get().name.clone();
     let result = match (&procedure.goal, &procedure.stage) {
         (Goal::Restart(goal), Stage::Choose) => {
             return rolling::work::choose(&agent, &procedure, goal, began).await;
         }
         (Goal::Restart(goal), Stage::Restart { started, is_leader, .. }) => {
-            rolling::work::restart(&agent, goal, started.as_ref(), *is_leader)
-                .await
-                .map_err(|it| (it.text, it.outcome))
+            let restarted = rolling::work::restart(&agent, goal, started.as_ref(), *is_leader).await;
+            restarted
+                .map(|()| Findings::default())
+                .map_err(|it| WorkFailure { reason: it.text, outcome: it.outcome })
         }
         (Goal::Restart(_), Stage::Switchover { candidate, .. }) => {
-            rolling::work::switch_over(&agent, candidate).await.map_err(|it| (it.text, it.outcome))
+            let switched = rolling::work::switch_over(&agent, candidate).await;
+            switched
+                .map(|()| Findings::default())
+                .map_err(|it| WorkFailure { reason: it.text, outcome: it.outcome })
         }
-        (Goal::Restore(goal), stage) => restore::work(&agent, &postgres, goal, stage).await.map_err(failed),
-        (Goal::Upgrade(goal), _) => upgrade::work(&agent, &postgres, &procedure, goal)
+        (Goal::Restore(goal), stage) => restore::work(&agent, &postgres, goal, stage)
             .await
-            .map(|found| findings = found)
-            .map_err(failed),
+            .map(|()| Findings::default())
+            .map_err(WorkFailure::from),
+        (Goal::Upgrade(goal), _) => {
+            upgrade::work(&agent, &postgres, &procedure, goal).await.map_err(WorkFailure::from)
+        }
+        (Goal::Cleanup(goal), stage) => {
+            upgrade::clean_up(&agent, &postgres, goal, stage).await.map_err(WorkFailure::from)
+        }
         _ => return,
     };
-    let change = |procedure: &mut Procedure| {
-        let Err((reason, outcome)) = &result else {
-            findings.notes.iter().for_each(|line| procedure.note(line));
-            if let Goal::Upgrade(goal) = &mut procedure.goal {
-                goal.losses.extend(findings.losses.iter().cloned());
-            }
-            return drop(
-                procedure.reports.insert(me.clone(), findings.report.clone().unwrap_or(Report::Done)),
-            );
-        };
-        let is_uncertain = *outcome == Outcome::Unknown;
-        procedure.reports.insert(me.clone(), Report::Failed { reason: reason.clone(), is_uncertain });
-        if !procedure.may_abort() {
-            procedure.note(&format!("warning: {me}: {reason}"));
-        }
-        if let (Goal::Restart(goal), true) = (&mut procedure.goal, rolling::work::had_no_effect(*outcome)) {
-            goal.attempts.remove(me.as_str());
-        }
+    let change = |procedure: &mut Procedure| match &result {
+        Ok(findings) => findings.record(procedure, &me),
+        Err(failure) => record_failure(procedure, &me, failure),
     };
     while update(&agent.client, &procedure, change).await.is_err() {
         sleep(POLL_INTERVAL).await;
+    }
+}
+
+fn record_failure(procedure: &mut Procedure, me: &Name, WorkFailure { reason, outcome }: &WorkFailure) {
+    let is_uncertain = *outcome == Outcome::Unknown;
+    procedure.reports.insert(me.clone(), Report::Failed { reason: reason.clone(), is_uncertain });
+    if !procedure.may_abort() {
+        procedure.note(&format!("warning: {me}: {reason}"));
+    }
+    if let (Goal::Restart(goal), true) = (&mut procedure.goal, rolling::work::had_no_effect(*outcome)) {
+        goal.attempts.remove(me.as_str());
     }
 }

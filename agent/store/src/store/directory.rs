@@ -29,6 +29,9 @@ pub(crate) const WAITS_WITH_DATA_FIELD: &str = "waits_with_data";
 /// The flag in the key of a member whose agent takes part in procedures.
 pub(super) const PROCEDURES_FIELD: &str = "procedures";
 
+/// The flag in the key of a member whose agent verifies a major upgrade, and can delete the old directory.
+pub(super) const VERIFIES_UPGRADES_FIELD: &str = "verifies_upgrades";
+
 /// The field with the major version of a running PostgreSQL, by which a member without data chooses its programs.
 pub const POSTGRES_MAJOR_FIELD: &str = "postgres_major";
 

@@ -1,8 +1,10 @@
 //! The record of the cluster's [procedure](primacy_core::policy::procedure).
 
 use super::backend::{Backend, StoreError, Write};
-use super::directory::{Contents, Member, PROCEDURE_NOTE, PROCEDURES_FIELD};
+use super::directory::{Contents, Member, PROCEDURE_NOTE, PROCEDURES_FIELD, VERIFIES_UPGRADES_FIELD};
 use super::{hosts, patroni_keys, records, transaction};
+use crate::host::clock::calendar_now;
+use crate::status::elections::{self, Election};
 use primacy_core::policy::procedure::{Goal, Procedure};
 use primacy_core::store::{Record, Txn};
 use primacy_postgres::format;
@@ -19,16 +21,23 @@ pub fn find(contents: &Contents) -> Option<Procedure> {
 /// Marks `key` as that of a member whose agent carries out procedures.
 pub fn with_support(mut key: Member) -> Member {
     key.more.insert(PROCEDURES_FIELD.to_owned(), true.into());
+    key.more.insert(VERIFIES_UPGRADES_FIELD.to_owned(), true.into());
     key
 }
 
 /// The running members whose agents would ignore a procedure, because they are of an earlier release.
 pub fn too_old(contents: &Contents) -> Vec<&str> {
+    without_flag(contents, PROCEDURES_FIELD)
+}
+
+/// The running members whose agents would not verify a major upgrade, because they are of an earlier release.
+pub fn too_old_for_upgrade(contents: &Contents) -> Vec<&str> {
+    without_flag(contents, VERIFIES_UPGRADES_FIELD)
+}
+
+fn without_flag<'a>(contents: &'a Contents, flag: &str) -> Vec<&'a str> {
     let members = contents.members.iter();
-    members
-        .filter(|(_, key)| !key.more.contains_key(PROCEDURES_FIELD))
-        .map(|(name, _)| name.as_str())
-        .collect()
+    members.filter(|(_, key)| !key.more.contains_key(flag)).map(|(name, _)| name.as_str()).collect()
 }
 
 /// Reads the present or last procedure.
@@ -94,9 +103,26 @@ pub async fn switch(
         let (key, value) = patroni_keys::initialize(paths, initialize.system);
         Some(Write::Put(key, value))
     }));
+    let writes =
+        writes.chain(cause_of_timeline(next, txn).map(|(name, note)| Write::Put(paths.note(&name), note)));
     let own = Write::Put(key.clone(), format::encode(next).expect("a procedure is a JSON object"));
     let (expected, writes) = (expected.chain([(key, revision)]).collect(), writes.chain([own]).collect());
     store.compare_and_swap(expected, writes, REQUEST_TIMEOUT).await
+}
+
+/// The name and the value of the note by which `primacy history` tells the switch from an election.
+fn cause_of_timeline(procedure: &Procedure, txn: &Txn) -> Option<(String, Vec<u8>)> {
+    let rule =
+        txn.put.iter().find_map(|record| if let Record::Rule(rule) = record { Some(rule) } else { None })?;
+    let cause =
+        if matches!(procedure.goal, Goal::Upgrade(_)) { elections::UPGRADE } else { elections::RESTORE };
+    let election = Election {
+        cause: Some(cause.to_owned()),
+        leader: Some(rule.leader.to_string()),
+        at: Some(calendar_now()),
+        ..Election::default()
+    };
+    Some((elections::key(rule.epoch), format::encode(&election).expect("an election is a JSON object")))
 }
 
 async fn read_stage(store: &impl Backend, seen: &Procedure) -> Result<Option<(Procedure, i64)>, StoreError> {

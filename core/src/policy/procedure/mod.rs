@@ -1,15 +1,18 @@
-//! Operations on the whole cluster that take several steps: a rolling restart, a rotation, a restore and a major upgrade.
+//! Operations on the whole cluster that take several steps: a rolling restart, a rotation, a restore, a major upgrade and its cleanup.
 //!
 //! A cluster has one [`Procedure`] record. A command writes its goal, and every agent then calls [`next`] until it has ended. No agent
 //! coordinates the others: the record says whose work is due, and any member can store the next stage. A member that has not reported
 //! is unknown, not finished.
 
+mod cleanup;
+mod new_directory;
 mod record;
 mod restore;
 mod step;
 mod upgrade;
 
-pub use record::{Goal, Procedure, Report, Restart, Restore, Selection, Stage, Upgrade};
+pub use new_directory::{Defect, NewDirectory};
+pub use record::{Cleanup, Goal, Procedure, Report, Restart, Restore, Selection, Stage, Upgrade};
 pub use restore::check_copy;
 pub use step::{Facts, Step};
 
@@ -29,13 +32,15 @@ const REPORT_MARGIN: Span = Span::secs(25);
 /// The next step of the member with these `facts`.
 pub fn next(procedure: &Procedure, facts: &Facts<'_>) -> Step {
     let failure = procedure.reports.iter().find_map(|(name, report)| match report {
-        Report::Failed { reason, is_uncertain } => {
-            Some(Stage::Aborted { reason: format!("{name}: {reason}"), is_uncertain: *is_uncertain })
+        Report::Failed { reason, is_uncertain: true } => {
+            Some(Stage::Aborted { reason: format!("{name}: {reason}"), is_uncertain: true })
         }
+        Report::Failed { reason, .. } => Some(procedure.abort_stage(format!("{name}: {reason}"))),
         _ => None,
     });
     match (&procedure.goal, failure.filter(|_| procedure.may_abort())) {
         (_, Some(aborted)) => Step::Enter(aborted),
+        (Goal::Cleanup(cleanup), None) => cleanup::next(procedure, cleanup, facts),
         (Goal::Restart(restart), None) => next_of_restart(procedure, restart, facts),
         (Goal::Restore(restore), None) => restore::next(procedure, restore, facts),
         (Goal::Upgrade(upgrade), None) => upgrade::next(procedure, upgrade, facts),

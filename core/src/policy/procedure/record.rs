@@ -47,6 +47,8 @@ pub enum Goal {
     Restore(Restore),
     /// Upgrade PostgreSQL to a later major version, or only check that.
     Upgrade(Upgrade),
+    /// Delete the data directories that a major upgrade has replaced, or only check that.
+    Cleanup(Cleanup),
     /// A goal of a later release.
     #[cfg_attr(feature = "serde", serde(other))]
     Unknown,
@@ -127,6 +129,15 @@ pub struct Upgrade {
     pub accepts_loss: bool,
     /// What the upgrade does not keep, as far as the checks have found it.
     pub losses: BTreeSet<String>,
+    /// Whether each member that has been checked has data checksums.
+    #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "BTreeMap::is_empty"))]
+    pub checksums: BTreeMap<Name, bool>,
+    /// The operator agrees that the members remove their data directories from Debian's list of clusters.
+    #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "core::ops::Not::not"))]
+    pub unregisters: bool,
+    /// The new version has committed a transaction.
+    #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "core::ops::Not::not"))]
+    pub has_committed: bool,
 }
 
 impl Upgrade {
@@ -140,8 +151,30 @@ impl Upgrade {
             rehearses: false,
             accepts_loss: false,
             losses: BTreeSet::new(),
+            checksums: BTreeMap::new(),
+            unregisters: false,
+            has_committed: false,
         }
     }
+
+    /// Whether the checks have found that `member` cannot use its own files. All members get the source's control file, which would
+    /// claim checksums that its pages lack.
+    pub fn lacks_checksums(&self, member: &Name) -> bool {
+        self.checksums.get(&self.source) == Some(&true) && self.checksums.get(member) == Some(&false)
+    }
+}
+
+/// The deletion of the old version's data directories.
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(default))]
+#[non_exhaustive]
+pub struct Cleanup {
+    /// The procedure ends after [`Stage::Check`].
+    pub is_check: bool,
+    /// The operator does not require a managed backup of the new version.
+    pub waives_backup: bool,
+    /// The members that have something to delete, as far as the checks have found it.
+    pub members: BTreeSet<Name>,
 }
 
 /// A stage. Its work can be repeated.
@@ -162,7 +195,7 @@ pub enum Stage {
     Switchover { leader: Name, candidate: Name },
     /// The command rotates the credentials.
     Rotate,
-    /// Each member checks that it can take part in the restore or the upgrade.
+    /// Each member checks that it can take part in the restore, the upgrade or the cleanup.
     Check,
     /// The source shuts the copy down, or creates the new version's data directory. The cluster still serves.
     Prepare,
@@ -179,8 +212,12 @@ pub enum Stage {
     Archive { member: Name, end: Position },
     /// The source becomes the primary. After a restore it requests a backup.
     Start,
-    /// The primary begins new backups, and collects statistics.
+    /// The primary commits a transaction, begins new backups, and collects statistics.
     Finish,
+    /// The upgrade has failed for this `reason` after the primary was told to stop. The source leads again, on the old version.
+    Resume { reason: String },
+    /// Each member deletes the old version's data directory.
+    Delete,
     /// The goal has been reached.
     Complete,
     /// The procedure has ended for this `reason`. Its last step may still take effect if that `is_uncertain`.
@@ -232,7 +269,7 @@ impl Procedure {
         let stage = match goal {
             Goal::Restart(_) => Stage::Choose,
             Goal::Rotation => Stage::Rotate,
-            Goal::Restore(_) | Goal::Upgrade(_) => Stage::Check,
+            Goal::Restore(_) | Goal::Upgrade(_) | Goal::Cleanup(_) => Stage::Check,
             Goal::Unknown => Stage::Unknown,
         };
         let (id, previous) = (last.map_or(1, |last| last.id + 1), previous.map(Box::new));
@@ -258,16 +295,30 @@ impl Procedure {
     pub fn may_abort(&self) -> bool {
         let is_irreversible = matches!(
             self.stage,
-            Stage::Archive { .. } | Stage::Install { .. } | Stage::Start | Stage::Finish | Stage::Unknown
+            Stage::Archive { .. }
+                | Stage::Install { .. }
+                | Stage::Start
+                | Stage::Finish
+                | Stage::Delete
+                | Stage::Unknown
         );
-        !self.has_ended() && !is_irreversible && self.goal != Goal::Unknown
+        let is_aborting = matches!(self.stage, Stage::Resume { .. });
+        !self.has_ended() && !is_irreversible && !is_aborting && self.goal != Goal::Unknown
+    }
+
+    /// The stage with which it is aborted for this `reason`, if it [may be](Self::may_abort).
+    pub fn abort_stage(&self, reason: impl Into<String>) -> Stage {
+        match &self.goal {
+            Goal::Upgrade(upgrade) if self.holds(&upgrade.source) => Stage::Resume { reason: reason.into() },
+            _ => Stage::aborted(reason),
+        }
     }
 
     /// The value of [`Message::Hold`](crate::Message::Hold) for this member.
     pub fn holds(&self, member: &Name) -> bool {
         match (&self.stage, &self.goal) {
             (Stage::Stop | Stage::Convert { .. } | Stage::Link { .. } | Stage::Install { .. }, _) => true,
-            (Stage::Start, Goal::Upgrade(upgrade)) => upgrade.source != *member,
+            (Stage::Start | Stage::Resume { .. }, Goal::Upgrade(upgrade)) => upgrade.source != *member,
             _ => false,
         }
     }

@@ -6,6 +6,8 @@ use crate::protocol::records::Key;
 use crate::protocol::view::View;
 use crate::types::{Name, Revision, Span, Time};
 use alloc::collections::BTreeSet;
+use alloc::format;
+use alloc::string::String;
 
 /// How long a running member may take for a brief step, or for one that the procedure does not depend on.
 pub(super) const ANSWER_TIMEOUT: Span = Span::secs(60);
@@ -25,12 +27,20 @@ pub struct Facts<'a> {
     pub running: &'a BTreeSet<Name>,
     /// For how long it has seen the present stage.
     pub age: Span,
+    /// The members that an operator has recorded as removed.
+    pub removed: &'a [Name],
 }
 
 impl<'a> Facts<'a> {
     /// `since` is when the member first saw the present stage.
     pub fn new(node: &'a Node, now: Time, running: &'a BTreeSet<Name>, since: Time) -> Facts<'a> {
-        Facts { node, now, running, age: now.since(since) }
+        Facts { node, now, running, age: now.since(since), removed: &[] }
+    }
+
+    /// The members that are neither running nor removed.
+    pub(super) fn down(&self) -> impl Iterator<Item = &Name> {
+        let known = self.node.view().members.keys();
+        known.filter(|name| !self.running.contains(*name) && !self.removed.contains(name))
     }
 
     pub(super) fn me(&self) -> &Name {
@@ -52,6 +62,11 @@ pub enum Step {
     Enter(Stage),
     /// Send the transaction of [`switch`](super::switch).
     Switch,
+}
+
+/// The reason for refusing a procedure that needs the member `name`.
+pub(super) fn not_running(name: &Name) -> String {
+    format!("{name} is not running; start it, or run `primacy forget {name}` if it is gone for good")
 }
 
 pub(super) fn work_of(member: &Name, facts: &Facts<'_>) -> Step {

@@ -4,7 +4,7 @@
 //! does. Unlike that, it must have every commit: the switch requires that nobody has taken the lease since the source has released it.
 
 use super::record::{Procedure, Report, Stage, Upgrade};
-use super::step::{ANSWER_TIMEOUT, Facts, STAGE_TIMEOUT, Step, lease_revision, work_of};
+use super::step::{ANSWER_TIMEOUT, Facts, STAGE_TIMEOUT, Step, lease_revision, not_running, work_of};
 use crate::node::Node;
 use crate::protocol::instance::{Data, Instance};
 use crate::protocol::quorum::Quorum;
@@ -18,38 +18,42 @@ use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
-/// For how long only the source may be elected on the new version.
+/// For how long only the source may be elected, after the switch or an abort.
 const SOURCE_FIRST: Span = Span::secs(15);
 
 pub(super) fn next(procedure: &Procedure, goal: &Upgrade, facts: &Facts<'_>) -> Step {
     let (source, has_reported) = (&goal.source, |name: &Name| procedure.reports.contains_key(name));
     let (node, is_source) = (facts.node, *facts.me() == goal.source);
+    let abort = |reason: &str| Step::Enter(procedure.abort_stage(reason));
     if let Some(reason) = obstacle(procedure, goal, facts).filter(|_| procedure.may_abort()) {
         return Step::Enter(Stage::aborted(reason));
     }
     let pending = facts.running.iter().find(|name| !has_reported(name));
     match &procedure.stage {
-        Stage::Check if pending.is_none() => {
-            Step::Enter(if goal.is_check { Stage::Complete } else { Stage::Prepare })
-        }
+        Stage::Check if pending.is_none() => match missing_checksums(goal, node.view()) {
+            Some(reason) => abort(&reason),
+            None if goal.is_check => Step::Enter(Stage::Complete),
+            None => Step::Enter(Stage::Prepare),
+        },
         Stage::Prepare if has_reported(source) => Step::Enter(Stage::Stop),
         Stage::Prepare => work_of(source, facts),
         Stage::Convert { lease, end } if has_reported(source) => {
             Step::Enter(Stage::Link { lease: *lease, end: *end })
         }
         Stage::Check | Stage::Convert { .. } | Stage::Link { .. } if !has_reported(facts.me()) => Step::Work,
-        Stage::Check if has_reported(source) && facts.age > STAGE_TIMEOUT => Step::Enter(Stage::aborted(
-            format!("{} has not reported; check its log", pending.unwrap_or(source)),
-        )),
-        Stage::Stop if facts.age > STAGE_TIMEOUT => {
-            Step::Enter(Stage::aborted("the primary has not stopped; check `primacy list`"))
+        Stage::Check if has_reported(source) && facts.age > STAGE_TIMEOUT => {
+            abort(&format!("{} has not reported; check its log", pending.unwrap_or(source)))
         }
-        Stage::Stop if is_source && node.has_stood_down(facts.now) => stopped(node),
+        Stage::Stop if facts.age > STAGE_TIMEOUT => {
+            abort("the primary has not stopped; check `primacy list`")
+        }
+        Stage::Stop if is_source && node.has_stood_down(facts.now) => stopped(procedure, node),
+        Stage::Link { .. } if is_source && procedure.reports.get(source) == Some(&Report::Done) => {
+            abort(&format!("the new data directory of {source}, the primary, has failed its verification"))
+        }
         Stage::Link { .. } if is_source => match (linked_quorum(procedure, node), pending) {
             (Ok(_), _) if pending.is_none() || facts.age > ANSWER_TIMEOUT => Step::Switch,
-            (Err(reason), _) if pending.is_none() || facts.age > STAGE_TIMEOUT => {
-                Step::Enter(Stage::aborted(reason))
-            }
+            (Err(reason), _) if pending.is_none() || facts.age > STAGE_TIMEOUT => abort(&reason),
             _ => Step::Wait,
         },
         // A new primary waits only briefly for its synchronous standbys, so they must be running before the election.
@@ -73,11 +77,44 @@ pub(super) fn next(procedure: &Procedure, goal: &Upgrade, facts: &Facts<'_>) -> 
         }
         Stage::Finish if !procedure.reports.is_empty() => Step::Enter(Stage::Complete),
         Stage::Finish if matches!(node.role(), Role::Primary(_)) => Step::Work,
+        Stage::Resume { reason } if !awaits_source(source, facts) => Step::Enter(Stage::aborted(reason)),
+        // The files of the upgrade may have filled the volume.
+        Stage::Resume { .. } if !has_reported(facts.me()) => Step::Work,
         _ => Step::Wait,
     }
 }
 
-/// Why the upgrade cannot reach its switch.
+/// Whether the other members are still held after an abort, so that the `source` is elected.
+fn awaits_source(source: &Name, facts: &Facts<'_>) -> bool {
+    let node = facts.node;
+    let has_successor = node.view().reign.as_ref().is_some_and(|lease| lease.holder != *source);
+    let can_return = facts.running.contains(source) && !has_successor && !node.is_paused();
+    can_return && !node.is_primary(facts.now) && facts.age <= SOURCE_FIRST
+}
+
+/// Why too few standbys will be able to link their files, if their checks show that already.
+fn missing_checksums(goal: &Upgrade, view: &View) -> Option<String> {
+    let standbys = goal.checksums.keys().filter(|name| **name != goal.source && may_be_listed(view, name));
+    let (lacking, others): (Vec<&Name>, Vec<&Name>) = standbys.partition(|name| goal.lacks_checksums(name));
+    let name = lacking.first().filter(|_| others.len() < required_acks(view))?;
+    Some(format!(
+        "{name} lacks the primary's data checksums and would have to be cloned, but commits need it as a synchronous standby; run \
+         `primacy reinit {name}`, or enable them there with pg_checksums"
+    ))
+}
+
+/// The number of standbys that commits wait for.
+fn required_acks(view: &View) -> usize {
+    view.rule.as_ref().map_or(0, |record| record.quorum.acks.min(record.quorum.members.len()))
+}
+
+/// Whether the quorum of the new version may have this standby.
+fn may_be_listed(view: &View, name: &Name) -> bool {
+    let Some(member) = view.members.get(name) else { return false };
+    if required_acks(view) > 0 { member.may_acknowledge() } else { member.priority > 0 }
+}
+
+/// Why the upgrade cannot reach its switch. None of these reasons leaves a primary that could resume.
 fn obstacle(procedure: &Procedure, goal: &Upgrade, facts: &Facts<'_>) -> Option<String> {
     let (node, view, source) = (facts.node, facts.node.view(), &goal.source);
     if !facts.running.contains(source) {
@@ -92,22 +129,14 @@ fn obstacle(procedure: &Procedure, goal: &Upgrade, facts: &Facts<'_>) -> Option<
         Stage::Convert { lease, .. } | Stage::Link { lease, .. } => lease_revision(view) != lease,
         _ => lease.holder != *source,
     };
-    let down = view
-        .members
-        .keys()
-        .find(|name| !facts.running.contains(*name))
-        .filter(|_| procedure.stage == Stage::Check);
-    match down {
-        _ if has_changed => Some("there has been a switchover or a failover".into()),
-        Some(name) => Some(format!(
-            "{name} is not running; start it, or run `primacy forget {name}` if it is gone for good"
-        )),
-        None => None,
+    if has_changed {
+        return Some("there has been a switchover or a failover".into());
     }
+    facts.down().next().filter(|_| procedure.stage == Stage::Check).map(not_running)
 }
 
 /// The step of the source once its lease has ended.
-fn stopped(node: &Node) -> Step {
+fn stopped(procedure: &Procedure, node: &Node) -> Step {
     let view = node.view();
     let released = view
         .reign
@@ -118,18 +147,15 @@ fn stopped(node: &Node) -> Step {
             Step::Enter(Stage::Convert { lease: lease_revision(view), end })
         }
         (Instance::Unknown, Some(_)) => Step::Wait,
-        _ => Step::Enter(Stage::aborted("the primary has not shut down cleanly; check its log")),
+        _ => Step::Enter(procedure.abort_stage("the primary has not shut down cleanly; check its log")),
     }
 }
 
 /// The standbys that have linked their files, as the quorum of the new version. It must give the guarantee of the present one.
 fn linked_quorum(procedure: &Procedure, source: &Node) -> Result<Quorum, String> {
     let view = source.view();
-    let acks = view.rule.as_ref().map_or(0, |record| record.quorum.acks.min(record.quorum.members.len()));
-    let counts = |name: &Name| {
-        let member = view.members.get(name).filter(|_| *name != source.config().me);
-        member.is_some_and(|member| if acks > 0 { member.may_acknowledge() } else { member.priority > 0 })
-    };
+    let acks = required_acks(view);
+    let counts = |name: &Name| *name != source.config().me && may_be_listed(view, name);
     let linked = procedure.reports.iter().filter_map(|(name, report)| match report {
         Report::Linked { copy } if counts(name) => Some((name.clone(), *copy)),
         _ => None,
@@ -137,7 +163,7 @@ fn linked_quorum(procedure: &Procedure, source: &Node) -> Result<Quorum, String>
     let members: BTreeMap<_, _> = linked.collect();
     if members.len() < acks {
         return Err(format!(
-            "{} of the {acks} synchronous standbys that commits need could be upgraded; repeat the command when all standbys stream without lag",
+            "{} of the {acks} synchronous standbys that commits need could be upgraded; repeat the command when all standbys are intact and stream without lag",
             members.len()
         ));
     }

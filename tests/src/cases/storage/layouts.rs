@@ -217,7 +217,8 @@ pub(super) fn long_and_odd_paths(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-fn private_debian_dirs(node: &Node) -> Result<()> {
+/// Gives the node its own directories for Debian's tools.
+pub(in crate::cases) fn private_debian_dirs(node: &Node) -> Result<()> {
     as_root(node, "mkdir -p /run/postgresql", &[])?;
     let dirs = ["/etc/postgresql", "/var/log/postgresql", "/run/postgresql"];
     dirs.iter().try_for_each(|dir| mount_private(node, Path::new(dir)))
@@ -242,7 +243,10 @@ pub(super) fn debian_adoption(cluster: &Cluster) -> Result<()> {
     let name = create_debian_cluster(cluster, &a, "main", "5MB")?;
     let control = format!("pg_ctlcluster --skip-systemctl-redirect {name}");
     a.sh(&format!("{control} start; psql -h /run/postgresql -c 'CREATE TABLE t (n int)'; {control} stop"))?;
-    a.cli(&["adopt", "--accept-loss"])?.checked()?;
+    let adopted = a.cli(&["adopt", "--accept-loss"])?.checked()?;
+    ensure!(adopted.contains("pg_dropcluster") && adopted.contains("adopt --unregister"), "{adopted}");
+    a.cli(&["adopt", "--unregister"])?.checked()?;
+    ensure!(a.sh("pg_lsclusters --no-header")?.is_empty(), "the cluster is still registered");
     cluster.start::<2>()?;
     fail_over(cluster, &a, &b)?;
     private_debian_dirs(&a)?;

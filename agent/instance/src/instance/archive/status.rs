@@ -6,6 +6,8 @@ use super::state::State;
 use super::survey::{Survey, is_done, number};
 use crate::instance::convert::wal_position;
 use crate::status::archive::ArchiveStatus;
+use crate::status::elections;
+use primacy_core::Epoch;
 use primacy_core::archive::Segments;
 use std::time::{SystemTime, UNIX_EPOCH};
 
@@ -16,6 +18,9 @@ const GAP_REPORTED: std::ops::Range<u64> = 15..24 * 3600;
 /// Report archiving as stalled once a file has been pending for this many seconds. A hanging
 /// `archive_command` produces no error that could be reported instead.
 const STALLED: u64 = 120;
+
+const REFUSED_AFTER_UPGRADE: &str = "the archive has accepted no WAL since the major upgrade. If archive_command runs your own \
+                                     pgBackRest, run `pgbackrest stanza-upgrade` and take a full backup; otherwise see postgres.log";
 
 fn seconds(time: SystemTime) -> u64 {
     time.duration_since(UNIX_EPOCH).map_or(0, |since| since.as_secs())
@@ -28,7 +33,8 @@ impl Archiver {
         let survey = self.state().survey.clone();
         let mut status = survey.as_ref().map(|survey| {
             let leads = survey.leads && self.leads(survey.history.timeline());
-            status(survey, &mut self.state(), current, leads)
+            let upgrade = elections::last_upgrade(&self.directory.get().notes);
+            status(survey, &mut self.state(), current, leads, upgrade)
         });
         if let Some((survey, status)) = survey.zip(status.as_ref()).filter(|(it, _)| current && it.leads) {
             self.note_refusal(&survey, &status.ledger, status.error.is_some());
@@ -54,8 +60,14 @@ impl Archiver {
     }
 }
 
-/// The survey may be from before this member has ceased to lead.
-fn status(survey: &Survey, state: &mut State, current: bool, leads: bool) -> ArchiveStatus {
+/// The survey may be from before this member has ceased to lead. `upgrade` is the timeline that the last major upgrade has begun.
+fn status(
+    survey: &Survey,
+    state: &mut State,
+    current: bool,
+    leads: bool,
+    upgrade: Option<Epoch>,
+) -> ArchiveStatus {
     let ledger = state.persistent.ledger.clone();
     let histories = if leads { ledger.timeline.0.saturating_sub(ledger.histories.0) } else { 0 };
     let segments = survey.pending.iter().filter_map(number);
@@ -77,7 +89,15 @@ fn status(survey: &Survey, state: &mut State, current: bool, leads: bool) -> Arc
         let above = state.foreign.filter(|(own, _)| *own == timeline).map(|(_, foreign)| foreign);
         // The placeholders of a promoted site are also the cause of any conflict.
         let site = above.filter(|foreign| matches!(foreign, Foreign::Site(..)));
-        let foreign = site.or(state.conflict_of(timeline)).or(above).map(|foreign| foreign.to_string());
+        let foreign = site.or(state.conflict_of(timeline)).or(above);
+        let is_refused = matches!(foreign, Some(Foreign::Refused(_)))
+            || foreign.is_none() && status.error.is_some() && state.can_upload(survey);
+        let is_first =
+            upgrade.is_some_and(|upgrade| upgrade <= timeline && !status.ledger.is_accepted(upgrade));
+        let foreign = match foreign {
+            _ if is_refused && is_first => Some(REFUSED_AFTER_UPGRADE.to_owned()),
+            foreign => foreign.map(|foreign| foreign.to_string()),
+        };
         let stalled = (status.lag_seconds() >= STALLED)
             .then(|| format!("WAL has been pending for over {STALLED} s; check whether archive_command hangs or is too slow"));
         status.error = foreign.or(status.error).or(gap(survey, state, &status.held)).or(stalled);

@@ -185,7 +185,7 @@ impl Executor {
             Op::Clone(source) if source.as_str() == REMOTE => {
                 standby_cluster::clone(ctx, &self.replicas, operation).await
             }
-            Op::Clone(_) if major::install(ctx, operation).await? => Ok(()),
+            Op::Clone(source) if major::install(ctx, operation, source).await? => Ok(()),
             Op::Clone(source) if source.as_str() == RESTORED => restore::install(ctx, operation).await,
             Op::Clone(leader) => {
                 major::match_leader(ctx, leader).await?;

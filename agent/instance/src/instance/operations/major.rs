@@ -10,6 +10,7 @@ use crate::instance::datadir::{state_file, volume};
 use crate::store::directory::POSTGRES_MAJOR_FIELD;
 use crate::store::procedure::too_old;
 use primacy_core::instance::{Failure, Operation};
+use primacy_core::policy::restore::RESTORED;
 use primacy_core::{Name, Span, SystemId};
 use primacy_postgres::{Upgraded, Version, programs};
 use std::path::Path;
@@ -24,12 +25,25 @@ pub fn linked_copy(ctx: &Context) -> Option<Upgraded> {
     ctx.postgres.upgraded_copy().map(|(_, copy)| copy).filter(|copy| Some(SystemId(copy.system)) == system)
 }
 
-/// Installs the [`linked_copy`], if there is one for the history of `operation`. Returns whether there was.
-pub async fn install(ctx: &Context, operation: &Operation) -> Result<bool, Failure> {
+/// Installs the [`linked_copy`], if there is one for the history of `operation` and it is unchanged. Returns whether there was.
+/// Any other is deleted once a `leader` can be cloned instead.
+pub async fn install(ctx: &Context, operation: &Operation, leader: &Name) -> Result<bool, Failure> {
     let is_ancestor =
         |copy: &Upgraded| operation.saved.lineage.iter().any(|(epoch, _)| epoch.0 == copy.timeline);
     let Some(copy) = linked_copy(ctx).filter(is_ancestor) else { return Ok(false) };
     volume::check_mounted(ctx)?;
+    if let Err(error) = ctx.postgres.verify_upgrade_origin(instant(operation.until)).await {
+        if leader.as_str() == RESTORED {
+            let message = format!(
+                "the new version's data directory is not installed, because {error}. This member is cloned once another one leads; if \
+                 none can, see \"If the old directory has changed\" in docs/operations/upgrades.md"
+            );
+            return Err(Failure::Other(message.into()));
+        }
+        tracing::warn!(%error, "the files that were linked for the upgrade may have changed; cloning instead");
+        ctx.postgres.discard_upgrade().await.map_err(failure)?;
+        return Ok(false);
+    }
     let identity = state_file::identity(&operation.saved).map_err(state_failure)?;
     use_programs(ctx, &copy.bin_dir);
     ctx.postgres.install_upgrade(&identity, instant(operation.until)).await.map_err(failure)?;

@@ -1,6 +1,7 @@
 //! The parameters that the agent supplies. Any setting by the user overrides the tuning defaults. Only the
 //! parameters that replication requires override the user's base configuration file.
 
+use crate::adoption::debian::after_unregistration;
 use crate::datadir::slot_file::has_logical_slot;
 use crate::datadir::volume::is_mount_point;
 use crate::names::BASE_CONF;
@@ -29,7 +30,7 @@ const REPLICATION_DEFAULT: usize = 10;
 impl Settings {
     /// The user's own configuration file, which the generated `postgresql.conf` includes.
     pub(crate) fn base_conf(&self) -> PathBuf {
-        self.custom_conf.clone().unwrap_or_else(|| self.data_dir.join(BASE_CONF))
+        self.custom_conf.as_deref().map_or_else(|| self.data_dir.join(BASE_CONF), after_unregistration)
     }
 
     /// The lines that precede the base configuration.
@@ -44,7 +45,10 @@ impl Settings {
             text += "recovery_init_sync_method = 'syncfs'\n";
         }
         // A server that was started with a configuration directory, as on Debian, has read this file from there.
-        let external = self.custom_conf.as_ref().filter(|path| path.ends_with("postgresql.conf"));
+        let external = self
+            .custom_conf
+            .as_ref()
+            .filter(|path| path.ends_with("postgresql.conf") || path.ends_with(BASE_CONF));
         let hosts = external.map(|path| path.with_file_name("pg_hosts.conf"));
         if let Some(hosts) = hosts.filter(|path| self.has(Feature::HostsFile) && path.exists()) {
             text += &format!("hosts_file = {}\n", quoted(&hosts.to_string_lossy()));

@@ -208,7 +208,7 @@ impl Settings {
         parameters.insert("unix_socket_directories", &sockets);
         parameters.entry("cluster_name").or_insert(&self.scope);
         let base = match &self.custom_conf {
-            Some(path) => path.to_string_lossy().into_owned(),
+            Some(_) => self.base_conf().to_string_lossy().into_owned(),
             None => format!("{dir}{BASE_CONF}"),
         };
         let mut text = format!(

@@ -89,7 +89,9 @@ fn verdict(election: &Election, reports: &[&LossReport], is_intact: bool) -> &'s
     let is_synchronous = matches!(election.grounds, Some(Eligibility::Pledged | Eligibility::Complete));
     if reports.iter().any(is_affected) {
         if is_synchronous { "unacknowledged" } else { "lost" }
-    } else if is_intact || reports.iter().any(is_complete) || election.cause.as_deref() == Some("switchover")
+    } else if is_intact
+        || reports.iter().any(is_complete)
+        || matches!(election.cause.as_deref(), Some("switchover" | elections::UPGRADE))
     {
         "none"
     } else if election.grounds == Some(Eligibility::Leader) {

@@ -10,6 +10,7 @@ use crate::memory::ServerMemory;
 use crate::store::{WRITE_LATENCY, bootstrap_edits};
 use crate::telemetry::standing;
 use futures_util::future::join_all;
+use primacy_postgres::adoption::DebianCluster;
 use rustix::fs::statvfs;
 use rustix::io::Errno;
 use serde::{Deserialize, Serialize};
@@ -103,6 +104,12 @@ pub(crate) async fn copies(
     settings: std::sync::Arc<Settings>,
 ) -> Fact<Vec<crate::backup::copy::Description>> {
     read_files(move || crate::backup::copy::list(&settings).map_err(|error| error.to_string())).await
+}
+
+/// Finds the registrations of this member's data directory with Debian's tools.
+pub(crate) async fn debian_clusters(settings: &Settings) -> Fact<Vec<DebianCluster>> {
+    let data_dir = settings.postgres.data_dir.clone();
+    read_files(move || Ok(DebianCluster::find(&data_dir))).await
 }
 
 /// The volumes of PostgreSQL's data, WAL and tablespaces and of managed etcd, each once.

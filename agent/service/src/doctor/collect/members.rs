@@ -3,7 +3,7 @@
 use super::host::{self, Diagnostics};
 use super::limits::no_answer;
 use crate::config::{Endpoint, Rest, STORE, Section, Settings};
-use crate::doctor::facts::{Fact, Host, HostReport, Member, MemberStatus};
+use crate::doctor::facts::{DEBIAN_FIELD, Fact, Host, HostReport, Member, MemberStatus};
 use crate::http::{self, Connection};
 use crate::memory::ServerMemory;
 use crate::store::snapshot::Snapshot;
@@ -148,6 +148,8 @@ struct Report {
     memory: Value,
     #[serde(default)]
     copies: Value,
+    #[serde(default)]
+    debian_clusters: Value,
 }
 
 async fn ask(
@@ -160,15 +162,21 @@ async fn ask(
     let status = async { get::<MemberStatus>(rest, endpoint.as_ref()?, "/patroni").await };
     let diagnostics = async {
         let sent = host::clock_ms();
-        let Report { answer, memory, copies } = get(rest, endpoint.as_ref()?, "/diagnostics").await?;
+        let Report { answer, memory, copies, debian_clusters } =
+            get(rest, endpoint.as_ref()?, "/diagnostics").await?;
         // The agent read its clock after the request was sent, and again before the response arrived.
         let offset = (answer.finished_ms - host::clock_ms(), answer.started_ms - sent);
-        Ok::<_, String>((answer.host, offset, (memory, copies)))
+        Ok::<_, String>((
+            answer.host,
+            offset,
+            [(ServerMemory::FIELD, memory), ("copies", copies), (DEBIAN_FIELD, debian_clusters)],
+        ))
     };
     let (mut status, diagnostics) = tokio::join!(status, diagnostics);
-    if let (Ok(status), Ok((.., (memory, copies)))) = (&mut status, &diagnostics) {
-        status.set_diagnostic(ServerMemory::FIELD, memory.clone());
-        status.set_diagnostic("copies", copies.clone());
+    if let (Ok(status), Ok((.., fields))) = (&mut status, &diagnostics) {
+        for (name, value) in fields {
+            status.set_diagnostic(name, value.clone());
+        }
     }
     let clock_offset_ms = diagnostics.clone().map(|(_, offset, _)| offset);
     let host = Host { name: name.clone(), report: diagnostics.map(|(report, ..)| report), clock_offset_ms };

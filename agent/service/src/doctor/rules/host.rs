@@ -1,9 +1,13 @@
 //! Rules for each member's host.
 
-use super::subjects::{each_host, period};
-use crate::doctor::facts::{Certificate, Competitor, Conflict, Facts, SERVED_BY_POSTGRES, Volume};
+use super::subjects::{each_host, each_member, period};
+use crate::doctor::facts::{
+    Certificate, Competitor, Conflict, DEBIAN_FIELD, Fact, Facts, SERVED_BY_POSTGRES, Volume,
+};
 use crate::doctor::outcome::Outcome;
 use primacy_postgres::Bytes;
+use primacy_postgres::adoption::DebianCluster;
+use serde::Deserialize as _;
 
 const DAY: i64 = 86_400;
 const CERTIFICATE_CRITICAL: i64 = 7 * DAY;
@@ -109,6 +113,28 @@ fn competitor(Competitor { unit, conflict, is_running, start_conf }: &Competitor
     let state = if *is_running { "is running" } else { "starts at boot" };
     Outcome::warning(format!("{unit} {state}: {danger}"), remedy)
         .critical_if(*conflict == Conflict::DataDirectory)
+}
+
+pub(super) fn debian(facts: &Facts) -> Vec<Outcome> {
+    each_member(facts, |name, status| {
+        match Fact::<Vec<DebianCluster>>::deserialize(status.diagnostic(DEBIAN_FIELD)) {
+            Err(_) => Outcome::skipped("its agent could not be asked, or is of an older release"),
+            Ok(Err(reason)) => Outcome::unknown(reason),
+            Ok(Ok(clusters)) => match clusters.first() {
+                None => Outcome::ok("Debian's tools do not know its data directory"),
+                Some(cluster) if cluster.is_ending => Outcome::warning(
+                    cluster.danger(),
+                    "the registration ends when PostgreSQL next starts, as in `primacy restart --rolling`",
+                ),
+                Some(cluster) => Outcome::warning(
+                    cluster.danger(),
+                    format!(
+                        "run `primacy adopt --unregister` on {name}, which keeps its settings and needs no restart"
+                    ),
+                ),
+            },
+        }
+    })
 }
 
 pub(super) fn disk(facts: &Facts) -> Vec<Outcome> {

@@ -57,6 +57,7 @@ const CHECKS: &[(&str, Rule)] = &[
     ("host.exposure", host::exposure),
     ("host.certificates", host::certificates),
     ("host.services", host::services),
+    ("host.debian", host::debian),
     ("host.disk", host::disk),
     ("host.reserve", host::reserve),
     ("host.clock", host::clock),

@@ -3,7 +3,7 @@
 use super::subjects::{answering, each_member, period, same_version};
 use crate::doctor::facts::{Fact, Facts, MemberStatus};
 use crate::doctor::outcome::Outcome;
-use crate::doctor::software::{FIELD, databases, problems};
+use crate::doctor::software::{FIELD, databases, indexes_to_rebuild, problems};
 use primacy_postgres::SoftwareReport;
 
 const NOT_RUNNING: &str = "PostgreSQL is not running or does not answer";
@@ -182,7 +182,13 @@ pub(super) fn software(facts: &Facts) -> Vec<Outcome> {
             }
         };
         let found = problems(&own, primary.as_ref());
-        if !found.is_empty() {
+        // The standbys have the same indexes.
+        if !own.indexes_to_rebuild.is_empty() && (super::cluster::is_primary(status) || primary.is_none()) {
+            Outcome::warning(
+                [indexes_to_rebuild(&own)].into_iter().chain(found).collect::<Vec<_>>().join("; "),
+                "run REINDEX INDEX CONCURRENTLY for each one, or `reindexdb --concurrently DATABASE` (docs/operations/upgrades.md#collations)",
+            )
+        } else if !found.is_empty() {
             Outcome::warning(
                 found.join("; "),
                 "install the same packages on all hosts, and restart PostgreSQL for a new locale; if all hosts have a new \

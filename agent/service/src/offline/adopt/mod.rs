@@ -2,6 +2,7 @@
 //! [`primacy_core::policy::adopt`].
 
 mod access;
+pub mod debian;
 pub mod dns;
 mod first;
 mod members;

@@ -1,12 +1,15 @@
 //! Checks a member while the cluster serves, and finds what the upgrade would not keep.
 
+use super::findings::{Findings, listed, listed_indexes};
 use super::transfer;
 use crate::backup::pgbackrest::PgBackRest;
 use crate::control::Handles;
+use crate::host::tasks::blocking;
 use crate::instance::environment;
 use anyhow::{Context as _, bail, ensure};
 use primacy_core::policy::procedure::{Procedure, Upgrade};
 use primacy_core::policy::standby_cluster::is_standby_cluster;
+use primacy_postgres::adoption::{DebianCluster, Unregistered};
 use primacy_postgres::{Feature, Instant, MajorUpgrade, Postgres, Survey, Version, slot_name};
 use std::time::Duration;
 
@@ -16,8 +19,8 @@ pub(super) const SURVEY_TIMEOUT: Duration = Duration::from_secs(600);
 /// The pause beyond `pg_upgrade`, rounded up from the measurements in docs/development/benchmarks.md: seconds, and a factor.
 const OVERHEAD: (f64, f64) = (5.0, 1.2);
 
-/// The most names in a message.
-const NAMES_MAX: usize = 10;
+/// The most lines about collations from one member.
+const COLLATIONS_MAX: usize = 10;
 
 /// A member that is being checked.
 pub(super) struct Member<'a> {
@@ -28,12 +31,7 @@ pub(super) struct Member<'a> {
 }
 
 impl Member<'_> {
-    /// Returns the lines for the operator, and the losses.
-    pub async fn check(
-        &self,
-        procedure: &Procedure,
-        to: Version,
-    ) -> anyhow::Result<(Vec<String>, Vec<String>)> {
+    pub async fn check(&self, procedure: &Procedure, to: Version) -> anyhow::Result<Findings> {
         let (Member { agent, upgrade, goal, .. }, settings) = (self, self.agent.settings.get());
         let (me, is_source) = (&settings.name, settings.name == goal.source);
         ensure!(
@@ -51,6 +49,7 @@ impl Member<'_> {
         let mut notes = Vec::from_iter(listed(&ignored).map(|names| {
             format!("warning: {me}: PostgreSQL {to} lacks these parameters, so they will be ignored: {names}")
         }));
+        notes.extend(self.check_collations(&survey, is_source).await?);
         let losses = self.losses(&survey, from, is_source);
         if !goal.is_check && !goal.accepts_loss && !losses.is_empty() {
             bail!("the upgrade would not keep {}; pass --accept-loss", losses.join(", and "));
@@ -77,7 +76,70 @@ impl Member<'_> {
         upgrade.reset().await?;
         // The command has shown them before it has asked for confirmation.
         notes.retain(|_| goal.is_check);
-        Ok((notes, losses))
+        notes.extend(self.check_debian().await?);
+        Ok(Findings { notes, losses, has_checksums: Some(survey.has_checksums()), ..Findings::default() })
+    }
+
+    /// The standbys have the primary's indexes, but their hosts can have other libraries.
+    async fn check_collations(&self, survey: &Survey, is_source: bool) -> anyhow::Result<Vec<String>> {
+        let me = self.agent.settings.get().name.clone();
+        let mut notes = Vec::new();
+        for changed in self.upgrade.changed_collations(survey).await? {
+            let mut note = format!(
+                "warning: {me}: PostgreSQL {} has version {} of the collation {}, but the data was sorted with {}",
+                self.goal.to, changed.new_version, changed.name, changed.old_version
+            );
+            if is_source {
+                note += &format!(
+                    ". Until you run REINDEX after the upgrade, these indexes of database {} can miss rows and admit duplicates: {}",
+                    changed.database,
+                    listed_indexes(&changed.indexes)
+                );
+            }
+            if !notes.contains(&note) {
+                notes.push(note);
+            }
+        }
+        // The log has a limit, and `primacy doctor` names all indexes afterwards.
+        if notes.len() > COLLATIONS_MAX {
+            notes.truncate(COLLATIONS_MAX);
+            notes.push(format!("warning: {me}: further collations or databases are affected"));
+        }
+        Ok(notes)
+    }
+
+    /// Removing the old version is the usual last step of an upgrade on Debian, and would delete the new version's data.
+    async fn check_debian(&self) -> anyhow::Result<Vec<String>> {
+        let settings = self.agent.settings.get();
+        let me = &settings.name;
+        let data_dir = &settings.postgres.data_dir;
+        let base = self.postgres.current_settings().custom_conf.clone();
+        let own = data_dir.clone();
+        let mut notes = Vec::new();
+        let clusters =
+            blocking(move || anyhow::Ok(DebianCluster::find(&own))).await.map_err(anyhow::Error::msg)?;
+        for cluster in clusters {
+            cluster.check_removable(data_dir, base.as_deref())?;
+            let danger = cluster.danger();
+            if self.goal.is_check {
+                notes.push(format!(
+                    "warning: {me}: {danger}. The upgrade unregisters it, and keeps its settings"
+                ));
+            } else if self.goal.unregisters {
+                let is_done = cluster.unregister(data_dir, base.as_deref()).await? == Unregistered::Now;
+                let when = if is_done { "" } else { " as of the next start of PostgreSQL" };
+                notes.push(format!(
+                    "{me}: unregistered Debian's cluster {}/{}{when}. Do not run pg_dropcluster, which would still delete pg_hba.conf and \
+                     pg_ident.conf in {}",
+                    cluster.version,
+                    cluster.name,
+                    cluster.directory.display()
+                ));
+            } else {
+                notes.push(format!("warning: {me}: {danger}; run `primacy adopt --unregister` there"));
+            }
+        }
+        Ok(notes)
     }
 
     async fn survey(&self) -> anyhow::Result<Survey> {
@@ -152,14 +214,4 @@ async fn rehearse(upgrade: &MajorUpgrade, survey: &Survey) -> anyhow::Result<Str
         "pg_upgrade took {took:.0} s in the rehearsal; expect writes to pause for about {:.0} s",
         OVERHEAD.0 + OVERHEAD.1 * took
     ))
-}
-
-/// `None` if there are no names.
-fn listed(names: &[String]) -> Option<String> {
-    let more = names
-        .len()
-        .checked_sub(NAMES_MAX + 1)
-        .map(|more| format!(" and {} more", more + 1))
-        .unwrap_or_default();
-    (!names.is_empty()).then(|| names[..names.len().min(NAMES_MAX)].join(", ") + &more)
 }

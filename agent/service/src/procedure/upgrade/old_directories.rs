@@ -32,13 +32,23 @@ pub(crate) fn find(postgres: &Postgres) -> anyhow::Result<Report> {
     Ok(Report { old_directories })
 }
 
-/// The directory that the last upgrade has replaced, unless it has transactions that the cluster lacks. The oldest comes first.
+/// The directory that the last upgrade has replaced, unless it must be kept. The oldest comes first.
 fn left_by_upgrade(quarantined: &[QuarantinedDir]) -> Option<&QuarantinedDir> {
-    let newest = quarantined.iter().rfind(|dir| dir.manifest.aside.why == REPLACED_BY_UPGRADE)?;
-    let loss = newest.manifest.aside.loss.as_ref();
-    let has_lost_commits =
-        loss.is_some_and(|loss| loss.transactions > 0 || loss.prepared > 0 || !loss.missing.is_empty());
-    (!has_lost_commits).then_some(newest)
+    last_replaced(quarantined).filter(|dir| obstacle(dir).is_none())
+}
+
+/// The directory that the last upgrade has replaced.
+pub(super) fn last_replaced(quarantined: &[QuarantinedDir]) -> Option<&QuarantinedDir> {
+    quarantined.iter().rfind(|dir| dir.manifest.aside.why == REPLACED_BY_UPGRADE)
+}
+
+/// Why such a directory must be kept.
+pub(super) fn obstacle(dir: &QuarantinedDir) -> Option<&'static str> {
+    let loss = dir.manifest.aside.loss.as_ref();
+    if loss.is_some_and(|loss| loss.transactions > 0 || loss.prepared > 0 || !loss.missing.is_empty()) {
+        return Some("it may have transactions that the cluster lacks");
+    }
+    dir.was_started().then_some("a server has run on it since the upgrade")
 }
 
 /// Asks a member for its paths.

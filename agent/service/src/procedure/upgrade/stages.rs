@@ -1,23 +1,27 @@
 //! The work of each stage of a major upgrade.
 
 use super::check::{Member, SURVEY_TIMEOUT};
+use super::findings::{Findings, listed_indexes};
 use super::transfer;
 use crate::backup::pgbackrest::PgBackRest;
 use crate::backup::protocol::TIME_LIMIT;
 use crate::backup::request;
 use crate::config::Section;
 use crate::control::Handles;
+use crate::host::clock::now;
 use crate::host::tasks::blocking;
 use crate::host::{majors, random};
 use crate::instance::{archive, convert, environment};
+use crate::procedure::command::ACCEPTS_WRITES;
 use crate::store::dynamic_config::{self, Change};
 use crate::store::jobs::Queue;
-use anyhow::{Context as _, anyhow};
+use crate::store::procedure::update;
+use anyhow::{Context as _, anyhow, bail};
 use primacy_core::instance::Data;
-use primacy_core::policy::procedure::{Procedure, Report, Stage, Upgrade};
+use primacy_core::policy::procedure::{Goal, Procedure, Report, Stage, Upgrade};
 use primacy_core::policy::restore::highest_used;
 use primacy_core::{DataDirId, Position, SystemId};
-use primacy_postgres::{Bytes, Instant, MajorUpgrade, Postgres, Version};
+use primacy_postgres::{Bytes, Instant, Linking, MajorUpgrade, Postgres, Version};
 use std::path::Path;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -25,16 +29,11 @@ use tokio::time::{sleep, timeout};
 /// The time limit for archiving one file while the cluster has no primary.
 const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// The result of a member's work.
-#[derive(Default)]
-pub(in crate::procedure) struct Findings {
-    /// Replaces [`Report::Done`].
-    pub report: Option<Report>,
-    /// Lines for the procedure's log.
-    pub notes: Vec<String>,
-    /// Entries for [`Upgrade::losses`].
-    pub losses: Vec<String>,
-}
+/// The interval between two attempts of the first commit.
+const COMMIT_INTERVAL: Duration = Duration::from_millis(50);
+
+/// The most databases whose indexes the log names.
+const DATABASES_MAX: usize = 10;
 
 /// Finds the new programs. They are recorded before the switch, so that the member finds them again whenever it starts.
 async fn open(
@@ -62,12 +61,16 @@ pub(in crate::procedure) async fn work(
     procedure: &Procedure,
     goal: &Upgrade,
 ) -> anyhow::Result<Findings> {
+    let mut findings = Findings::default();
+    if let Stage::Resume { .. } = procedure.stage {
+        postgres.discard_upgrade().await?;
+        return Ok(findings);
+    }
     let (upgrade, to) = open(agent, postgres, procedure.id, goal).await?;
-    let (me, mut findings) = (agent.settings.get().name.clone(), Findings::default());
+    let me = agent.settings.get().name.clone();
     match &procedure.stage {
         Stage::Check => {
-            (findings.notes, findings.losses) =
-                Member { agent, postgres, upgrade: &upgrade, goal }.check(procedure, to).await?
+            return Member { agent, postgres, upgrade: &upgrade, goal }.check(procedure, to).await;
         }
         Stage::Prepare => upgrade.prepare(&upgrade.survey(Instant::now() + SURVEY_TIMEOUT).await?).await?,
         Stage::Convert { end, .. } if me == goal.source => {
@@ -86,25 +89,79 @@ pub(in crate::procedure) async fn work(
                 tracing::info!(bytes, "fetched the new catalogs ({})", Bytes(bytes as u64));
             }
             let id = random::nonzero_u64()?;
-            if upgrade.link(id).await? {
-                findings.report = Some(Report::Linked { copy: DataDirId(id) });
-            } else {
-                anyhow::ensure!(me != goal.source, "its server was started again; repeat the command");
-                findings.notes.push(format!(
-                    "warning: {me} has not replayed the primary's shutdown checkpoint, so it will be cloned"
-                ));
+            match upgrade.link_and_verify(id).await? {
+                Linking::Unfit(reason) if me == goal.source => {
+                    bail!("its new data directory has failed the verification: {reason}")
+                }
+                Linking::Unfit(reason) => {
+                    findings.notes.push(format!("warning: {me} will be cloned: {reason}"))
+                }
+                Linking::Verified => findings.report = Some(Report::Linked { copy: DataDirId(id) }),
+                _ => {}
             }
         }
         Stage::Finish => {
-            findings.notes.extend(begin_backups(agent, to).await);
-            upgrade
-                .analyze()
-                .await
-                .context("statistics are missing; run `vacuumdb --all --analyze-in-stages`")?;
+            let (committed, backups) =
+                tokio::join!(first_commit(agent, postgres, procedure), begin_backups(agent, to));
+            findings.notes.extend(backups);
+            findings.notes.extend(
+                committed
+                    .err()
+                    .map(|error| format!("warning: {me} has not committed a transaction yet: {error}")),
+            );
+            if let Err(error) = upgrade.analyze().await {
+                findings.notes.push(format!(
+                    "warning: {me}: statistics are missing; run `vacuumdb --all --analyze-in-stages`: {error}"
+                ));
+            }
+            findings.notes.extend(indexes_to_rebuild(postgres).await);
         }
         _ => {}
     }
     Ok(findings)
+}
+
+/// Waits until this member, the new primary, has committed a transaction, and records that.
+async fn first_commit(agent: &Handles, postgres: &Postgres, procedure: &Procedure) -> anyhow::Result<()> {
+    let deadline = Instant::now() + SURVEY_TIMEOUT;
+    loop {
+        let committed = match agent.status.node_is(|node| node.is_primary(now())) {
+            true => postgres.commit_once(deadline).await.map_err(anyhow::Error::from),
+            false => Err(anyhow!("its lease is not valid")),
+        };
+        match committed {
+            Ok(()) => break,
+            Err(error) if Instant::now() >= deadline => return Err(error),
+            Err(_) => sleep(COMMIT_INTERVAL).await,
+        }
+    }
+    let record = |procedure: &mut Procedure| {
+        if let Goal::Upgrade(goal) = &mut procedure.goal {
+            goal.has_committed = true;
+        }
+        procedure.note(ACCEPTS_WRITES);
+    };
+    while update(&agent.client, procedure, record).await.is_err() {
+        sleep(Duration::from_secs(1)).await;
+    }
+    Ok(())
+}
+
+/// The warnings about the indexes whose collation has changed.
+async fn indexes_to_rebuild(postgres: &Postgres) -> Vec<String> {
+    let found = postgres.indexes_to_rebuild(Instant::now() + SURVEY_TIMEOUT).await.unwrap_or_default();
+    let warning = |(database, indexes): (&String, &Vec<String>)| {
+        format!(
+            "warning: run REINDEX now for these indexes of database {database}, whose collation has changed: {}",
+            listed_indexes(indexes)
+        )
+    };
+    let mut warnings: Vec<String> = found.iter().take(DATABASES_MAX).map(warning).collect();
+    warnings.extend(
+        (!found.is_empty())
+            .then(|| "`primacy doctor` names the indexes that remain to be rebuilt".to_owned()),
+    );
+    warnings
 }
 
 /// Runs `pg_upgrade`, and archives the old version's last WAL meanwhile.

@@ -22,7 +22,7 @@ const STAGES: [&str; 8] = [
     "linking",
     "switched",
     "promoting",
-    "collecting",
+    "waiting for the first commit",
 ];
 
 /// A column type that `pg_upgrade` rejects.
@@ -131,13 +131,13 @@ pub fn late_failures(cluster: &Cluster) -> Result<()> {
     nodes[0].sql(FAILS_RESTORE)?;
     refused(upgrade(&nodes[0], &options)?, "continues on the old version")?;
     let (primary, standby) = roles()?;
+    ensure!(primary == nodes[0], "the abort has moved the primary");
     primary.sql("DROP VIEW obstacle")?;
 
     println!("  the only synchronous standby does not replay");
     standby.sql("SELECT pg_wal_replay_pause()")?;
     refused(upgrade(&primary, &options)?, "0 of the 1 synchronous standbys")?;
-    // This fails if the standby has been promoted, which ends the pause too.
-    drop(standby.sql("SELECT pg_wal_replay_resume()"));
+    standby.sql("SELECT pg_wal_replay_resume()")?;
 
     println!("  the manifest has a path outside the data directory");
     let (primary, standby) = roles()?;
@@ -160,7 +160,7 @@ pub fn late_failures(cluster: &Cluster) -> Result<()> {
     standby.cli(&["procedure", "--abort"])?.checked()?;
     refused(command.wait(UPGRADE_TIMEOUT)?, "an operator has aborted it")?;
     drop(writer);
-    check(cluster, &ledger, &nodes, old)?;
+    ensure!(check(cluster, &ledger, &nodes, old)? == nodes[0], "an abort has moved the primary");
     ensure!(primary.sh("pgrep -fc 'data[.]upgrade' || true")? == "0", "a temporary server is left");
 
     println!("  a large table of an extension is not copied");

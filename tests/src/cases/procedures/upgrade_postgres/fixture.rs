@@ -111,12 +111,18 @@ pub fn add_earlier_quarantine(node: &Node) -> Result<()> {
     Ok(std::fs::write(node.home().join("data.aside-1.json"), manifest.to_string())?)
 }
 
-/// Deletes the paths that the command has `printed` for `node`, and checks that exactly the old version's files are gone.
-pub fn delete_old_directories(node: &Node, printed: &str) -> Result<()> {
-    let prefix = format!("  {}: ", node.name());
-    let paths = printed.lines().find_map(|line| line.strip_prefix(&prefix));
-    node.sh(&format!("rm -r {}", paths.with_context(|| format!("no paths for {node:?} in {printed}"))?))?;
-    let left = node.sh("find . /dev/shm -maxdepth 1 -name '*.aside-*' | sort")?;
-    ensure!(left == "./data.aside-1\n./data.aside-1.json", "{node:?} now has these directories: {left}");
+/// Deletes the old directories on all members, and checks that exactly the paths that the upgrade has `printed` for `nodes` are gone.
+pub fn delete_old_directories(nodes: &[Node], printed: &str, options: &[&str]) -> Result<()> {
+    let deleted =
+        nodes[0].cli(&[&["upgrade-postgres", "--delete-old", "--force"], options].concat())?.checked()?;
+    for node in nodes {
+        let prefix = format!("  {}: ", node.name());
+        let paths = printed.lines().find_map(|line| line.strip_prefix(&prefix));
+        let paths = paths.with_context(|| format!("no paths for {node:?} in {printed}"))?;
+        let line = format!("{}: deleted {}", node.name(), paths.replace(' ', ", "));
+        ensure!(deleted.lines().any(|it| it == line), "expected {line:?} in {deleted}");
+        let left = node.sh("find . /dev/shm -maxdepth 1 -name '*.aside-*' -o -name '*.removing-*' | sort")?;
+        ensure!(left == "./data.aside-1\n./data.aside-1.json", "{node:?} now has these directories: {left}");
+    }
     Ok(())
 }

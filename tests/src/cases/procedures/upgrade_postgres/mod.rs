@@ -1,10 +1,12 @@
 //! `primacy upgrade-postgres`, from the lab's version of PostgreSQL to 18.
 
+mod debian;
 mod faults;
 mod fixture;
 mod names;
 mod speed;
 mod under_load;
+mod verification;
 
 use crate::cases::harness::{Case, Store};
 use fixture::run;
@@ -18,6 +20,11 @@ pub const CASES: &[Case] = &[
     Case::full("unusual-names", |cluster| run(cluster, names::unusual)),
     Case::full("major-upgrade-mistakes", |cluster| run(cluster, faults::mistakes)),
     Case::full("major-upgrade-failures", |cluster| run(cluster, faults::late_failures)),
+    Case::full("major-upgrade-members", |cluster| run(cluster, verification::members_differ)),
+    Case::full("major-upgrade-changed", |cluster| run(cluster, verification::changed_after_linking)),
+    Case::full("major-upgrade-configuration", |cluster| run(cluster, verification::configuration)),
+    Case::full("major-upgrade-unusual", |cluster| run(cluster, verification::unusual_cluster)),
+    Case::full("major-upgrade-debian", |cluster| run(cluster, debian::registration)),
     Case::full("major-upgrade-kill-primary", |cluster| run(cluster, |it| faults::killed(it, 0))),
     Case::full("major-upgrade-kill-standby", |cluster| run(cluster, |it| faults::killed(it, 1))),
     Case::full("major-upgrade-speed-10", |cluster| run(cluster, |it| speed::compare(it, 10, 0))),

@@ -9,6 +9,7 @@ use super::fixture::{
 };
 use crate::cases::harness::{Cluster, Node, TIMEOUT, wait_for, wait_until};
 use crate::cases::pgbouncer::{Pooler, section};
+use crate::cases::procedures::deployment::refused;
 use crate::cases::procedures::ledger::{self, Ledger, Rows};
 use crate::cases::procedures::managed_backups::fixture::{Copy, Repository, now, provide_pgbackrest, types};
 use crate::network::CLIENT;
@@ -60,7 +61,11 @@ pub fn briefly(cluster: &Cluster) -> Result<()> {
         check(cluster, &ledger, &nodes, NEW)? == *a && is_linked(a)? && is_linked(b)?,
         "another member leads, or one was cloned"
     );
-    nodes.iter().try_for_each(|node| delete_old_directories(node, &printed))?;
+    ensure!(printed.contains("accepts writes again"), "the command has not reported the first commit");
+    let history = a.cli(&["history"])?.checked()?;
+    ensure!(history.contains("| upgrade "), "{history}");
+    refused(a.cli(&["upgrade-postgres", "--delete-old", "--force"])?, "pass --without-backup")?;
+    delete_old_directories(&nodes, &printed, &["--without-backup"])?;
     ensure!(
         a.sql(TRANSACTIONS)? == transactions.to_string(),
         "pgbench has counted {transactions} transactions"
@@ -118,9 +123,9 @@ pub fn completely(cluster: &Cluster) -> Result<()> {
     let archive = a.get("/patroni")?.body["archive"].take();
     ensure!(archive["error"].is_null(), "{archive}");
     let primary = fail_over(cluster, &ledger, &nodes)?;
-    nodes.iter().try_for_each(|node| delete_old_directories(node, &printed))?;
-    compare(&primary, &nodes)?;
     wait_until("a full backup follows", TIMEOUT, || Ok(types(&primary)?.starts_with("full")))?;
+    delete_old_directories(&nodes, &printed, &[])?;
+    compare(&primary, &nodes)?;
     let (count, copy) = (primary.sql("SELECT count(*) FROM ledger")?, Copy::restore(b, &[&now(&primary)?])?);
     ensure!(
         copy.sql(CONTENTS)? == primary.sql(CONTENTS)? && copy.sql("SELECT count(*) FROM ledger")? == count,
@@ -197,10 +202,10 @@ pub fn with_delayed_standby(cluster: &Cluster) -> Result<()> {
     ledger.write(a)?;
     add_earlier_quarantine(&c)?;
     let output = upgrade(a, &["--force"])?.checked()?;
-    ensure!(output.contains("h3 delays its replay") && output.contains("h3 has not replayed"), "{output}");
+    ensure!(output.contains("h3 delays its replay") && output.contains("h3 will be cloned"), "{output}");
     c.wait_sql("SELECT count(*) FROM ledger", "40")?;
     ensure!(is_linked(b)? && !is_linked(&c)?, "the wrong member was cloned");
-    delete_old_directories(&c, &output)?;
+    delete_old_directories(std::slice::from_ref(&c), &output, &["--without-backup"])?;
 
     println!("  a restart and a re-clone");
     c.stop()?;

@@ -28,6 +28,8 @@ function cause(change) {
   const explain = REASONS.get(change.reason) ?? TRIGGERS.get(change.trigger);
   const forced = change.cause === "manual failover" ? " An operator forced the promotion." : "";
   if (change.cause === "recovery") return "An operator recovered the cluster from this member.";
+  if (change.cause === "upgrade") return "An operator upgraded PostgreSQL to a later major version.";
+  if (change.cause === "restore") return "An operator restored the cluster from a backup.";
   if (explain) return explain(change.from ?? "the former leader") + forced;
   if (change.cause === "leader returned") return "The last leader was elected again.";
   return forced.trim() || "Cause unknown: it was not recorded.";

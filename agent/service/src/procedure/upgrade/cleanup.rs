@@ -1,0 +1,128 @@
+//! A member's work in the deletion of the old version's directories.
+
+use super::check::SURVEY_TIMEOUT;
+use super::findings::{Findings, listed};
+use super::old_directories::{last_replaced, obstacle};
+use crate::backup::pgbackrest::PgBackRest;
+use crate::backup::protocol::TIME_LIMIT;
+use crate::control::Handles;
+use crate::host::tasks::blocking;
+use anyhow::{Context as _, bail, ensure};
+use primacy_core::instance::Instance;
+use primacy_core::policy::procedure::{Cleanup, Stage};
+use primacy_postgres::{Instant, Postgres, QuarantinedDir};
+use tokio::time::timeout;
+
+pub(in crate::procedure) async fn clean_up(
+    agent: &Handles,
+    postgres: &Postgres,
+    goal: &Cleanup,
+    stage: &Stage,
+) -> anyhow::Result<Findings> {
+    let me = agent.settings.get().name.clone();
+    let own = postgres.clone();
+    let quarantined = blocking(move || own.quarantined_dirs()).await.map_err(anyhow::Error::msg)?;
+    let replaced = last_replaced(&quarantined);
+    let old = replaced.filter(|dir| obstacle(dir).is_none());
+    let mut findings = Findings::default();
+    if *stage == Stage::Delete {
+        // A member that has joined since the checks has not passed them.
+        if let Some(old) = old.filter(|_| goal.members.contains(&me)) {
+            findings.notes.push(format!("{me}: deleted {}", delete(postgres, old).await?));
+        }
+        return Ok(findings);
+    }
+    check_data(agent, postgres, old).await?;
+    if !goal.waives_backup && agent.status.node_is(|node| matches!(node.instance(), Instance::Primary { .. }))
+    {
+        check_backup(agent).await?;
+    }
+    findings.has_old_directory = old.is_some();
+    if goal.is_check {
+        findings.notes.push(match replaced.map(|dir| (dir, obstacle(dir))) {
+            None => format!("{me}: no directory of an old version"),
+            Some((dir, None)) => format!("{me}: {}", shown(dir)),
+            Some((dir, Some(why))) => format!("warning: {me}: {} is kept, because {why}", dir.path.display()),
+        });
+    }
+    Ok(findings)
+}
+
+fn shown(dir: &QuarantinedDir) -> String {
+    let paths: Vec<String> = dir.paths().iter().map(|path| path.display().to_string()).collect();
+    paths.join(", ")
+}
+
+/// Returns the paths that are gone.
+async fn delete(postgres: &Postgres, old: &QuarantinedDir) -> anyhow::Result<String> {
+    let paths = old.paths();
+    let names = shown(old);
+    postgres.remove_quarantined(old, Instant::now() + SURVEY_TIMEOUT).await?;
+    match paths.iter().find(|path| path.exists()) {
+        Some(path) => bail!("{} still exists; delete it by hand", path.display()),
+        None => Ok(names),
+    }
+}
+
+/// Checks that this member runs on the cluster's data, and that nothing shows damage to that.
+async fn check_data(
+    agent: &Handles,
+    postgres: &Postgres,
+    old: Option<&QuarantinedDir>,
+) -> anyhow::Result<()> {
+    let serves = agent.status.node_is(|node| {
+        let is_ready =
+            matches!(node.instance(), Instance::Primary { .. } | Instance::Standby { ready: true, .. });
+        is_ready && !node.is_replaced() && !node.is_store_stale()
+    });
+    ensure!(serves, "its PostgreSQL does not serve the new version's data; see `primacy list`");
+    ensure!(agent.directory.get().leader_name().is_some(), "the cluster has no primary; see `primacy list`");
+    let deadline = Instant::now() + SURVEY_TIMEOUT;
+    let damaged = "keep the old directories until you have repaired that";
+    let failures = postgres.checksum_status(deadline).await?.failures;
+    ensure!(failures == 0, "it has read {failures} pages with a wrong checksum; {damaged}");
+    if let Err(error) = postgres.check_upgraded_relations(old, deadline).await {
+        bail!("{error}; {damaged}");
+    }
+    let software = postgres.check_software(deadline).await?;
+    match listed(&software.unchecked) {
+        Some(names) => bail!("it cannot open these databases: {names}; {damaged}"),
+        None => Ok(()),
+    }
+}
+
+/// Checks that the repository has a backup of the new version, from which the newest commits can be recovered.
+async fn check_backup(agent: &Handles) -> anyhow::Result<()> {
+    let settings = agent.settings.get();
+    let Some(backup) = settings.backup() else {
+        bail!(
+            "the cluster has no managed backups, so none can be checked. Take a base backup of the new version, and pass --without-backup"
+        );
+    };
+    let unsound = |why: &str| {
+        anyhow::anyhow!(
+            "the new version's backup is not sound: {why}. See `primacy doctor`, or pass --without-backup"
+        )
+    };
+    let stanzas = timeout(TIME_LIMIT, PgBackRest::of_member(&settings, backup.clone()).stanzas()).await;
+    let stanzas = stanzas.context("the repository has not answered")??;
+    let system = agent.status.view().initialize.as_ref().and_then(|it| it.system).map(|system| system.0);
+    let stanza = stanzas.iter().find(|stanza| stanza.name == backup.stanza && Some(stanza.system) == system);
+    if stanza.is_none_or(|stanza| stanza.backups.is_empty()) {
+        return Err(unsound("there is none yet; `primacy backup run` shows its progress"));
+    }
+    let report = Option::clone(&agent.status.extra.backup.get()).unwrap_or_default();
+    let contents = agent.directory.get();
+    let archive = contents.members.get(settings.name.as_str()).and_then(|key| key.more.get("archive"));
+    let problems = [
+        report.has_page_errors.then(|| "it has pages with a wrong checksum".to_owned()),
+        (report.damage_found.is_some() && !report.is_damage_bypassed)
+            .then(|| "its files are damaged".to_owned()),
+        report.verifications.error.map(|error| format!("its verification has failed: {error}")),
+        report.gap,
+        report.listing_error,
+        report.other_writer,
+        archive.filter(|it| it["pending_files"] != 0).and_then(|it| Some(it["error"].as_str()?.to_owned())),
+    ];
+    problems.into_iter().flatten().next().map_or(Ok(()), |problem| Err(unsound(&problem)))
+}
