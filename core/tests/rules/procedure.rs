@@ -184,3 +184,16 @@ fn removed_member_does_not_block_an_upgrade_or_its_cleanup() {
         assert_eq!(next(&procedure, &facts), Step::Work);
     }
 }
+
+#[test]
+fn source_of_an_upgrade_is_held_after_its_standbys_or_a_timeout() {
+    let a = Host::primary();
+    let mut goal = Upgrade::new("a".into(), "18".into());
+    goal.checksums = [("a".into(), true), ("b".into(), true)].into();
+    let mut procedure = in_stage(Goal::Upgrade(goal), Stage::Stop);
+    assert!(!procedure.holds(&"a".into()) && procedure.holds(&"b".into()));
+    assert_eq!(step(&procedure, &a, &["a", "b"], secs(0)), Step::Wait);
+    assert_eq!(step(&procedure, &a, &["a", "b"], secs(6)), Step::Report(Report::Done));
+    procedure.reports.insert("b".into(), Report::Done);
+    assert!(procedure.holds(&"a".into()));
+}

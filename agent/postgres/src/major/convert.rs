@@ -152,6 +152,9 @@ fn copy_catalogs(
     tree.files.extend(segments.map(|number| {
         format!("pg_wal/{}", segment_name(end.timeline, number * control.segment, control.segment))
     }));
+    // The first segment of a timeline begins with pages of its parent.
+    let history = format!("pg_wal/{}", history_name(end.timeline));
+    tree.files.extend(from.join(&history).exists().then_some(history));
     for name in &tree.files {
         go_on()?;
         let copied = match split_relation(name) {

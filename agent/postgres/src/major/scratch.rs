@@ -276,7 +276,7 @@ fn explain(output: &str, dir: &Path) -> String {
     });
     for path in Tree::read(dir, &["pg_upgrade_output.d"]).unwrap_or_default().files {
         let is_error = |line: &str| {
-            ["error:", "FATAL:", "from TOC entry"].iter().any(|word| line.contains(word))
+            ["error:", "FATAL:", "PANIC:", "from TOC entry"].iter().any(|word| line.contains(word))
                 && !line.contains("terminating connection")
         };
         let text = if path.ends_with(".txt") || path.ends_with(".log") {

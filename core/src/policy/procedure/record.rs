@@ -199,7 +199,7 @@ pub enum Stage {
     Check,
     /// The source shuts the copy down, or creates the new version's data directory. The cluster still serves.
     Prepare,
-    /// All members are [held](crate::Message::Hold). In a restore the stage ends with the switch, which is the point of no return.
+    /// All members are [held](crate::Message::Hold), the source of an upgrade last. In a restore the stage ends with the switch, which is the point of no return.
     Stop,
     /// The source runs `pg_upgrade` on the data whose WAL has this `end`. It has released its lease at the revision `lease`.
     /// The standbys write a restartpoint meanwhile.
@@ -308,8 +308,10 @@ impl Procedure {
 
     /// The stage with which it is aborted for this `reason`, if it [may be](Self::may_abort).
     pub fn abort_stage(&self, reason: impl Into<String>) -> Stage {
-        match &self.goal {
-            Goal::Upgrade(upgrade) if self.holds(&upgrade.source) => Stage::Resume { reason: reason.into() },
+        match (&self.goal, &self.stage) {
+            (Goal::Upgrade(_), Stage::Stop | Stage::Convert { .. } | Stage::Link { .. }) => {
+                Stage::Resume { reason: reason.into() }
+            }
             _ => Stage::aborted(reason),
         }
     }
@@ -317,6 +319,11 @@ impl Procedure {
     /// The value of [`Message::Hold`](crate::Message::Hold) for this member.
     pub fn holds(&self, member: &Name) -> bool {
         match (&self.stage, &self.goal) {
+            // A standby that has not seen this stage would take the released lease.
+            (Stage::Stop, Goal::Upgrade(upgrade)) if upgrade.source == *member => {
+                let mut standbys = upgrade.checksums.keys().filter(|name| *name != member);
+                self.reports.contains_key(member) || standbys.all(|name| self.reports.contains_key(name))
+            }
             (Stage::Stop | Stage::Convert { .. } | Stage::Link { .. } | Stage::Install { .. }, _) => true,
             (Stage::Start | Stage::Resume { .. }, Goal::Upgrade(upgrade)) => upgrade.source != *member,
             _ => false,

@@ -21,6 +21,9 @@ use alloc::vec::Vec;
 /// For how long only the source may be elected, after the switch or an abort.
 const SOURCE_FIRST: Span = Span::secs(15);
 
+/// For how long the primary keeps running while a standby has not reported that it is held.
+const STANDBYS_FIRST: Span = Span::secs(5);
+
 pub(super) fn next(procedure: &Procedure, goal: &Upgrade, facts: &Facts<'_>) -> Step {
     let (source, has_reported) = (&goal.source, |name: &Name| procedure.reports.contains_key(name));
     let (node, is_source) = (facts.node, *facts.me() == goal.source);
@@ -46,6 +49,12 @@ pub(super) fn next(procedure: &Procedure, goal: &Upgrade, facts: &Facts<'_>) -> 
         }
         Stage::Stop if facts.age > STAGE_TIMEOUT => {
             abort("the primary has not stopped; check `primacy list`")
+        }
+        Stage::Stop if !is_source && node.is_held() && !has_reported(facts.me()) => {
+            Step::Report(Report::Done)
+        }
+        Stage::Stop if is_source && !procedure.holds(source) && facts.age > STANDBYS_FIRST => {
+            Step::Report(Report::Done)
         }
         Stage::Stop if is_source && node.has_stood_down(facts.now) => stopped(procedure, node),
         Stage::Link { .. } if is_source && procedure.reports.get(source) == Some(&Report::Done) => {

@@ -104,7 +104,7 @@ pub fn configuration(cluster: &Cluster) -> Result<()> {
 
     // These changes wait for the next start.
     for (settings, error) in
-        [("max_connections = 3", "must be less than"), ("ssl = on\nssl_cert_file = absent.crt", "absent.crt")]
+        [("max_connections = 3", "must be less than"), ("ssl = on\nssl_cert_file = absent", "\"absent\"")]
     {
         b.sh(&format!("cp data/postgresql.auto.conf saved; echo '{settings}' >> data/postgresql.auto.conf"))?;
         let output = upgrade(a, &QUICKLY)?;
