@@ -21,7 +21,7 @@ pub struct AdoptArgs {
     /// Keep this member of a paused cluster in Consul's DNS until Patroni or the agent next starts; run it before stopping either
     #[arg(long, conflicts_with_all = ["running", "dry_run", "accept_loss", "revert", "exclude"])]
     pub hold_dns: bool,
-    /// Only remove the data directory from Debian's clusters, so that pg_dropcluster and apt purge cannot delete it; needs no restart
+    /// Only remove the data directory from Debian's clusters, so that pg_dropcluster and apt purge cannot delete it; PostgreSQL may be running
     #[arg(long, conflicts_with_all = ["running", "dry_run", "accept_loss", "revert", "exclude", "hold_dns"])]
     pub unregister: bool,
     /// Confirm that all members are stopped, and that transactions the first adopted member lacks may be lost

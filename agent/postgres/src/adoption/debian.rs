@@ -9,7 +9,7 @@ use crate::names::BASE_CONF;
 use crate::settings::Setup;
 use crate::util::dirs::{entry_names, is_empty, rename_durably};
 use crate::util::files;
-use crate::util::parser::parameters_in;
+use crate::util::parser::{Configuration, parameters_in};
 use crate::util::quoting::quoted;
 use rustix::fs::{Access, access};
 use serde::{Deserialize, Serialize};
@@ -23,7 +23,7 @@ const DATA_ROOT: &str = "/var/lib/postgresql";
 
 const MAIN_CONF: &str = "postgresql.conf";
 
-/// The name for a `postgresql.conf` that a base file has superseded.
+/// The name for a `postgresql.conf` that the member does not read.
 const UNUSED_CONF: &str = "postgresql.conf.unregistered";
 
 /// Begins the `postgresql.conf` that only leads a server that was adopted while running to the agent's file.
@@ -92,9 +92,12 @@ impl DebianCluster {
             format!("{shown} is not writable; give it to the owner of the data directory")
         } else if self.is_read_by_server(data_dir) && !is_adopted(&main) {
             format!("the running server reads {}; adopt it first, or stop it", main.display())
-        } else if base.is_some_and(|base| is_same_place(base, &main))
-            && self.directory.join(BASE_CONF).exists()
-        {
+        } else if self.is_read_indirectly(data_dir, base) {
+            format!(
+                "the member's configuration includes or links to {}; copy that file to {shown}/{BASE_CONF}, and name the copy instead",
+                main.display()
+            )
+        } else if self.is_base(base) && self.directory.join(BASE_CONF).exists() {
             format!(
                 "{shown}/{BASE_CONF} exists, but postgresql.custom_conf names {MAIN_CONF}; move the unused file away"
             )
@@ -125,16 +128,31 @@ impl DebianCluster {
         if is_adopted(&main) {
             files::remove(&main)?;
             files::sync_parent(&main)?;
-        } else if renamed.exists() {
-            rename_durably(&main, &self.directory.join(UNUSED_CONF))?;
-        } else {
+        } else if let Some(base) = base.filter(|_| self.is_base(base)) {
             // A reload between these two steps would fail, and the next one succeed.
             rename_durably(&main, &renamed)?;
-            if let Some(base) = base.filter(|base| !base.exists()) {
-                redirect_include(data_dir, base, &renamed).await?;
-            }
+            redirect_include(data_dir, base, &renamed).await?;
+        } else {
+            rename_durably(&main, &self.directory.join(UNUSED_CONF))?;
         }
         Ok(Unregistered::Now)
+    }
+
+    /// Whether the cluster's `postgresql.conf` is the member's `base` configuration file, under that name.
+    fn is_base(&self, base: Option<&Path>) -> bool {
+        base.is_some_and(|base| {
+            base.ends_with(MAIN_CONF) && is_same_place(&base.with_file_name(""), &self.directory)
+        })
+    }
+
+    /// Whether the member reads that file through an `include` or a symbolic link, which would not follow a rename.
+    fn is_read_indirectly(&self, data_dir: &Path, base: Option<&Path>) -> bool {
+        let own = base.map_or_else(|| data_dir.join(BASE_CONF), Path::to_owned);
+        let mut found = Configuration::default();
+        found.read(&own);
+        found.read(&data_dir.join("postgresql.auto.conf"));
+        found.includes.extend((!self.is_base(base)).then_some(own));
+        found.includes.iter().any(|path| is_same_place(path, &self.directory.join(MAIN_CONF)))
     }
 
     /// Whether a server may be running that was started with this directory or its `postgresql.conf`.
@@ -295,6 +313,19 @@ mod tests {
         assert!(parameters_in(&generated).contains_key("data_directory"));
         assert!(after_unregistration(&layout.main).exists());
         assert!(!is_empty(&layout.main.with_file_name("conf.d")).unwrap());
+    }
+
+    #[test]
+    fn a_file_that_is_included_or_linked_is_not_renamed() {
+        let layout = Layout::new("indirect");
+        let base = layout.data.join(BASE_CONF);
+        let is_refused = || layout.find()[0].check_removable(&layout.data, None).is_err();
+        assert!(!is_refused());
+        fs::write(&base, format!("include_if_exists '{}'\n", layout.main.display())).unwrap();
+        assert!(is_refused());
+        fs::remove_file(&base).unwrap();
+        std::os::unix::fs::symlink(&layout.main, &base).unwrap();
+        assert!(is_refused());
     }
 
     #[tokio::test]

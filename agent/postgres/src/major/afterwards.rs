@@ -1,15 +1,17 @@
 //! Checks the running new version: that it commits, and that the old data directory has nothing that it lacks.
 
-use super::workspace::{Tree, blocking};
+use super::workspace::{Tree, blocking, split_relation};
 use crate::datadir::manifest::QuarantinedDir;
 use crate::error::Error;
 use crate::handle::Postgres;
 use crate::sql::Sessions;
 use crate::sql::session::{Libraries, Repeat, session_config};
 use serde::Deserialize;
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::os::unix::fs::MetadataExt as _;
 use std::path::Path;
-use tokio::time::Instant;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
 
 /// A transaction waits for the synchronous standbys only if it has written WAL.
 const COMMIT: &str =
@@ -17,18 +19,24 @@ const COMMIT: &str =
 
 const DATABASES: &str = "SELECT json_agg(datname) FROM pg_database WHERE datallowconn AND datconnlimit <> -2";
 
-/// Returns a [`Relation`] for each permanent one whose first file is missing or empty.
-const WITHOUT_DATA: &str = "\
-SELECT coalesce(json_agg(json_build_object('name', oid::regclass::text, 'path', path, 'exists', size IS NOT NULL, 'is_users', oid >= 16384)), '[]')
-  FROM pg_class, pg_relation_filepath(oid) AS path, pg_stat_file(path, true)
- WHERE relpersistence = 'p' AND path IS NOT NULL AND coalesce(size, 0) = 0";
+/// Returns a [`Relation`] for each permanent one.
+const RELATIONS: &str = "\
+SELECT json_agg(json_build_object('name', oid::regclass::text, 'path', path, 'is_index', indisvalid IS TRUE,
+                'is_users', oid >= 16384 AND relkind <> 'S' AND relnamespace <> 'pg_catalog'::regnamespace))
+  FROM pg_class LEFT JOIN pg_index ON indexrelid = oid, pg_relation_filepath(oid) AS path WHERE relpersistence = 'p' AND path IS NOT NULL";
+
+/// How often a problem must be found. The catalogs and the files are read at different moments, between which a relation can be dropped.
+const ROUNDS: usize = 3;
+const ROUND_INTERVAL: Duration = Duration::from_millis(200);
 
 #[derive(Deserialize)]
 struct Relation {
     name: String,
+    /// Its first file.
     path: String,
-    exists: bool,
-    /// It is not a catalog.
+    /// It is a valid index, and so has at least one page.
+    is_index: bool,
+    /// It is a table or an index that an upgrade links.
     is_users: bool,
 }
 
@@ -49,47 +57,94 @@ impl Postgres {
             .map(drop)
     }
 
-    /// Checks that every relation has its file, and that none is empty whose file in the `old` data directory should be the same one.
+    /// Checks that every relation has its first file, and that no index is empty. If this member has linked its files to the `old`
+    /// data directory, each segment that has data there must still be the live one.
     ///
     /// # Errors
-    /// The first such relation, or if a database cannot be examined.
+    /// The first damaged relation, or if a database cannot be examined.
     pub async fn check_upgraded_relations(
         &self,
         old: Option<&QuarantinedDir>,
         deadline: Instant,
     ) -> Result<(), Error> {
-        // The files of a member that was cloned are independent of the old ones, and `VACUUM` may have emptied them since.
-        let linked =
-            old.map(|old| old.path.clone()).filter(|path| path.join("global/pg_control.old").exists());
-        let filled = match linked {
-            Some(path) => blocking(move |_| filled_files(&path)).await?,
-            None => BTreeSet::new(),
-        };
         let databases: Vec<String> = self.ask(&self.options.database, DATABASES, deadline).await?;
         for database in databases {
-            let relations: Vec<Relation> = self.ask(&database, WITHOUT_DATA, deadline).await?;
-            for Relation { name, path, exists, is_users } in relations {
-                if !exists {
-                    return Err(Error::Unfit(format!(
-                        "the file {path} of {name} in database {database} is missing"
-                    )));
+            let mut lasting = self.damaged_relations(&database, old, deadline).await?;
+            for _ in 1..ROUNDS {
+                if !lasting.is_empty() {
+                    sleep(ROUND_INTERVAL).await;
+                    lasting = &lasting & &self.damaged_relations(&database, old, deadline).await?;
                 }
-                if is_users && filled.contains(within_tablespace(&path)) {
-                    return Err(Error::Unfit(format!(
-                        "{name} in database {database} is empty, but its file in the old data directory has data"
-                    )));
-                }
+            }
+            if let Some(problem) = lasting.first() {
+                return Err(Error::Unfit(format!("in database {database}, {problem}")));
             }
         }
         Ok(())
     }
+
+    async fn damaged_relations(
+        &self,
+        database: &str,
+        old: Option<&QuarantinedDir>,
+        deadline: Instant,
+    ) -> Result<BTreeSet<String>, Error> {
+        let relations: Vec<Relation> = self.ask(database, RELATIONS, deadline).await?;
+        let data_dir = self.setup().data_dir.clone();
+        let old = old.map(|old| old.path.clone());
+        blocking(move |_| {
+            let mut problems = BTreeSet::new();
+            for Relation { name, path, is_index, .. } in &relations {
+                match data_dir.join(path).metadata() {
+                    Err(error) => {
+                        problems.insert(format!("the file {path} of {name} cannot be read: {error}"))
+                    }
+                    Ok(found) if *is_index && found.len() == 0 => {
+                        problems.insert(format!("the file {path} of the index {name} is empty"))
+                    }
+                    Ok(_) => false,
+                };
+            }
+            if let Some(old) = old {
+                problems.extend(lost_links(&data_dir, &old, &relations)?);
+            }
+            Ok(problems)
+        })
+        .await
+    }
 }
 
-/// The files in `data_dir` that are not empty, as [`within_tablespace`] names them.
-fn filled_files(data_dir: &Path) -> Result<BTreeSet<String>, Error> {
-    let files = Tree::read(data_dir, &["base", "pg_tblspc"])?.files;
-    let is_filled = |path: &&String| data_dir.join(path).metadata().is_ok_and(|found| found.len() > 0);
-    Ok(files.iter().filter(is_filled).map(|path| within_tablespace(path).to_owned()).collect())
+/// Describes the segments of `relations` that have data in the directory `old`, and are not linked into `data_dir`. PostgreSQL truncates
+/// a segment before it removes it, so a linked one never stays behind. A member that was cloned shares no file, and has none.
+fn lost_links(data_dir: &Path, old: &Path, relations: &[Relation]) -> Result<Vec<String>, Error> {
+    let users = relations.iter().filter(|relation| relation.is_users);
+    let by_file: BTreeMap<&str, &Relation> =
+        users.map(|relation| (within_tablespace(&relation.path), relation)).collect();
+    let mut is_linked = false;
+    let mut lost = Vec::new();
+    for file in Tree::read(old, &["base", "pg_tblspc"])?.files {
+        let (first, suffix) = split_relation(&file);
+        let Some(relation) = by_file.get(within_tablespace(first)).filter(|_| !suffix.starts_with('_'))
+        else {
+            continue;
+        };
+        let Ok(before) = old.join(&file).metadata() else { continue };
+        let path = format!("{}{suffix}", relation.path);
+        if data_dir
+            .join(&path)
+            .metadata()
+            .is_ok_and(|live| live.dev() == before.dev() && live.ino() == before.ino())
+        {
+            is_linked = true;
+        } else if before.len() > 0 {
+            lost.push(format!(
+                "the file {path} of {} is missing or was replaced, and {} has its data",
+                relation.name,
+                old.join(&file).display()
+            ));
+        }
+    }
+    Ok(if is_linked { lost } else { Vec::new() })
 }
 
 /// The end of a relation's path that an upgrade keeps: the database's directory and the file.

@@ -19,12 +19,29 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use tokio::time::Instant;
 
-/// Returns a [`UsedCollation`] for each collation of an index's columns, expressions or predicate. The default collation has the OID 100.
+/// Returns a [`UsedCollation`] for each collation of an index's columns, expressions or predicate, and of the types within its columns.
+/// The default collation has the OID 100; `jsonb` compares its strings with it.
 pub(super) const COLLATIONS: &str = r"
-WITH used AS (
+WITH RECURSIVE keys AS (
+  SELECT indexrelid, atttypid AS root FROM pg_index JOIN pg_attribute ON attrelid = indexrelid AND attnum <= indnkeyatts
+   WHERE indexrelid >= 16384),
+parts (root, part, id) AS (
+  SELECT root, root, 0::oid FROM keys
+  UNION
+  SELECT root, contained.* FROM parts, LATERAL (
+    SELECT greatest(typbasetype, typelem), 0::oid FROM pg_type WHERE oid = part
+    UNION ALL
+    SELECT atttypid, attcollation FROM pg_type JOIN pg_attribute ON attrelid = typrelid WHERE oid = part AND attnum > 0
+    UNION ALL
+    SELECT rngsubtype, rngcollation FROM pg_range WHERE part IN (rngtypid, rngmultitypid)) AS contained),
+used AS (
   SELECT indexrelid, unnest(indcollation::oid[]) AS id FROM pg_index WHERE indexrelid >= 16384
   UNION
-  SELECT indexrelid, found[1]::oid FROM pg_index, regexp_matches(concat(indexprs, indpred), ':inputcollid (\d+)', 'g') AS found),
+  SELECT indexrelid, CASE WHEN part = 'jsonb'::regtype THEN 100 ELSE id END FROM keys JOIN parts USING (root)
+  UNION
+  SELECT indexrelid, id::oid
+    FROM pg_index, regexp_matches(concat(indexprs, indpred), ':inputcollids? (?:\(o )?(\d+(?: \d+)*)', 'g') AS found,
+         string_to_table(found[1], ' ') AS id),
 collations AS (
   SELECT oid AS id, collname::text AS name, collprovider::text AS provider,
          coalesce(fields ->> 'colllocale', fields ->> 'colliculocale', fields ->> 'collcollate') AS locale,

@@ -251,7 +251,7 @@ pub(super) fn failure_in(log: &str) -> String {
             is_routine = !level.ends_with("FATAL") && ROUTINE_LINES.iter().any(|part| message.contains(part));
         }
         if !is_routine {
-            messages.push(message.trim());
+            messages.push(message.trim().trim_end_matches('.'));
         }
     }
     messages.truncate(REPORT_LINES);

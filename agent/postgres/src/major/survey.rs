@@ -44,7 +44,7 @@ const CLUSTER: &str = "\
 SELECT json_build_object(
   'superuser', (SELECT rolname FROM pg_roles WHERE oid = 10),
   'settings', (SELECT jsonb_object_agg(name, setting) FROM pg_settings WHERE name ~ '^max_' OR name IN
-                 ('data_checksums', 'wal_segment_size', 'shared_preload_libraries', 'dynamic_library_path', 'extension_control_path'))
+                 ('block_size', 'data_checksums', 'wal_segment_size', 'shared_preload_libraries', 'dynamic_library_path', 'extension_control_path'))
     || (SELECT jsonb_strip_nulls(jsonb_build_object('encoding', pg_encoding_to_char(encoding), 'collate', datcollate, 'ctype', datctype,
                  'rules', fields -> 'daticurules', 'provider', fields -> 'datlocprovider', 'locale', coalesce(fields ->> 'datlocale', fields ->> 'daticulocale')))
           FROM pg_database, to_jsonb(pg_database) AS fields WHERE datname = 'template0'),
@@ -165,8 +165,9 @@ impl Survey {
         self.data.contains(relation) || self.unowned.contains(relation)
     }
 
-    /// Finds the relations among `files`, which were listed before the catalogs were read, that no catalog has.
-    fn find_unowned(&mut self, files: &[String]) {
+    /// Finds the relations among `files`, which were listed before the catalogs were read, that no catalog has. A file of one page
+    /// may be that of a new sequence, which `pg_upgrade` reads.
+    fn find_unowned(&mut self, files: &[String], has_several_pages: impl Fn(&str) -> bool) {
         let owned = std::mem::take(&mut self.owned);
         if self.rewrites_catalog {
             return;
@@ -176,7 +177,11 @@ impl Survey {
             let mut parts = relation.rsplit('/');
             let number = parts.next().and_then(|name| name.parse::<u32>().ok());
             let is_examined = parts.next().is_some_and(|database| self.examined.contains(database));
-            if is_examined && number >= Some(FIRST_USER_OID) && !owned.contains(relation) {
+            if is_examined
+                && number >= Some(FIRST_USER_OID)
+                && !owned.contains(relation)
+                && has_several_pages(file)
+            {
                 self.unowned.insert(relation.to_owned());
             }
         }
@@ -208,9 +213,17 @@ impl MajorUpgrade {
     /// If the server does not answer, or has something with which the upgrade would fail.
     pub async fn survey(&self, deadline: Instant) -> Result<Survey, Error> {
         let data_dir = self.postgres.setup().data_dir.clone();
-        let tree = blocking(move |_| Tree::read(&data_dir, &["base", "pg_tblspc"])).await?;
+        let own = data_dir.clone();
+        let tree = blocking(move |_| Tree::read(&own, &["base", "pg_tblspc"])).await?;
         let mut survey = self.postgres.survey_databases(deadline).await?;
-        survey.find_unowned(&tree.files);
+        let mut survey = blocking(move |_| {
+            let page = survey.number("block_size");
+            survey.find_unowned(&tree.files, |file| {
+                data_dir.join(file).metadata().is_ok_and(|found| found.len() > page)
+            });
+            Ok(survey)
+        })
+        .await?;
         let mut names = WANTED.to_vec();
         names.extend(self.to.has(Feature::OriginLimit).then_some(ORIGIN_LIMIT));
         names.extend(self.to.has(Feature::ExtensionPath).then_some(EXTENSION_PATH));
@@ -265,6 +278,7 @@ impl MajorUpgrade {
         let problems = output
             .err
             .lines()
+            .filter(|line| !line.contains("skipping missing configuration file"))
             .filter_map(|line| Some(line.split_once("LOG:").or(line.split_once("FATAL:"))?.1.trim()));
         output.succeeded.then(|| output.out.trim_end().to_owned()).ok_or_else(|| {
             let problems = problems.collect::<Vec<_>>().join("; ");
@@ -340,13 +354,19 @@ mod tests {
 
     #[test]
     fn only_unknown_relations_of_examined_databases_are_unowned() {
-        let files =
-            ["base/5/1259", "base/5/16400", "base/5/16401.1", "base/5/pg_filenode.map", "base/4/16402"];
+        let files = [
+            "base/5/1259",
+            "base/5/16400",
+            "base/5/16401.1",
+            "base/5/pg_filenode.map",
+            "base/4/16402",
+            "base/5/16403",
+        ];
         let unowned = |rewrites_catalog| {
             let owned = ["base/5/16400".to_owned()].into();
             let mut survey =
                 Survey { owned, examined: ["5".to_owned()].into(), rewrites_catalog, ..Survey::default() };
-            survey.find_unowned(&files.map(str::to_owned));
+            survey.find_unowned(&files.map(str::to_owned), |file| file != "base/5/16403");
             Vec::from_iter(survey.unowned)
         };
         assert_eq!(unowned(false), ["base/5/16401"]);

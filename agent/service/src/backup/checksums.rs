@@ -1,6 +1,7 @@
 //! Runs `pgbackrest verify`, which compares every file of the backups and the archive with its checksum.
 
 use super::pgbackrest::PgBackRest;
+use super::plan::Lineage;
 use anyhow::{Context as _, bail};
 
 /// The most files that an error names.
@@ -35,6 +36,18 @@ impl PgBackRest {
                 bail!(damage);
             }
         }
+    }
+
+    /// Checks that the stanza is that of the database `system`, and has a readable backup with the WAL that leads it to `timeline`.
+    pub(crate) async fn check_recoverable(&self, system: u64, timeline: u32) -> anyhow::Result<()> {
+        let stanza =
+            self.stanza().await?.filter(|stanza| stanza.system == system && !stanza.backups.is_empty());
+        let stanza = stanza.context("there is none yet; `primacy backup run` shows its progress")?;
+        let archive = self.archive(&stanza).await?;
+        let lineage = Lineage::of(&archive, &stanza.backups, timeline);
+        let newest = lineage.backups.last().filter(|_| !lineage.ranges().is_empty());
+        let newest = newest.context("the repository lacks its WAL; run `primacy backup run --full`")?;
+        self.load_manifest(&newest.label).await.map(drop)
     }
 
     async fn labels(&self) -> anyhow::Result<Vec<String>> {

@@ -1,7 +1,7 @@
 //! The stages in which the members delete the data directories that a major upgrade has replaced.
 //!
 //! One member's old directory can be the only intact copy of a table that another one has lost. None is therefore deleted before all
-//! members have checked their new data.
+//! members have checked their new data. That has no time limit, because the primary reads the whole backup.
 
 use super::record::{Cleanup, Procedure, Report, Stage};
 use super::step::{Facts, STAGE_TIMEOUT, Step, not_running};
@@ -20,9 +20,6 @@ pub(super) fn next(procedure: &Procedure, goal: &Cleanup, facts: &Facts<'_>) -> 
         (Stage::Check | Stage::Delete, ..) if !has_reported(facts.me()) => Step::Work,
         (Stage::Check, None, None) if goal.is_check => Step::Enter(Stage::Complete),
         (Stage::Check, None, None) => Step::Enter(Stage::Delete),
-        (Stage::Check, Some(name), None) if facts.age > STAGE_TIMEOUT => {
-            Step::Enter(Stage::aborted(format!("{name} has not reported; check its log")))
-        }
         (Stage::Delete, ..) if pending.is_none() || facts.age > STAGE_TIMEOUT => {
             Step::Enter(result(procedure, goal))
         }

@@ -86,6 +86,9 @@ pub(super) fn next(procedure: &Procedure, goal: &Upgrade, facts: &Facts<'_>) -> 
         }
         Stage::Finish if !procedure.reports.is_empty() => Step::Enter(Stage::Complete),
         Stage::Finish if matches!(node.role(), Role::Primary(_)) => Step::Work,
+        Stage::Resume { reason } if facts.age > SOURCE_FIRST => Step::Enter(Stage::aborted(format!(
+            "{reason}. {source} has not become the primary again; check `primacy list`"
+        ))),
         Stage::Resume { reason } if !awaits_source(source, facts) => Step::Enter(Stage::aborted(reason)),
         // The files of the upgrade may have filled the volume.
         Stage::Resume { .. } if !has_reported(facts.me()) => Step::Work,
@@ -98,7 +101,7 @@ fn awaits_source(source: &Name, facts: &Facts<'_>) -> bool {
     let node = facts.node;
     let has_successor = node.view().reign.as_ref().is_some_and(|lease| lease.holder != *source);
     let can_return = facts.running.contains(source) && !has_successor && !node.is_paused();
-    can_return && !node.is_primary(facts.now) && facts.age <= SOURCE_FIRST
+    can_return && !node.is_primary(facts.now)
 }
 
 /// Why too few standbys will be able to link their files, if their checks show that already.

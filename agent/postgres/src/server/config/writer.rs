@@ -41,7 +41,8 @@ impl Postgres {
         let dir = &self.setup().data_dir;
         let base = dir.join(BASE_CONF);
         let main = dir.join("postgresql.conf");
-        match (files::exists(&base)?, files::exists(&main)?) {
+        // A dangling link must not be replaced by the generated file, which would then include itself.
+        match (base.is_symlink() || files::exists(&base)?, files::exists(&main)?) {
             (true, _) => {}
             (false, true) => {
                 fs::rename(main, base).map_err(Error::io("rename postgresql.conf to postgresql.base.conf"))?

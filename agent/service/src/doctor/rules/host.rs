@@ -128,9 +128,7 @@ pub(super) fn debian(facts: &Facts) -> Vec<Outcome> {
                 ),
                 Some(cluster) => Outcome::warning(
                     cluster.danger(),
-                    format!(
-                        "run `primacy adopt --unregister` on {name}, which keeps its settings and needs no restart"
-                    ),
+                    format!("run `primacy adopt --unregister` on {name}, which keeps its settings"),
                 ),
             },
         }

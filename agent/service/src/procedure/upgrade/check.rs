@@ -123,7 +123,7 @@ impl Member<'_> {
             let danger = cluster.danger();
             if self.goal.is_check {
                 notes.push(format!(
-                    "warning: {me}: {danger}. The upgrade unregisters it, and keeps its settings"
+                    "warning: {me}: {danger}. The upgrade unregisters it, even if it is then aborted, and keeps its settings"
                 ));
             } else if self.goal.unregisters {
                 let is_done = cluster.unregister(data_dir, base.as_deref()).await? == Unregistered::Now;

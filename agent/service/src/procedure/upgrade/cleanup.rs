@@ -4,7 +4,6 @@ use super::check::SURVEY_TIMEOUT;
 use super::findings::{Findings, listed};
 use super::old_directories::{last_replaced, obstacle};
 use crate::backup::pgbackrest::PgBackRest;
-use crate::backup::protocol::TIME_LIMIT;
 use crate::control::Handles;
 use crate::host::tasks::blocking;
 use anyhow::{Context as _, bail, ensure};
@@ -33,9 +32,14 @@ pub(in crate::procedure) async fn clean_up(
         return Ok(findings);
     }
     check_data(agent, postgres, old).await?;
-    if !goal.waives_backup && agent.status.node_is(|node| matches!(node.instance(), Instance::Primary { .. }))
+    let is_primary = agent.status.node_is(|node| matches!(node.instance(), Instance::Primary { .. }));
+    if is_primary
+        && !goal.waives_backup
+        && let Err(error) = check_backup(agent, goal.is_check).await
     {
-        check_backup(agent).await?;
+        bail!(
+            "the new version has no sound backup: {error:#}. To delete the directories nevertheless, pass --without-backup"
+        );
     }
     findings.has_old_directory = old.is_some();
     if goal.is_check {
@@ -91,38 +95,35 @@ async fn check_data(
     }
 }
 
-/// Checks that the repository has a backup of the new version, from which the newest commits can be recovered.
-async fn check_backup(agent: &Handles) -> anyhow::Result<()> {
+/// Checks that the repository has a backup of the new version, from which the newest commits can be recovered. The check before the
+/// operator's confirmation `reads_files`, which takes as long as a restore.
+async fn check_backup(agent: &Handles, reads_files: bool) -> anyhow::Result<()> {
     let settings = agent.settings.get();
-    let Some(backup) = settings.backup() else {
-        bail!(
-            "the cluster has no managed backups, so none can be checked. Take a base backup of the new version, and pass --without-backup"
-        );
-    };
-    let unsound = |why: &str| {
-        anyhow::anyhow!(
-            "the new version's backup is not sound: {why}. See `primacy doctor`, or pass --without-backup"
-        )
-    };
-    let stanzas = timeout(TIME_LIMIT, PgBackRest::of_member(&settings, backup.clone()).stanzas()).await;
-    let stanzas = stanzas.context("the repository has not answered")??;
-    let system = agent.status.view().initialize.as_ref().and_then(|it| it.system).map(|system| system.0);
-    let stanza = stanzas.iter().find(|stanza| stanza.name == backup.stanza && Some(stanza.system) == system);
-    if stanza.is_none_or(|stanza| stanza.backups.is_empty()) {
-        return Err(unsound("there is none yet; `primacy backup run` shows its progress"));
-    }
+    let backup =
+        settings.backup().context("the cluster has no managed backups, so take and check your own")?;
+    let tool = PgBackRest::of_member(&settings, backup);
+    let view = agent.status.view();
+    let system = view.initialize.as_ref().and_then(|it| it.system).context("the cluster has no data")?;
+    let recoverable = timeout(SURVEY_TIMEOUT, tool.check_recoverable(system.0, view.epoch().0)).await;
+    recoverable.context("the repository has not answered")??;
     let report = Option::clone(&agent.status.extra.backup.get()).unwrap_or_default();
     let contents = agent.directory.get();
     let archive = contents.members.get(settings.name.as_str()).and_then(|key| key.more.get("archive"));
     let problems = [
         report.has_page_errors.then(|| "it has pages with a wrong checksum".to_owned()),
-        (report.damage_found.is_some() && !report.is_damage_bypassed)
-            .then(|| "its files are damaged".to_owned()),
-        report.verifications.error.map(|error| format!("its verification has failed: {error}")),
+        report
+            .verifications
+            .error
+            .map(|error| format!("`primacy backup verify` must succeed, but has last failed: {error}")),
         report.gap,
-        report.listing_error,
         report.other_writer,
         archive.filter(|it| it["pending_files"] != 0).and_then(|it| Some(it["error"].as_str()?.to_owned())),
     ];
-    problems.into_iter().flatten().next().map_or(Ok(()), |problem| Err(unsound(&problem)))
+    if let Some(problem) = problems.into_iter().flatten().next() {
+        bail!(problem);
+    }
+    if reads_files {
+        tool.verify_checksums().await?;
+    }
+    Ok(())
 }

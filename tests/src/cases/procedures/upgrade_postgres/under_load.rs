@@ -124,6 +124,15 @@ pub fn completely(cluster: &Cluster) -> Result<()> {
     ensure!(archive["error"].is_null(), "{archive}");
     let primary = fail_over(cluster, &ledger, &nodes)?;
     wait_until("a full backup follows", TIMEOUT, || Ok(types(&primary)?.starts_with("full")))?;
+    let file = a.run(&[
+        "sh",
+        "-c",
+        "find \"$0\"/backup/lab-pg18/*F/*/ -type f -size +20k | head -1",
+        &repository.location,
+    ])?;
+    a.run(&["sh", "-ec", "cp \"$0\" whole; truncate -s 100 \"$0\"", &file])?;
+    refused(a.cli(&["upgrade-postgres", "--delete-old", "--force"])?, "the repository is damaged")?;
+    a.run(&["cp", "whole", &file])?;
     delete_old_directories(&nodes, &printed, &[])?;
     compare(&primary, &nodes)?;
     let (count, copy) = (primary.sql("SELECT count(*) FROM ledger")?, Copy::restore(b, &[&now(&primary)?])?);

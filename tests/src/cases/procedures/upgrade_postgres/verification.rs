@@ -59,7 +59,7 @@ pub fn members_differ(cluster: &Cluster) -> Result<()> {
     println!("  a table is empty on one member after the upgrade");
     while_stopped(cluster, c, &format!("rm data/{path}; touch data/{path}"))?;
     let delete = ["upgrade-postgres", "--delete-old", "--without-backup", "--force"];
-    refused(a.cli(&delete)?, "h3: public.orders in database postgres is empty")?;
+    refused(a.cli(&delete)?, "of public.orders is missing or was replaced")?;
     c.stop()?;
     refused(a.cli(&delete)?, "primacy forget h3")?;
     ensure!(!a.sh("ls -d data.aside-*")?.is_empty(), "a refusal has deleted the primary's directory");
@@ -126,14 +126,15 @@ pub fn configuration(cluster: &Cluster) -> Result<()> {
 }
 
 /// The recorded version stands for a library that was replaced, so the case does not depend on the two builds.
-const NAMES: &str = "CREATE TABLE names (name text COLLATE \"en-x-icu\" PRIMARY KEY, code text COLLATE \"C\" UNIQUE); \
-                     CREATE INDEX late ON names (code) WHERE name > 'm'; INSERT INTO names VALUES ('a', 'b'); \
+const NAMES: &str = "CREATE TYPE pair AS (name text COLLATE \"en-x-icu\"); \
+                     CREATE TABLE names (name text COLLATE \"en-x-icu\", code text COLLATE \"C\" UNIQUE, pairs pair[] PRIMARY KEY); \
+                     CREATE INDEX late ON names (code) WHERE (name, code) > ('m', 'm'); \
                      UPDATE pg_collation SET collversion = '1' WHERE collname = 'en-x-icu'";
 
 const OTHER_INSTALL_USER: &str = "CREATE ROLE helper SUPERUSER; SET SESSION AUTHORIZATION helper; \
                                   ALTER ROLE postgres RENAME TO installer; CREATE ROLE postgres SUPERUSER LOGIN REPLICATION";
 
-/// A cluster with large WAL segments, another install user, an orphaned file and a changed collation.
+/// A cluster with large WAL segments, another install user, an orphaned file, an open transaction and a changed collation.
 pub fn unusual_cluster(cluster: &Cluster) -> Result<()> {
     let options =
         json!(["data-checksums", {"encoding": "UTF8"}, {"locale": "C.UTF-8"}, {"wal-segsize": "128"}]);
@@ -149,7 +150,16 @@ pub fn unusual_cluster(cluster: &Cluster) -> Result<()> {
     let indexes = "public.late, public.names_pkey";
     let checked = upgrade(a, &["--check"])?.checked()?;
     ensure!(checked.contains(&format!("admit duplicates: {indexes}\n")), "{checked}");
+    // This transaction commits between the survey and the shutdown.
+    let open = "BEGIN; CREATE TABLE newer (id serial); \
+                DO $$ BEGIN WHILE pg_stat_file(current_setting('data_directory') || '.upgrade/survey.json', true) IS NULL LOOP PERFORM pg_sleep(0.01); END LOOP; END $$; COMMIT";
+    let session = a.spawn(&["psql", "-c", open])?;
     let output = upgrade(a, &QUICKLY)?.checked()?;
+    session.wait(TIMEOUT)?.checked()?;
+    ensure!(
+        a.sql("INSERT INTO newer DEFAULT VALUES RETURNING id")?.starts_with('1'),
+        "the new sequence has another value"
+    );
     ensure!(output.contains(&format!("whose collation has changed: {indexes}\n")), "{output}");
     check(cluster, &ledger, &nodes, NEW)?;
 
