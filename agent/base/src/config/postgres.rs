@@ -97,7 +97,7 @@ impl Postgres {
         let mut former = former.into_iter().flat_map(|path| [path.with_extension("base.conf"), path.clone()]);
         self.custom_conf
             .as_deref()
-            .map(primacy_postgres::adoption::after_unregistration)
+            .map(primacy_postgres::layout::after_unregistration)
             .or_else(|| former.find(|path| path.exists()))
     }
 

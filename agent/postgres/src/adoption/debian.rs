@@ -261,15 +261,10 @@ impl Setup {
     }
 }
 
-/// The file that has replaced `path` if that was a registration, and otherwise `path`.
-pub fn after_unregistration(path: &Path) -> PathBuf {
-    let renamed = path.with_file_name(BASE_CONF);
-    if path.ends_with(MAIN_CONF) && !path.exists() && renamed.exists() { renamed } else { path.to_owned() }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::util::layout::after_unregistration;
 
     /// A registered cluster and its data directory, below a new directory.
     struct Layout {

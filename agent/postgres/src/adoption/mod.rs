@@ -1,7 +1,7 @@
 //! Takes over an instance that another manager has configured.
 
 mod changes;
-pub(crate) mod debian;
+mod debian;
 mod leftovers;
 mod links;
 mod standby_names;
@@ -9,7 +9,7 @@ mod survey;
 mod switch;
 
 pub use changes::ParameterChange;
-pub use debian::{DebianCluster, Unregistered, after_unregistration};
+pub use debian::{DebianCluster, Unregistered};
 pub use leftovers::Leftovers;
 pub use standby_names::parse_standby_names;
 pub use survey::RunningServer;

@@ -1,6 +1,7 @@
 //! Makes a restored or upgraded copy the data directory. Every step can be repeated, and the directory appears complete or not at all.
 
 use crate::datadir::backup::remove_inherited;
+use crate::datadir::control::ControlData;
 use crate::datadir::external::relink;
 use crate::datadir::timelines::write_ancestors;
 use crate::datadir::transit::move_in;
@@ -9,7 +10,6 @@ use crate::error::Error;
 use crate::format;
 use crate::handle::Postgres;
 use crate::lsn::Position;
-use crate::major::install::LinkedFrom;
 use crate::names::{
     ACCEPTED, ACCEPTED_AT, ACCEPTED_SUFFIX, COPIES_SUFFIX, IDENTITY, ORIGINAL_PREFIX, RESTORED,
     STANDBY_SIGNAL, UPGRADE_SUFFIX,
@@ -67,6 +67,35 @@ pub struct Upgraded {
     /// The state that the old data directory must still have. `None` once that has been checked.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) linked_from: Option<LinkedFrom>,
+}
+
+/// The state of the old data directory when its files were linked.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct LinkedFrom {
+    pub origin: Origin,
+    /// The end of the primary's WAL.
+    pub end: Option<u64>,
+    /// The programs that can read its control file.
+    pub bin_dir: PathBuf,
+}
+
+/// The shutdown checkpoint of the old primary. Only data at exactly this checkpoint may be linked.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Origin {
+    pub system: u64,
+    pub timeline: u32,
+    pub checkpoint: u64,
+}
+
+impl Origin {
+    /// The latest checkpoint of a data directory.
+    pub fn of(control: &ControlData) -> Origin {
+        Origin {
+            system: control.system_id,
+            timeline: control.checkpoint.timeline,
+            checkpoint: control.checkpoint.lsn,
+        }
+    }
 }
 
 impl AcceptedCopy {

@@ -1,8 +1,7 @@
 //! The bundle: a line of JSON with the [`Manifest`], followed by the contents of its files.
 
-use super::verify::Expected;
 use super::workspace::{Tree, split_relation};
-use crate::datadir::control::ControlData;
+use crate::datadir::accepted::Origin;
 use crate::datadir::host_files::DIRECTORIES;
 use crate::error::Error;
 use crate::format;
@@ -14,25 +13,6 @@ use std::fs::{self, File};
 use std::io::{self, BufRead as _, BufReader, BufWriter, Read as _, Write as _};
 use std::os::unix::fs::{FileExt as _, MetadataExt as _};
 use std::path::Path;
-
-/// The shutdown checkpoint of the old primary. Only data at exactly this checkpoint may be linked.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Origin {
-    pub system: u64,
-    pub timeline: u32,
-    pub checkpoint: u64,
-}
-
-impl Origin {
-    /// The latest checkpoint of a data directory.
-    pub(super) fn of(control: &ControlData) -> Origin {
-        Origin {
-            system: control.system_id,
-            timeline: control.checkpoint.timeline,
-            checkpoint: control.checkpoint.lsn,
-        }
-    }
-}
 
 /// Describes the new data directory. All paths are relative to a data directory.
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -46,6 +26,16 @@ pub(crate) struct Manifest {
     /// Release 0.3.0 does not write it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) expected: Option<Expected>,
+}
+
+/// What the primary's old data directory has.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(super) struct Expected {
+    /// The end of its WAL.
+    pub end: u64,
+    /// The least size of each segment of the linked relations. A standby can lack the empty pages at the end of a relation, and its
+    /// other forks may differ.
+    pub sizes: BTreeMap<String, u64>,
 }
 
 /// A file in the bundle.

@@ -1,11 +1,12 @@
 //! Runs `pg_upgrade` on a copy of the stopped primary's catalogs.
 
-use super::bundle::{self, Origin};
+use super::bundle;
 use super::scratch::Scratch;
 use super::survey::Survey;
 use super::verify;
 use super::workspace::{MajorUpgrade, Tree, blocking, split_relation, unlimited};
 use crate::archive::history_name;
+use crate::datadir::accepted::Origin;
 use crate::datadir::control::ControlData;
 use crate::datadir::external::tablespace_links;
 use crate::datadir::host_files::DIRECTORIES;

@@ -3,8 +3,7 @@
 //! The two share their files, and a member can be down for any time between linking and installing. A server that has run on the old
 //! directory meanwhile has changed the new one too.
 
-use super::bundle::Origin;
-use crate::datadir::accepted::AcceptedCopy;
+use crate::datadir::accepted::{AcceptedCopy, LinkedFrom, Origin};
 use crate::datadir::control::{ControlData, State};
 use crate::error::Error;
 use crate::handle::Postgres;
@@ -13,20 +12,8 @@ use crate::names::ACCEPTED;
 use crate::settings::Settings;
 use crate::util::dirs::rename_durably;
 use crate::util::files;
-use serde::{Deserialize, Serialize};
 use serde_json::Value;
-use std::path::PathBuf;
 use tokio::time::Instant;
-
-/// The state of the old data directory when its files were linked.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct LinkedFrom {
-    pub(super) origin: Origin,
-    /// The end of the primary's WAL.
-    pub(super) end: Option<u64>,
-    /// The programs that can read its control file.
-    pub(super) bin_dir: PathBuf,
-}
 
 impl LinkedFrom {
     /// Whether a directory with this `control` file has neither written nor replayed later WAL. A promotion changes the state at
@@ -96,6 +83,7 @@ impl Postgres {
 mod tests {
     use super::*;
     use crate::datadir::control::{SAMPLE_OUTPUT, parse};
+    use std::path::PathBuf;
 
     #[test]
     fn any_later_wal_is_a_change() {

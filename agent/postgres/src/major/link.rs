@@ -1,11 +1,10 @@
 //! Builds a member's new data directory from the bundle and its own files, or discards it.
 
-use super::bundle::{self, Manifest, Origin};
-use super::install::LinkedFrom;
+use super::bundle::{self, Manifest};
 use super::scratch::PORT;
 use super::verify;
 use super::workspace::{MajorUpgrade, Tree, blocking, split_relation, unlimited};
-use crate::datadir::accepted::{AcceptedCopy, Upgraded};
+use crate::datadir::accepted::{AcceptedCopy, LinkedFrom, Origin, Upgraded};
 use crate::datadir::control::ControlData;
 use crate::datadir::external::{is_renamable, storage_dirs, tablespace_links};
 use crate::datadir::inspect::{DataDirInfo, DataDirState};

@@ -16,7 +16,7 @@
 //! | `afterwards` | the checks of the running new version |
 //! | `bundle` | the file that takes the result of `pg_upgrade` to the members |
 //! | `scratch` | temporary servers, and `pg_upgrade` between them |
-//! | `survey` | the facts that the running server has |
+//! | `survey`, `used_collations` | the facts that the running server has |
 //! | `workspace` | [`MajorUpgrade`], and the places of its files |
 //!
 //! [`Postgres::install_upgrade`]: crate::Postgres::install_upgrade
@@ -26,11 +26,12 @@ pub(crate) mod bundle;
 mod check;
 mod collations;
 mod convert;
-pub(crate) mod install;
+mod install;
 mod link;
 mod scratch;
 mod survey;
 mod trial;
+mod used_collations;
 mod verify;
 mod workspace;
 

@@ -1,6 +1,6 @@
 //! Asks the running server for everything that an upgrade depends on.
 
-use super::collations::{COLLATIONS, UsedCollation};
+use super::used_collations::{COLLATIONS, UsedCollation};
 use super::workspace::{MajorUpgrade, Tree, blocking, split_relation};
 use crate::error::Error;
 use crate::handle::Postgres;

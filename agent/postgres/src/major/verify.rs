@@ -3,11 +3,10 @@
 //! The primary checks that `pg_upgrade` has transferred every surveyed relation, and publishes the sizes of its files. Each member then
 //! compares its new directory with its old one, and with those sizes.
 
-use super::bundle::Manifest;
+use super::bundle::{Expected, Manifest};
 use super::survey::Survey;
 use super::workspace::{Tree, split_relation};
 use crate::error::Error;
-use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
@@ -18,16 +17,6 @@ const PAGE_BYTES: u64 = 8192;
 
 /// The most pages that are read at the end of a relation. PostgreSQL adds at most 512 empty pages at once.
 const UNLOGGED_PAGES_MAX: u64 = 1024;
-
-/// What the primary's old data directory has.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(super) struct Expected {
-    /// The end of its WAL.
-    pub end: u64,
-    /// The least size of each segment of the linked relations. A standby can lack the empty pages at the end of a relation, and its
-    /// other forks may differ.
-    sizes: BTreeMap<String, u64>,
-}
 
 /// The size of each file of the databases in `dir`, by its relative path.
 fn sizes(dir: &Path) -> Result<BTreeMap<String, u64>, Error> {
@@ -146,7 +135,7 @@ pub(super) fn difference(old: &Path, new: &Path, manifest: &Manifest) -> Result<
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::major::bundle::Origin;
+    use crate::datadir::accepted::Origin;
     use std::fs;
     use std::path::PathBuf;
 

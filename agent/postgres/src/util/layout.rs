@@ -8,7 +8,7 @@
 //! user and every later process finds the same files.
 
 use crate::error::Error;
-use crate::names::{HOME_RUN_DIRS, LOST_AND_FOUND, RUN_SUFFIX, WORK_DIR, WORK_PARENT, WORK_STEM};
+use crate::names::{BASE_CONF, HOME_RUN_DIRS, LOST_AND_FOUND, RUN_SUFFIX, WORK_DIR, WORK_PARENT, WORK_STEM};
 use crate::util::files;
 use ring::digest::{SHA256, digest};
 use rustix::fs::{Access, AtFlags, CWD, StatxAttributes, StatxFlags, access, statx};
@@ -172,6 +172,16 @@ pub fn client_socket_dir(run_dir: &Path) -> PathBuf {
     }
     let descriptor = |dir: &File| format!("/proc/{}/fd/{}", std::process::id(), dir.as_raw_fd()).into();
     open.get(run_dir).map_or_else(|| run_dir.to_owned(), descriptor)
+}
+
+/// The file that has replaced `path` if that was the `postgresql.conf` of a Debian cluster that has been unregistered, and otherwise `path`.
+pub fn after_unregistration(path: &Path) -> PathBuf {
+    let renamed = path.with_file_name(BASE_CONF);
+    if path.ends_with("postgresql.conf") && !path.exists() && renamed.exists() {
+        renamed
+    } else {
+        path.to_owned()
+    }
 }
 
 #[cfg(test)]

@@ -186,6 +186,7 @@ pub struct Cleanup {
 )]
 #[non_exhaustive]
 #[allow(missing_docs, reason = "each variant describes its fields")]
+#[repr(u8)]
 pub enum Stage {
     /// The leader waits until [`rolling_restart::next`](crate::policy::rolling_restart::next) permits a step.
     Choose,
@@ -214,17 +215,18 @@ pub enum Stage {
     Start,
     /// The primary commits a transaction, begins new backups, and collects statistics.
     Finish,
-    /// The upgrade has failed for this `reason` after the primary was told to stop. The source leads again, on the old version.
-    Resume { reason: String },
-    /// Each member deletes the old version's data directory.
-    Delete,
     /// The goal has been reached.
     Complete,
     /// The procedure has ended for this `reason`. Its last step may still take effect if that `is_uncertain`.
     Aborted { reason: String, is_uncertain: bool },
+    /// The upgrade has failed for this `reason` after the primary was told to stop. The source leads again, on the old version.
+    Resume { reason: String } = 16,
+    /// Each member deletes the old version's data directory.
+    Delete,
     /// A stage of a later release.
+    // Serde needs this variant last, and it keeps its released discriminant.
     #[cfg_attr(feature = "serde", serde(other))]
-    Unknown,
+    Unknown = 15,
 }
 
 /// The result of a member's work in a stage.

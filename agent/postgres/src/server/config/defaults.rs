@@ -1,11 +1,11 @@
 //! The parameters that the agent supplies. Any setting by the user overrides the tuning defaults. Only the
 //! parameters that replication requires override the user's base configuration file.
 
-use crate::adoption::debian::after_unregistration;
 use crate::datadir::slot_file::has_logical_slot;
 use crate::datadir::volume::is_mount_point;
 use crate::names::BASE_CONF;
 use crate::settings::{DesiredConfig, Settings};
+use crate::util::layout::after_unregistration;
 use crate::util::parser::parameters_in;
 use crate::util::quoting::quoted;
 use crate::util::syncfs::syncfs_is_reliable;
