@@ -4,6 +4,7 @@ use anyhow::{Result, ensure};
 use serde_json::json;
 
 use super::harness::{Case, Cluster, Job, Node, Signal, TIMEOUT, Target, wait_until};
+use super::slow_exit::SlowExit;
 
 pub const CASES: &[Case] = &[
     Case::quick("large-switchover", switchover),
@@ -61,14 +62,20 @@ fn check_handover(cluster: &Cluster, [primary, standby]: &[Node; 2]) -> Result<(
 fn switchover(cluster: &Cluster) -> Result<()> {
     let (nodes, sessions) = start(cluster)?;
     let (_command, pid) = begin_blocked_switchover(&nodes[0])?;
+    let version: u32 = nodes[1].sql("SHOW server_version_num")?.parse()?;
+    let agent_requests_checkpoint = version < 190_000;
     let checkpoints = || nodes[0].postgres_log().matches("LOG:  shutting down").count();
     std::thread::sleep(std::time::Duration::from_secs(1));
     assert_eq!(checkpoints(), 0);
-    nodes[0].sh(&format!("kill -CONT {pid}"))?;
+    // A backend of this size exits within milliseconds, so the postmaster could otherwise complete the shutdown before the agent.
+    let last_backend = SlowExit::resume(&nodes[0], &pid)?;
+    if agent_requests_checkpoint {
+        nodes[0].wait_log(SHORTENED)?;
+    }
+    drop(last_backend);
     check_handover(cluster, &nodes)?;
     assert_eq!(checkpoints(), 1);
-    let version: u32 = nodes[1].sql("SHOW server_version_num")?.parse()?;
-    assert_eq!(nodes[0].log().contains(SHORTENED), version < 190_000, "the agent completes the shutdown");
+    assert_eq!(nodes[0].log().contains(SHORTENED), agent_requests_checkpoint);
     ensure!(
         sessions.iter().all(|session| session.text().contains("administrator command")),
         "an error is missing"

@@ -42,6 +42,7 @@ mod routes;
 mod setup;
 mod slot_copies;
 mod slots;
+mod slow_exit;
 mod sql;
 mod stale_routes;
 mod standby_cluster;
