@@ -271,6 +271,12 @@ impl Node {
         self.state.lease.deadline()
     }
 
+    /// The time at which the suspended PostgreSQL is killed unless the lease is renewed; `None` if it is not suspended. The node keeps
+    /// its expired [`lease`](Self::lease) until then.
+    pub fn suspended_until(&self) -> Option<Time> {
+        self.state.lease.suspended_until()
+    }
+
     /// Whether a heartbeat is in flight.
     pub fn awaits_heartbeat(&self) -> bool {
         self.state.lease.in_flight().is_some()

@@ -18,6 +18,9 @@ const HEALTH_AGE_MAX: Duration = Duration::from_secs(3_600);
 /// The lower bound of `primary_stop_timeout`. With less, every stop would end in a kill and a crash recovery.
 const STOP_SECONDS_MIN: u64 = 5;
 
+const SUSPEND_TIMEOUT: Span = Span::secs(30);
+const SUSPEND_TIMEOUT_MAX: Duration = Duration::from_secs(600);
+
 /// The lower bound of `retry_timeout`, as in Patroni. It leaves time for several requests.
 const RETRY_SECONDS_MIN: u64 = 3;
 
@@ -35,6 +38,18 @@ pub fn config(name: &str, file: &raw::File, errors: &mut Errors) -> Config {
     }
     timing::apply(&mut core, file.primacy.kill_budget.as_deref(), errors);
     core
+}
+
+/// The value of [`Options::suspend_timeout`](primacy_core::Options::suspend_timeout), from `primacy.suspend_timeout`.
+pub fn suspend_timeout(text: Option<&str>, errors: &mut Errors) -> Option<Span> {
+    let Some(text) = text else { return Some(SUSPEND_TIMEOUT) };
+    let Some(given) = parse_duration(text).filter(|given| *given <= SUSPEND_TIMEOUT_MAX) else {
+        errors.push(format!(
+            "primacy.suspend_timeout: expected a duration of up to 10min, such as 30s, or 0 to kill PostgreSQL at once, found {text:?}"
+        ));
+        return None;
+    };
+    (!given.is_zero()).then(|| Span::secs(given.as_secs()))
 }
 
 /// The value of [`Options::retry_timeout`](primacy_core::Options::retry_timeout).

@@ -134,7 +134,7 @@ sections! {
 
     /// Settings that Patroni does not have.
     struct Primacy {
-        pub Text: health_age, kill_budget;
+        pub Text: health_age, kill_budget, suspend_timeout;
         pub Flag: early_failover = true;
         pub Texts: source_addresses;
         pub Text.reload(Restart): run_dir;

@@ -53,6 +53,11 @@ pub trait Postgres {
     /// Sets the guard's kill deadline to `until` and returns the state that the guard acknowledges. Starts a guard if
     /// none is running.
     fn arm(&self, epoch: Epoch, until: Time) -> impl Future<Output = Guard>;
+    /// Makes the guard keep PostgreSQL suspended until `until`, and returns the state that it acknowledges. The default, for a guard
+    /// that can only kill, makes the node give up its lease.
+    fn suspend(&self, _epoch: Epoch, _until: Time) -> impl Future<Output = Guard> {
+        ready(Guard::Idle)
+    }
     /// Called when [`arm`](Postgres::arm) times out. Returns the last acknowledged state if the guard is merely slow, or
     /// `None` if it must count as lost.
     fn busy_guard(&self) -> Option<Guard> {

@@ -40,6 +40,7 @@ where
                 Action::Effect(Effect::Reply(request, reply)) => io.reply(request, reply),
                 Action::Effect(Effect::Tell(event)) => io.tell(now, &event),
                 Action::Effect(Effect::Exit) => exit = true,
+                Action::Suspend { epoch, until } => tasks.suspend(epoch, until),
                 Action::Ask(inquiry) => tasks.ask(inquiry),
                 Action::Report(notice) => io.record_notice(now, &notice),
                 _ => {}

@@ -38,6 +38,8 @@ pub(crate) struct Tasks<'a, C, S, P, O> {
 struct KillDeadline {
     epoch: Epoch,
     until: Time,
+    /// PostgreSQL stays suspended until the deadline.
+    is_suspension: bool,
     /// The guard counts as lost if it has not acknowledged by this time.
     ack_deadline: Time,
 }
@@ -116,8 +118,16 @@ impl<'a, C: Clock, S: Store, P: Postgres, O: ExternalIo> Tasks<'a, C, S, P, O> {
     }
 
     pub(crate) fn arm(&mut self, epoch: Epoch, until: Time) {
+        self.send_kill_deadline(epoch, until, false);
+    }
+
+    pub(crate) fn suspend(&mut self, epoch: Epoch, until: Time) {
+        self.send_kill_deadline(epoch, until, true);
+    }
+
+    fn send_kill_deadline(&mut self, epoch: Epoch, until: Time, is_suspension: bool) {
         let ack_deadline = self.clock.now() + ARM_TIMEOUT;
-        self.next_kill_deadline = Some(KillDeadline { epoch, until, ack_deadline });
+        self.next_kill_deadline = Some(KillDeadline { epoch, until, is_suspension, ack_deadline });
         self.begin_arming();
     }
 
@@ -125,12 +135,17 @@ impl<'a, C: Clock, S: Store, P: Postgres, O: ExternalIo> Tasks<'a, C, S, P, O> {
         if self.arming.is_some() {
             return;
         }
-        let Some(KillDeadline { epoch, until, ack_deadline }) = self.next_kill_deadline.take() else {
+        let Some(KillDeadline { epoch, until, is_suspension, ack_deadline }) = self.next_kill_deadline.take()
+        else {
             return;
         };
         let (clock, postgres) = (self.clock, self.postgres);
         self.arming = Some(Box::pin(async move {
-            let answer = with_deadline(clock, ack_deadline, postgres.arm(epoch, until)).await;
+            let answer = if is_suspension {
+                with_deadline(clock, ack_deadline, postgres.suspend(epoch, until)).await
+            } else {
+                with_deadline(clock, ack_deadline, postgres.arm(epoch, until)).await
+            };
             answer.or_else(|| postgres.busy_guard()).unwrap_or(Guard::Lost)
         }));
     }

@@ -76,6 +76,7 @@ struct Shared {
     /// The watchdog's timing, which every request carries.
     kill_budget: Option<u64>,
     margin: Option<Margin>,
+    suspends: bool,
 }
 
 fn locked(shared: &Mutex<Shared>) -> MutexGuard<'_, Shared> {
@@ -141,6 +142,24 @@ impl Client {
     pub fn set_watchdog_timing(&self, kill_budget: u64, margin: Option<Margin>) {
         let mut shared = locked(&self.shared);
         (shared.kill_budget, shared.margin) = (Some(kill_budget), margin);
+    }
+
+    /// Sets, from the next request on, whether this client may ask for a [suspension](Client::suspend). If so, the guard waits a second
+    /// for that after it has stopped PostgreSQL at the kill deadline.
+    pub fn allow_suspension(&self, is_allowed: bool) {
+        locked(&self.shared).suspends = is_allowed;
+    }
+
+    /// Asks the guard to keep PostgreSQL suspended from the kill deadline of `epoch` on, and to kill it at `until`. It also kills it
+    /// when this connection ends. A later kill deadline resumes it.
+    ///
+    /// # Errors
+    /// See [`Error`]. The guard refuses if it has already killed PostgreSQL.
+    pub async fn suspend(&self, epoch: u32, until: u64, deadline: Instant) -> Result<Status, Error> {
+        if self.version() < 4 {
+            return Err(Error::Refused("its release cannot suspend PostgreSQL".to_owned()));
+        }
+        self.send(Command::Suspend { epoch, until }, deadline).await
     }
 
     /// The guard's protocol version; 1 until it has answered.
@@ -237,8 +256,9 @@ impl Client {
             if matches!(request, Command::Upgrade(_)) {
                 locked(&self.shared).upgrade = Some(writer.1);
             }
-            let Shared { kill_budget, margin, .. } = *locked(&self.shared);
-            let message = AgentMessage { id: writer.1, request, version: VERSION, kill_budget, margin };
+            let Shared { kill_budget, margin, suspends, .. } = *locked(&self.shared);
+            let message =
+                AgentMessage { id: writer.1, request, version: VERSION, kill_budget, margin, suspends };
             let mut line = serde_json::to_vec(&message).map_err(|_| Error::Gone)?;
             line.push(b'\n');
             locked(&self.shared).waiting.insert(message.id, (Instant::now(), sender));

@@ -14,6 +14,7 @@
 use crate::cgroup::Group;
 use crate::priority::{Priority, run_when_idle};
 use crate::proc::{Proc, Stat, is_hidden, is_postgres_name};
+use crate::tracer::Tracer;
 use rustix::process::{Pid, PidfdFlags, Signal, kill_process, pidfd_open, pidfd_send_signal};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
@@ -227,6 +228,41 @@ impl Instance {
                 return scan;
             }
         }
+    }
+
+    /// Like [`suspend`](Instance::suspend), but no SIGCONT can resume a process afterwards: each one is frozen or traced.
+    pub(crate) fn hold(&self, tracer: &mut Tracer) -> io::Result<usize> {
+        let mut scan = self.suspend();
+        let mut held = BTreeSet::new();
+        for _ in 0..SCANS_MAX {
+            if let Some(error) = scan.error {
+                return Err(error);
+            }
+            let frozen = self.group.as_ref().map_or(Ok(Vec::new()), |group| group.processes())?;
+            let known = held.len();
+            for (pid, _) in scan.left {
+                if held.insert(pid) && !frozen.contains(&pid) {
+                    self.trace(pid, tracer)?;
+                }
+            }
+            if held.len() == known || tracer.is_idle() {
+                self.proc.refill_reserve();
+                return Ok(held.len());
+            }
+            // A SIGCONT may have let a process fork before it was traced.
+            scan = self.scan();
+        }
+        Err(io::Error::other("new processes keep appearing"))
+    }
+
+    fn trace(&self, pid: i32, tracer: &mut Tracer) -> io::Result<()> {
+        let Err(error) = tracer.hold(pid) else { return Ok(()) };
+        if self.proc.stat(pid)?.is_none_or(|stat| stat.zombie || stat.exiting) {
+            return Ok(());
+        }
+        Err(io::Error::other(format!(
+            "process {pid} is in no cgroup of the guard and cannot be traced: {error}"
+        )))
     }
 
     /// Undoes [`suspend`](Instance::suspend).

@@ -4,11 +4,13 @@
 //! because it may crash, freeze or be starved of CPU. PostgreSQL therefore runs as a child of the guard,
 //! which only waits for its *kill deadline*, on a clock that also counts suspended time. The agent extends
 //! the deadline whenever the store, or enough other members in failsafe mode, confirm the lease. If the
-//! deadline passes, the guard kills every PostgreSQL process.
+//! deadline passes, the guard kills every PostgreSQL process, or suspends them while the agent finds out
+//! whether another member has taken over.
 //!
 //! - [`server`] is the guard process: one event loop with the states idle and armed.
 //! - [`kill`] finds and kills the processes of an instance. The agent uses it too, if the guard has died.
 //! - `broadcast` makes the kernel kill all sessions if the guard dies.
+//! - `tracer` keeps suspended processes stopped where no cgroup freezes them.
 //! - [`proc`](mod@proc) reads `/proc`, even when no file descriptors are free.
 //! - [`watchdog`] drives the optional watchdog device, which resets the host if the guard fails.
 //! - [`client`] is the agent's side of the connection.
@@ -26,6 +28,7 @@
 //!    recovery. If it leaves recovery while the guard is idle, it is killed.
 //! 4. Only one agent is connected at a time. A new connection closes the old one, so an agent that resumes
 //!    after a freeze cannot interfere.
+//! 5. After the kill deadline, only a later deadline for the same epoch lets PostgreSQL run again.
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests start their own programs"))]
 
 mod broadcast;
@@ -45,6 +48,7 @@ pub mod proc;
 pub mod protocol;
 pub mod server;
 pub mod socket;
+mod tracer;
 pub mod watchdog;
 pub mod wire;
 

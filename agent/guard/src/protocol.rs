@@ -9,7 +9,7 @@ use crate::wire::{Notification, Request, Status};
 use serde::{Deserialize, Serialize};
 
 /// The protocol version of this build.
-pub const VERSION: u32 = 3;
+pub const VERSION: u32 = 4;
 
 /// The form of the state that a guard of this build passes to its next program. Increase it if an earlier release would
 /// misread the state.
@@ -36,6 +36,9 @@ pub(crate) struct AgentMessage {
     /// The watchdog's safety margin, which follows the configuration as well.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub margin: Option<Margin>,
+    /// Since version 4. At the kill deadline, the guard suspends PostgreSQL and waits briefly for [`Command::Suspend`].
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub suspends: bool,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -47,6 +50,8 @@ pub(crate) enum Command {
     Upgrade(Upgrade),
     /// Since version 3. The guard stops supervising, and leaves PostgreSQL running.
     Release,
+    /// Since version 4. PostgreSQL stays suspended from the kill deadline of `epoch` on, and is killed at `until`.
+    Suspend { epoch: u32, until: u64 },
     #[serde(untagged)]
     V1(Request),
     #[serde(untagged)]

@@ -5,6 +5,7 @@ mod fencing;
 mod handover;
 mod options;
 mod session_watch;
+mod suspension;
 
 use crate::broadcast::Broadcast;
 use crate::cgroup;
@@ -18,6 +19,7 @@ use crate::priority::Priority;
 use crate::proc::Proc;
 use crate::protocol::{self, AgentMessage, GuardMessage, Response, Upgrade, VERSION};
 use crate::socket::ShortPath;
+use crate::tracer::Tracer;
 use crate::watchdog::Watchdog;
 use crate::wire::{KillReason, Notification, Request, Start, Status};
 use handover::Handover;
@@ -56,6 +58,8 @@ const ARMED_INTERVALS: Intervals = Intervals { busy: 100_000, quiet: 1_000_000 }
 const IDLE_INTERVALS: Intervals = Intervals { busy: 1_000_000, quiet: 5_000_000 };
 /// The delay before retrying a kill, or a system call that failed for lack of memory or descriptors.
 const RETRY_DELAY: Duration = Duration::from_millis(5);
+/// How often the guard tries to resume a traced process that is still blocked in the kernel.
+const DETACH_INTERVAL_US: u64 = 10_000;
 /// The guard exits after this many microseconds without an agent or a PostgreSQL to supervise.
 const IDLE_EXIT_US: u64 = 30_000_000;
 /// How long the exiting guard waits for its log to be written.
@@ -169,7 +173,11 @@ enum State {
 enum Stage {
     Running,
     /// The processes were stopped ahead of the deadline. A lease renewal resumes them.
-    Suspended,
+    Stopped,
+    /// The processes are frozen or traced, because the deadline has passed. A lease renewal before `kill_at` resumes them.
+    Suspended {
+        kill_at: u64,
+    },
     /// Every process has received SIGKILL. None can commit, but they still hold shared memory.
     Signalled,
 }
@@ -203,6 +211,9 @@ struct Guard {
     watch_error: Option<String>,
     sessions: SessionWatch,
     stage: Stage,
+    /// The end of a suspension that the agent has requested before the guard has reached its deadline.
+    requested_suspension: Option<u64>,
+    tracer: Tracer,
     /// During an unfinished kill: the notification to send when all processes have exited.
     pending_notification: Option<Notification>,
     /// When the deadline was last extended, in microseconds since boot.
@@ -247,6 +258,14 @@ fn new_timer() -> io::Result<OwnedFd> {
 struct Agent {
     stream: UnixStream,
     buffer: Vec<u8>,
+    /// The agent may ask for a suspension.
+    suspends: bool,
+}
+
+impl Agent {
+    fn new(stream: UnixStream, buffer: Vec<u8>) -> Agent {
+        Agent { stream, buffer, suspends: false }
+    }
 }
 
 impl Guard {
@@ -285,6 +304,8 @@ impl Guard {
             watch_error: None,
             sessions: SessionWatch::default(),
             stage: Stage::Running,
+            requested_suspension: None,
+            tracer: Tracer::default(),
             pending_notification: None,
             renewed: 0,
             load: realtime.is_err().then(Load::open),
@@ -307,10 +328,11 @@ impl Guard {
     fn run_once(&mut self) {
         let ready = self.wait();
         self.continue_kill();
-        if self.deadline_expired() {
-            self.kill_unrequested(KillReason::Fence);
+        self.enforce_deadline();
+        self.stop_if_overloaded();
+        if self.stage == Stage::Running {
+            self.tracer.release();
         }
-        self.suspend_if_overloaded();
         reap();
         self.kill_if_promoted(ready.promotion);
         if ready.postmaster && self.postmaster.is_some() && self.pending_notification.is_none() {
@@ -331,6 +353,7 @@ impl Guard {
         if self.released {
             return;
         }
+        self.kill_if_abandoned();
         if ready.session {
             self.sessions.read();
         }
@@ -350,6 +373,7 @@ impl Guard {
     fn longest_wait(&self) -> u64 {
         match self.state {
             _ if self.pending_notification.is_some() => 0,
+            _ if self.stage == Stage::Running && !self.tracer.is_idle() => DETACH_INTERVAL_US,
             State::Armed { until, .. } if self.load.is_some() => {
                 self.renewed.midpoint(until).saturating_sub(now_us()).max(ARMED_INTERVALS.busy)
             }
@@ -433,6 +457,10 @@ impl Guard {
         }
     }
 
+    fn is_fencing(&self) -> bool {
+        self.stage != Stage::Running || self.pending_notification.is_some() || !self.tracer.is_idle()
+    }
+
     fn has_deadline(&self) -> bool {
         matches!(self.state, State::Armed { until, .. } if until < NEVER)
     }
@@ -461,6 +489,7 @@ impl Guard {
         if killed == Ok(true) {
             self.watchdog.close();
             self.forget_postmaster();
+            self.set_timer();
             self.send(&GuardMessage::News(Notification::Exited));
         }
     }
@@ -469,6 +498,8 @@ impl Guard {
         (self.postmaster, self.promotion_watch, self.started_manually, self.found_as_primary) =
             (None, None, false, false);
         self.stage = Stage::Running;
+        self.requested_suspension = None;
+        self.tracer = Tracer::default();
         self.sessions = SessionWatch::default();
         self.broadcast.iter_mut().for_each(Broadcast::clear);
     }
@@ -481,11 +512,13 @@ impl Guard {
         self.set_timer();
     }
 
-    /// Sets the timer to the kill deadline, or disarms it when idle.
+    /// Sets the timer to the kill deadline or the end of the suspension, or disarms it when idle.
     fn set_timer(&self) {
-        let until = match self.state {
-            State::Idle => 0,
-            State::Armed { until, .. } => until.max(now_us() + 1_000),
+        let until = match (self.state, self.stage) {
+            (State::Idle, _) => 0,
+            (State::Armed { .. }, Stage::Suspended { kill_at: until }) | (State::Armed { until, .. }, _) => {
+                until.max(now_us() + 1_000)
+            }
         };
         let timer = Itimerspec { it_interval: Timespec::default(), it_value: timespec(until) };
         // This fails only for an invalid time.
@@ -502,7 +535,8 @@ impl Guard {
             Err(_) => return std::thread::sleep(RETRY_DELAY),
         };
         if stream.set_nonblocking(true).is_ok() {
-            self.agent = Some(Agent { stream, buffer: Vec::new() });
+            self.agent = Some(Agent::new(stream, Vec::new()));
+            self.kill_if_abandoned();
         }
     }
 
@@ -539,6 +573,9 @@ impl Guard {
                 self.watchdog.set_kill_budget(budget);
             }
             self.watchdog.note_agent(message.margin);
+            if let Some(agent) = &mut self.agent {
+                agent.suspends = message.suspends;
+            }
             if let Some(reply) = self.handle(message.id, message.request) {
                 self.send(&GuardMessage::Answer(message.id, reply));
             }
@@ -569,7 +606,7 @@ impl Guard {
 
     /// Carries out a request, and returns the reply unless that comes later.
     fn handle(&mut self, id: u64, command: protocol::Command) -> Option<Response> {
-        use protocol::Command::{Fence, Release, Unknown, Upgrade, V1};
+        use protocol::Command::{Fence, Release, Suspend, Unknown, Upgrade, V1};
         let is_renewal = matches!(command, V1(Request::Arm { .. })) && self.state != State::Idle;
         if !is_renewal {
             self.sessions.request_listing();
@@ -585,6 +622,7 @@ impl Guard {
             },
             Fence => self.kill_on_demand().map(|gone| Some(!gone)),
             Release => self.release().map(|()| None),
+            Suspend { epoch, until } => self.extend_suspension(epoch, until).map(|()| None),
             Upgrade(upgrade) => {
                 self.upgrade = Some((id, upgrade));
                 return None;
@@ -598,7 +636,7 @@ impl Guard {
     }
 
     fn release(&mut self) -> Result<(), String> {
-        if self.has_deadline() || self.stage != Stage::Running || self.pending_notification.is_some() {
+        if self.has_deadline() || self.is_fencing() {
             return Err("PostgreSQL is under a kill deadline; turn maintenance mode on first".to_owned());
         }
         if !self.watchdog.is_settled() {
@@ -660,13 +698,17 @@ impl Guard {
             // In maintenance mode, the watchdog must not reset the host.
             self.watchdog.close();
         } else if self.postmaster.is_some() && self.stage != Stage::Signalled {
-            let kill_at = if let State::Armed { until, .. } = self.state { until } else { u64::MAX };
+            let kill_at = match (self.state, self.stage) {
+                (_, Stage::Suspended { kill_at }) | (State::Armed { until: kill_at, .. }, _) => kill_at,
+                (State::Idle, _) => u64::MAX,
+            };
             self.watchdog.arm(until, kill_at)?;
         }
         if self.state != (State::Armed { epoch, until }) && self.pending_notification.is_none() {
             self.note_renewal();
         }
         self.state = State::Armed { epoch, until };
+        self.requested_suspension = None;
         self.set_timer();
         Ok(())
     }

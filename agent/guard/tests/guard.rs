@@ -3,6 +3,7 @@
 
 mod margin;
 mod sessions;
+mod suspension;
 mod upgrade;
 
 use primacy_guard::kill::Instance;
@@ -742,7 +743,7 @@ fn an_unknown_request_is_answered_as_unsupported() {
     agent.stream.write_all(b"{\"id\":7,\"version\":9,\"request\":{\"later\":{\"x\":1}}}\n").unwrap();
     let mut line = String::new();
     agent.reader.read_line(&mut line).unwrap();
-    assert_eq!(line, "{\"answer\":[7,{\"unsupported\":{\"version\":3}}]}\n");
+    assert_eq!(line, "{\"answer\":[7,{\"unsupported\":{\"version\":4}}]}\n");
     agent.request(Request::Status).unwrap();
 }
 

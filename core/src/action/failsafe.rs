@@ -23,8 +23,9 @@ pub(crate) fn on_grant(state: &mut State, out: &mut Output, grant: FailsafeGrant
 /// Extends the lease as far as the grants allow. A demotion that has begun is not reversed.
 pub(crate) fn extend_lease(state: &mut State, out: &mut Output) {
     let was_active = failsafe::is_active(state);
-    // An agent that was suspended can see a grant after its kill deadline, when another member may already lead.
-    let valid = lease::kill_deadline(state).is_some_and(|deadline| out.now < deadline);
+    // After the kill deadline another member may already lead. Only grants rule that out, not the lack of electable standbys.
+    let valid = lease::kill_deadline(state).is_some_and(|deadline| out.now < deadline)
+        || state.lease.is_suspended() && failsafe::needs_grants(state);
     let allowed = state.config().failsafe && valid && failsafe::accepts_grants(state);
     let Some(since) = failsafe::covered_since(state, out.now).filter(|_| allowed) else { return };
     if state.lease.extend_by_grants(since, state.settings.config().lease_duration()) {
@@ -43,6 +44,9 @@ pub(crate) fn on_probe_result(state: &mut State, result: ProbeResult) {
         return;
     }
     state.election.set_leader_unresponsive(!result.answered);
+    if !result.answered {
+        state.election.end_wait_for_leader(result.asked);
+    }
     // A replaced leader answers probes too, so once a failover is possible only a heartbeat confirms the leader.
     if result.answered && early_failover::is_leader_current(state, result.asked) {
         state.election.note_leader_reached(result.asked);

@@ -18,6 +18,9 @@ pub(crate) fn arm(state: &mut State, out: &mut Output) {
         return state.fencing.note_idle();
     }
     if let (Some(epoch), Some(until)) = (state.lease.epoch(), lease::kill_deadline(state)) {
+        if state.lease.is_suspended() && until <= out.now {
+            return;
+        }
         out.push(Effect::Arm { epoch, until });
         state.fencing.note_request(out.now + state.config().retry_after);
     }
@@ -51,6 +54,9 @@ pub(crate) fn start_writable(state: &mut State, out: &mut Output, op: Op) {
 /// Disables fencing once the lease no longer expires, and restores it before the lease may expire again.
 pub(crate) fn update_mode(state: &mut State, out: &mut Output) {
     let (Some(mode), Some(deadline)) = (state.lease.mode(), state.lease.deadline()) else { return };
+    if state.lease.is_suspended() {
+        return;
+    }
     let (never_expires, wanted) = (state.store.lease_never_expires(), maintenance::wants_unfenced(state));
     let (duration, budget) = (state.config().lease_duration(), state.config().stop_budget);
     match (mode, never_expires, wanted) {

@@ -1,15 +1,21 @@
-//! Opens an inquiry.
+//! Opens inquiries.
 
 use super::output::Output;
 use crate::protocol::inquiry::{Inquiry, Question};
 use crate::protocol::message::Action;
 use crate::state::State;
 use crate::state::inquiries::Purpose;
-use crate::types::Span;
+use crate::types::{Span, Time};
 
 pub(crate) fn ask(state: &mut State, out: &mut Output, purpose: Purpose, question: Question, timeout: Span) {
     let timeout = timeout.min(state.config().instance_patience);
     let inquiry = Inquiry { id: state.ids.next_op(), question, asked: out.now, timeout };
     state.inquiries.open(purpose, inquiry.clone());
     out.act(Action::Ask(inquiry));
+}
+
+/// Makes a new probe of the leader due at once. An open one may have been sent while this member was itself cut off.
+pub(crate) fn restart_probe(state: &mut State, now: Time) {
+    state.inquiries.cancel(Purpose::EarlyFailover);
+    state.peers.allow_probe(now);
 }

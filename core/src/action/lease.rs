@@ -1,7 +1,7 @@
 //! Begins the lease, renews it with heartbeats, and detects its loss.
 
 use super::output::Output;
-use super::{demote, failsafe, fencing, observe, reconfigure, store};
+use super::{demote, failsafe, fencing, observe, reconfigure, store, suspension};
 use crate::protocol::effect::Effect;
 use crate::protocol::event::{Event, NeedsOperator};
 use crate::protocol::records::{Heartbeat, Key, Record};
@@ -58,7 +58,13 @@ pub(crate) fn check(state: &mut State, out: &mut Output) {
     let given_up = query::failsafe::retry_deadline(state).is_some_and(|deadline| out.now >= deadline);
     // The release cannot be written, so do not wait for it: the stopped server can serve reads as a standby.
     let stopped = given_up && state.role.is_demoting() && maintenance::is_stopped_and_idle(state);
-    if out.now >= kill_deadline || stopped || heartbeat::may_predate_rollback(state, out.now) {
+    if stopped || heartbeat::may_predate_rollback(state, out.now) {
+        return demote::on_lease_lost(state, out, None);
+    }
+    if !given_up && suspension::update(state, out, kill_deadline) {
+        return;
+    }
+    if out.now >= kill_deadline || state.lease.is_suspended() {
         return demote::on_lease_lost(state, out, None);
     }
     // Stopping the primary in maintenance mode must not release the lease.

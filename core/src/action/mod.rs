@@ -23,4 +23,5 @@ pub(crate) mod restart;
 pub(crate) mod reverted;
 pub(crate) mod space;
 pub(crate) mod store;
+pub(crate) mod suspension;
 pub(crate) mod switchover;

@@ -44,6 +44,11 @@ fn apply(state: &mut State, now: Time, mut observation: Observation) {
     {
         state.replication.note_streaming(followers.keys(), now);
     }
+    let is_primary = matches!(observation.instance, Instance::Primary { .. });
+    if is_primary && state.options().suspend_timeout.is_some() && !replication::is_synchronous(state) {
+        let has_flushed = standbys_advance(state.instance(), &observation.instance);
+        state.replication.note_probe(now, has_flushed);
+    }
     let works = match observation.instance {
         Instance::Primary { .. } => true,
         Instance::Standby { .. } => state.lease.is_standby(),
@@ -57,6 +62,16 @@ fn apply(state: &mut State, now: Time, mut observation: Observation) {
         state.rollback.set_reverted(None);
     }
     track_synchronous_end(state);
+}
+
+/// Whether a standby has flushed WAL between two probes of a primary.
+fn standbys_advance(before: &Instance, after: &Instance) -> bool {
+    let (Instance::Primary { followers: before, .. }, Instance::Primary { followers: after, .. }) =
+        (before, after)
+    else {
+        return false;
+    };
+    after.iter().any(|(name, flushed)| before.get(name).is_some_and(|earlier| earlier < flushed))
 }
 
 /// Restarts the standbys' grace period while an active primary has lost its address and all its standbys. Without synchronous

@@ -1,5 +1,6 @@
 //! Sends requests to the store, and applies its responses and watch events.
 
+use super::inquiry::restart_probe;
 use super::output::Output;
 use crate::protocol::effect::Effect;
 use crate::protocol::event::NeedsOperator;
@@ -7,10 +8,10 @@ use crate::protocol::instance::Instance;
 use crate::protocol::records::{Key, LeaseRecord, Member, Record};
 use crate::protocol::transaction::{Request, Response, Txn, TxnResult};
 use crate::protocol::view::View;
-use crate::query::{cut_off, lease, rollback, startup, timing};
+use crate::query::{cut_off, election, lease, rollback, startup, timing};
 use crate::rules::standby_cluster;
 use crate::state::State;
-use crate::state::election::GivenGrant;
+use crate::state::election::{GivenGrant, WaitForLeader};
 use crate::state::store::StoreRequest;
 use crate::state::version::LeaseVersion;
 use crate::types::{DataDirId, Epoch, FOREVER, Lsn, OpId, Revision, Span, Time};
@@ -96,10 +97,15 @@ pub(crate) fn on_read(state: &mut State, now: Time, request: &StoreRequest, view
     {
         state.local.note_unelected_timeline(timeline);
     }
+    let was_stale = state.store.is_stale();
     apply_view(state, now, view, request.floor);
     state.store.finish_read(request, now);
     if first {
         assume_earlier_grant(state, now);
+    } else if election::has_shared_disturbance(state, now, request.sent(), was_stale) {
+        let until = now + election::leader_wait(state);
+        state.election.set_wait_for_leader(Some(WaitForLeader { since: now, until }));
+        restart_probe(state, now);
     }
 }
 
@@ -171,6 +177,7 @@ fn react_to_change(state: &mut State, now: Time, before: &LeaseVersion) {
     }
     if state.store.note_changes(now, before) {
         state.election.set_leader_unresponsive(false);
+        state.election.set_wait_for_leader(None);
         state.local.set_needs_probe(state.store.is_lease_released());
     }
     let epoch = state.store.epoch();

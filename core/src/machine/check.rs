@@ -26,7 +26,8 @@ fn lease_invariants(state: &State, lease: &Lease, now: Time) {
     assert!(state.local.highest_epoch() >= lease.epoch, "the lease's epoch is above the highest known epoch");
     assert!(state.role.halted().is_none() || state.role.is_demoting(), "a halted node holds the lease");
     let kill_deadline = lease::kill_deadline(state).unwrap_or_default();
-    assert!(now < kill_deadline, "the lease is held after its kill deadline");
+    let end = state.lease.suspended_until().unwrap_or(kill_deadline);
+    assert!(now < end, "the lease is held after its kill deadline");
     // The guard may have a later deadline from a longer TTL, as long as the lease record still covers that TTL.
     let longer = state.store.lease_record().map_or(Span::ZERO, |record| record.ttl - state.config().ttl);
     let latest = (kill_deadline + longer).max(state.settings.previous_kill_deadline().unwrap_or_default());

@@ -8,7 +8,7 @@ pub(crate) use visit::visit;
 use crate::action::output::Output;
 use crate::action::{
     self, command, crash, cut_off, failsafe, fencing, observe, operation, overdue, peers, reconfigure,
-    restart, store,
+    restart, store, suspension,
 };
 use crate::protocol::input::Input;
 use crate::protocol::inquiry::Answer;
@@ -33,6 +33,7 @@ pub(crate) fn step(state: &mut State, now: Time, message: Message) -> Vec<Action
     let frozen_ttl = timing::frozen_ttl(state);
     allow_for_suspension(state, now);
     failsafe::extend_standby_grace(state, now);
+    suspension::await_standbys(state, now);
     // This comes first, so that an agent that was suspended does not act on an old answer.
     while let Some(id) = state.inquiries.first_expired(now) {
         on_answer(state, &mut out, id, Answer::Unknown);

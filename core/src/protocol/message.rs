@@ -6,7 +6,7 @@ use super::input::Input;
 use super::inquiry::{Answer, Inquiry};
 use super::notice::Notice;
 use super::peer::Release;
-use crate::types::{Config, DataDirId, Name, OpId, Options, Span};
+use crate::types::{Config, DataDirId, Epoch, Name, OpId, Options, Span, Time};
 use alloc::string::{String, ToString};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
@@ -77,6 +77,14 @@ pub enum Action {
     Ask(Inquiry),
     /// Report a decision to the log and the journal.
     Report(Notice),
+    /// Tell the guard, whose kill deadline has passed, to keep PostgreSQL suspended. An [`Effect::Arm`] for the same epoch resumes it.
+    /// Answered like that effect, and by [`Guard::Idle`](crate::Guard::Idle) if the guard kills PostgreSQL instead.
+    Suspend {
+        /// The epoch of the lease.
+        epoch: Epoch,
+        /// When the guard kills PostgreSQL.
+        until: Time,
+    },
 }
 
 impl Action {
@@ -85,7 +93,7 @@ impl Action {
         match self {
             Action::Effect(Effect::Tell(event)) => Some(event.to_string()),
             Action::Report(notice) => Some(notice.to_string()),
-            Action::Effect(_) | Action::Ask(_) => None,
+            Action::Effect(_) | Action::Ask(_) | Action::Suspend { .. } => None,
         }
     }
 
@@ -93,7 +101,7 @@ impl Action {
     pub fn into_effect(self) -> Option<Effect> {
         match self {
             Action::Effect(effect) => Some(effect),
-            Action::Ask(_) | Action::Report(_) => None,
+            Action::Ask(_) | Action::Report(_) | Action::Suspend { .. } => None,
         }
     }
 }

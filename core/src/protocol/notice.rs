@@ -37,6 +37,10 @@ pub enum Notice {
     CutOff { to: Name },
     /// The `pending` TTL replaces the `current` one only when maintenance mode ends.
     TtlPending { current: Span, pending: Span },
+    /// The lease was not renewed in time. PostgreSQL is suspended, and is killed after `timeout`.
+    PrimarySuspended { timeout: Span },
+    /// The lease was renewed while PostgreSQL was suspended.
+    PrimaryResumed,
 }
 
 /// The reason why a failover cannot replace crash recovery.
@@ -79,6 +83,8 @@ impl Notice {
             Notice::StorageFailed => "storage_failed",
             Notice::CutOff { .. } => "cut_off",
             Notice::TtlPending { .. } => "ttl_pending",
+            Notice::PrimarySuspended { .. } => "primary_suspended",
+            Notice::PrimaryResumed => "primary_resumed",
         }
     }
 }
@@ -131,6 +137,14 @@ impl fmt::Display for Notice {
                 f,
                 "ttl stays {current} in maintenance mode; the new value of {pending} takes effect after `primacy resume`"
             ),
+            Notice::PrimarySuspended { timeout } => write!(
+                f,
+                "fencing: the leader lease was not renewed in time; suspending PostgreSQL for up to {timeout}. It resumes \
+                 with its sessions unless another member takes over"
+            ),
+            Notice::PrimaryResumed => {
+                f.write_str("the leader lease is renewed, and no other member has taken over; resuming PostgreSQL")
+            }
             Notice::LeftSync => f.write_str("handed the synchronous role over for the restart"),
             Notice::SlotRestart { postponed: false } => {
                 f.write_str("restarting PostgreSQL to load the copies of logical slots")

@@ -36,6 +36,8 @@ pub struct Status {
     pub is_paused: bool,
     /// The store is unreachable and this member stays primary in failsafe mode.
     pub is_in_failsafe: bool,
+    /// PostgreSQL is suspended, because the lease was not renewed in time.
+    pub is_suspended: bool,
     /// The store has no lease record, or the last leader has released the lease.
     pub is_unlocked: bool,
     /// The quorum record names this member as the last leader or as a possible successor.

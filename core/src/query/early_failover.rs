@@ -26,10 +26,13 @@ pub(crate) fn start_time(state: &State, record: &LeaseRecord) -> Option<Time> {
     suspected.then(|| (state.store.changed_at() + record.suspect_after).max(cooled_down))
 }
 
-/// The time from which the leader is probed: when its heartbeats have been missing for half the early failover timeout.
+/// The time from which the leader is probed: when its heartbeats have been missing for half the early failover timeout. Without
+/// early failover, only a member that waits for the leader after a disturbance probes it.
 pub(crate) fn probe_time(state: &State) -> Option<Time> {
     let record = state.store.lease_record()?;
-    let may_replace = (state.role.is_standby() || state.role.is_candidate()) && is_permitted(state, record);
+    let waits = state.election.wait_for_leader().is_some_and(|wait| wait.since < wait.until);
+    let is_useful = is_permitted(state, record) || waits;
+    let may_replace = (state.role.is_standby() || state.role.is_candidate()) && is_useful;
     may_replace.then(|| state.store.changed_at() + Span(record.suspect_after.0 / 2))
 }
 

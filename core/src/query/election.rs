@@ -6,7 +6,7 @@ use crate::protocol::instance::{Data, Instance};
 use crate::protocol::records::{LeaseRecord, Released};
 use crate::rules::lineage;
 use crate::state::State;
-use crate::types::{Epoch, Position, Time};
+use crate::types::{Epoch, Position, Span, Time};
 
 /// The grounds on which this member may be elected and the earliest time, after all delays.
 pub(crate) fn eligibility(state: &State) -> Option<(Eligibility, Time)> {
@@ -25,7 +25,33 @@ pub(crate) fn eligibility(state: &State) -> Option<(Eligibility, Time)> {
     }
     // The backoff delays neither a manual failover nor a WAL seal that other candidates may need.
     let backoff = state.election.backoff_until().filter(|_| !manual && grounds != Eligibility::Pledged);
-    Some((grounds, backoff.map_or(from, |until| from.max(until)).max(lease::granted_until(state))))
+    let waits = state.election.wait_for_leader().filter(|_| !manual).map(|wait| wait.until);
+    let from = from.max(backoff.unwrap_or_default()).max(waits.unwrap_or_default());
+    Some((grounds, from.max(lease::granted_until(state))))
+}
+
+/// The time that a living leader gets to renew its lease after a shared disturbance.
+pub(crate) fn leader_wait(state: &State) -> Span {
+    state.config().handover_patience.times(2)
+}
+
+/// Whether a read that has just succeeded ends a long time in which this member could not have seen heartbeats. The leader may have
+/// been cut off or paused as well, and is then about to renew its lease. An election in the store is too short to count.
+pub(crate) fn has_shared_disturbance(state: &State, now: Time, sent: Time, was_stale: bool) -> bool {
+    let Some(record) = state.store.lease_record() else { return false };
+    if state.options().suspend_timeout.is_none() || record.holder == *state.me() || record.released.is_some()
+    {
+        return false;
+    }
+    let config = state.config();
+    let changed_at = state.store.changed_at();
+    let expiry = changed_at + record.ttl;
+    let was_paused = sent > lease::expiry(state, record) + config.store_patience;
+    let is_long =
+        now.since(changed_at) >= config.handover_patience.times(3) || now + leader_wait(state) > expiry;
+    // A store that keeps failing must not postpone the election again and again.
+    let is_first = state.election.wait_for_leader().is_none_or(|wait| wait.since < expiry);
+    (was_stale || was_paused) && is_long && is_first
 }
 
 /// The eligibility that follows from the store and the data directory, ignoring maintenance mode, backoff and failsafe grants.

@@ -67,7 +67,7 @@ fn covered(state: &State, times: &BTreeMap<Name, Time>, alone: Time) -> Option<T
     each.min().flatten().filter(|_| state.store.active_epoch() == lease.epoch)
 }
 
-fn needs_grants(state: &State) -> bool {
+pub(crate) fn needs_grants(state: &State) -> bool {
     covered_since(state, NEVER) != Some(NEVER)
 }
 

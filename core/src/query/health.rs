@@ -22,7 +22,8 @@ pub(crate) fn hang_deadline(state: &State) -> Option<Time> {
         Some(Op::StartInPlace) => config.start_patience,
         None | Some(_) => return None,
     };
-    (config.health_age > Span::ZERO).then(|| state.health.last_healthy() + timeout)
+    (config.health_age > Span::ZERO && !state.lease.is_suspended())
+        .then(|| state.health.last_healthy() + timeout)
 }
 
 /// Whether this leader's server shows no sign of working, even if it answers the agent.

@@ -14,7 +14,7 @@ use alloc::vec::Vec;
 
 pub(crate) fn due_records(state: &State, now: Time) -> Vec<Record> {
     let mut records = Vec::new();
-    let Some(epoch) = state.lease.epoch() else { return records };
+    let Some(epoch) = state.lease.epoch().filter(|_| !state.lease.is_suspended()) else { return records };
     if let Some(reason) = state.role.demotion_reason() {
         records.extend(release(state, reason).or_else(|| maintenance::due_record(state)).map(Record::Reign));
         return records;

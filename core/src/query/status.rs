@@ -30,7 +30,8 @@ pub(crate) fn status(state: &State, now: Time) -> Status {
         is_streaming: matches!(state.instance(), Instance::Standby { streaming: true, .. }),
         is_restarting: state.requests.is_restarting(),
         is_paused: maintenance::is_paused(state),
-        is_in_failsafe: failsafe::is_active(state),
+        is_in_failsafe: failsafe::is_active(state) && !state.lease.is_suspended(),
+        is_suspended: state.lease.is_suspended(),
         is_unlocked: state.store.lease_record().is_none_or(|record| record.released.is_some()),
         is_electable: state.store.quorum_record().is_some_and(|record| electable(record)),
         is_leader_current,
@@ -57,7 +58,8 @@ pub(crate) fn is_standby_leader(state: &State, now: Time) -> bool {
 }
 
 pub(crate) fn is_leader(state: &State, now: Time) -> bool {
-    state.role.is_primary() && early_failover::leader_until(state).is_some_and(|end| now < end)
+    let is_current = early_failover::leader_until(state).is_some_and(|end| now < end);
+    state.role.is_primary() && is_current && !state.lease.is_suspended()
 }
 
 fn leader_wal_end(state: &State, now: Time) -> Option<Lsn> {
@@ -89,7 +91,7 @@ fn service_role(state: &State, now: Time) -> Option<ServiceRole> {
         state.instance().is_running().then_some(ServiceRole::Replica)
     } else if is_leader(state, now) {
         Some(ServiceRole::Primary)
-    } else if state.role.is_primary() && state.lease.in_flight().is_some() {
+    } else if state.role.is_primary() && state.lease.in_flight().is_some() && !state.lease.is_suspended() {
         None
     } else if matches!(state.instance(), Instance::Standby { .. }) {
         Some(ServiceRole::Replica)

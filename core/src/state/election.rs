@@ -25,6 +25,17 @@ pub(crate) struct ElectionState {
     /// The caller runs successor queries.
     #[cfg_attr(feature = "serde", serde(default))]
     queries_peers: bool,
+    #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "Option::is_none"))]
+    wait_for_leader: Option<WaitForLeader>,
+}
+
+/// The time that a member leaves to the leader after it has itself been cut off from the store.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+pub(crate) struct WaitForLeader {
+    /// When the member reached the store again.
+    pub since: Time,
+    pub until: Time,
 }
 
 /// A failsafe grant that this member gave to a leader.
@@ -72,6 +83,21 @@ impl ElectionState {
         self.leader_unresponsive = unresponsive;
     }
 
+    pub fn wait_for_leader(&self) -> Option<WaitForLeader> {
+        self.wait_for_leader
+    }
+
+    pub fn set_wait_for_leader(&mut self, wait: Option<WaitForLeader>) {
+        self.wait_for_leader = wait;
+    }
+
+    /// Ends the wait if the leader has failed a probe that was sent during it.
+    pub fn end_wait_for_leader(&mut self, asked: Time) {
+        if let Some(wait) = self.wait_for_leader.as_mut().filter(|wait| asked >= wait.since) {
+            wait.until = wait.since;
+        }
+    }
+
     pub fn note_leader_reached(&mut self, asked: Time) {
         self.leader_reached = self.leader_reached.max(asked);
     }
@@ -104,6 +130,10 @@ impl ElectionState {
         self.promotion_backoff.iter_mut().for_each(|backoff| backoff.visit(visitor));
         if config.suspect_after > Span::ZERO {
             visitor.past(&mut self.leader_reached, config.suspect_after);
+        }
+        if let Some(wait) = &mut self.wait_for_leader {
+            visitor.past(&mut wait.since, config.ttl);
+            visitor.due(&mut wait.until);
         }
         self.grant.iter_mut().for_each(|grant| visitor.due(&mut grant.until));
         self.successor_seen.iter_mut().for_each(|asked| visitor.past(asked, ANSWER_LIFETIME));

@@ -66,10 +66,15 @@ impl Fencing {
         timers.add(self.retry_at, Timer::Again);
     }
 
-    pub fn visit(&mut self, visitor: &mut dyn StateVisitor) {
+    /// If the guard `suspends` PostgreSQL, its epoch still matters after the deadline.
+    pub fn visit(&mut self, visitor: &mut dyn StateVisitor, suspends: bool) {
         visitor.due(&mut self.retry_at);
         if let Some((epoch, until)) = &mut self.armed {
+            let armed = *epoch;
             visitor.armed(epoch, until);
+            if suspends {
+                *epoch = armed;
+            }
         }
     }
 }

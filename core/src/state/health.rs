@@ -5,7 +5,7 @@ use crate::protocol::visitor::StateVisitor;
 use crate::types::{Config, Span, Time};
 
 /// The time allowed for one probe after the agent was suspended.
-const PROBE_GRACE: Span = Span::secs(1);
+pub(crate) const PROBE_GRACE: Span = Span::secs(1);
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]

@@ -1,5 +1,6 @@
 //! The leader's own record of its lease.
 
+use super::disturbance::Disturbance;
 use crate::protocol::quorum::Quorum;
 use crate::protocol::records::{Key, Record};
 use crate::protocol::timer::{Timer, Timers};
@@ -66,6 +67,8 @@ pub struct Lease {
     /// The former leader that strict mode may count as a standby, if a manual failover has replaced its quorum record.
     #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "Option::is_none"))]
     replaced_leader: Option<(Name, DataDirId)>,
+    #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "Option::is_none"))]
+    disturbance: Option<Disturbance>,
 }
 
 /// Heartbeats that timed out, and that the store may have applied or may still apply.
@@ -154,6 +157,7 @@ impl Lease {
             synchronous_end: (!resumed).then_some(Lsn(0)),
             standby,
             replaced_leader: None,
+            disturbance: None,
         }
     }
 
@@ -234,6 +238,26 @@ impl LeaderLease {
 
     pub fn is_unfenced(&self) -> bool {
         self.mode() == Some(FencingMode::Disabled)
+    }
+
+    pub fn disturbance(&self) -> Option<Disturbance> {
+        self.get()?.disturbance
+    }
+
+    pub fn set_disturbance(&mut self, disturbance: Option<Disturbance>) {
+        let Some(lease) = &mut self.lease else { return };
+        lease.disturbance = disturbance;
+    }
+
+    pub fn suspended_until(&self) -> Option<Time> {
+        match self.disturbance()? {
+            Disturbance::Suspended { until } => Some(until),
+            Disturbance::LeaseEnds | Disturbance::Over { .. } => None,
+        }
+    }
+
+    pub fn is_suspended(&self) -> bool {
+        self.suspended_until().is_some()
     }
 
     pub fn in_flight(&self) -> Option<&SentHeartbeat> {
@@ -406,6 +430,9 @@ impl LeaderLease {
             timers.add(kill_deadline, Timer::Fence);
             timers.add(kill_deadline - config.demote_lead, Timer::Fence);
         }
+        if let Some(until) = self.suspended_until() {
+            timers.add(until, Timer::Fence);
+        }
     }
 
     /// Passes the lease's times, revisions and identifiers to `visitor`. `useful` is the age beyond which a
@@ -418,6 +445,7 @@ impl LeaderLease {
         visitor.revision(&Key::Reign, &mut lease.record_revision);
         visitor.revision(&Key::Beat, &mut lease.heartbeat_revision);
         visitor.due(&mut lease.next_heartbeat);
+        lease.disturbance.iter_mut().for_each(|disturbance| disturbance.visit(visitor));
         if let FencingMode::Enabling(deadline) = &mut lease.mode {
             visitor.due(deadline);
         }

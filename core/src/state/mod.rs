@@ -6,6 +6,7 @@
 mod backoff;
 pub(crate) mod crash;
 pub(crate) mod cut_off;
+pub(crate) mod disturbance;
 pub(crate) mod election;
 pub(crate) mod fencing;
 pub(crate) mod health;

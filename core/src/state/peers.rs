@@ -23,6 +23,10 @@ impl PeerRequests {
         now >= self.next_probe
     }
 
+    pub fn allow_probe(&mut self, now: Time) {
+        self.next_probe = self.next_probe.min(now);
+    }
+
     pub fn note_probed(&mut self, now: Time, is_leader_slow: bool) {
         self.next_probe = now + if is_leader_slow { SLOW_PROBE_INTERVAL } else { PROBE_INTERVAL };
     }

@@ -21,6 +21,17 @@ pub(crate) struct SyncReplication {
     /// When each standby was last seen streaming. Only tracked if absent members stop being electable.
     #[cfg_attr(feature = "serde", serde(rename = "streamed"))]
     last_streaming: BTreeMap<Name, Time>,
+    /// The progress of the standbys in asynchronous mode.
+    #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "Option::is_none"))]
+    progress: Option<Progress>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+struct Progress {
+    last_probe: Time,
+    /// A standby has flushed WAL after this time.
+    flushed_after: Time,
 }
 
 /// A setting of synchronous standbys that all sessions are known to use.
@@ -62,6 +73,20 @@ impl SyncReplication {
         self.last_streaming.extend(standbys.map(|name| (name.clone(), now)));
     }
 
+    /// Whether a standby is known to have flushed WAL after `time`.
+    pub fn has_flushed_after(&self, time: Time) -> bool {
+        self.progress.is_some_and(|progress| progress.flushed_after > time)
+    }
+
+    /// Records a probe of an asynchronous primary, and whether a standby has flushed WAL since the previous one.
+    pub fn note_probe(&mut self, now: Time, has_flushed: bool) {
+        let progress = self.progress.get_or_insert_default();
+        if has_flushed {
+            progress.flushed_after = progress.last_probe;
+        }
+        progress.last_probe = now;
+    }
+
     pub fn invalidate(&mut self) {
         self.verified = None;
     }
@@ -96,6 +121,10 @@ impl SyncReplication {
             self.grace_start = Time(0);
         }
         self.last_streaming.values_mut().for_each(|last| visitor.past(last, config.forget_after));
+        if let Some(progress) = &mut self.progress {
+            visitor.past(&mut progress.last_probe, config.ttl);
+            visitor.past(&mut progress.flushed_after, config.ttl);
+        }
         self.applying.values_mut().for_each(|data_dir| visitor.copy(data_dir));
     }
 }

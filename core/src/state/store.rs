@@ -57,6 +57,12 @@ pub(crate) struct StoreRequest {
     pub unknown_timeline: Option<Epoch>,
 }
 
+impl StoreRequest {
+    pub fn sent(&self) -> Time {
+        self.sent
+    }
+}
+
 impl StoreCache {
     pub fn new() -> StoreCache {
         StoreCache {

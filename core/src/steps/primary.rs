@@ -9,10 +9,14 @@ use crate::protocol::operation::Op;
 use crate::protocol::timer::{Timer, Timers};
 use crate::query::{self, health, heartbeat, maintenance, procedure, replication, standby_cluster};
 use crate::state::State;
+use crate::state::health::PROBE_GRACE;
 use crate::state::requests::RestartStep;
 use crate::state::role::{CRASH_WINDOW, DemotionReason, LeaseKind, Role};
 
 pub(super) fn step(state: &mut State, out: &mut Output) -> Option<Role> {
+    if state.lease.is_suspended() {
+        return None;
+    }
     let exiting = state.requests.is_exiting();
     if exiting && maintenance::will_be_unfenced(state) {
         let safe = state.fencing.has_no_deadline() || maintenance::is_stopped_and_idle(state);
@@ -217,5 +221,9 @@ pub(super) fn timers(state: &State, timers: &mut Timers) {
     state.role.catch_up().into_iter().for_each(|(_, until)| timers.add(until, Timer::Again));
     if let Some(deadline) = health::hang_deadline(state).filter(|_| health::has_listed_successor(state)) {
         timers.add(deadline, Timer::Health);
+        if state.options().suspend_timeout.is_some() {
+            // A pause of the host that ends near the deadline makes this timer late, and so is noticed.
+            timers.add(deadline - PROBE_GRACE, Timer::Health);
+        }
     }
 }

@@ -271,6 +271,10 @@ fn start_election_if_due(state: &mut State, out: &mut Output) -> Option<Role> {
         }
         Eligibility::Listed | Eligibility::Pledged | Eligibility::Consented => {
             report_election_cause(state, out);
+            if state.options().suspend_timeout.is_some() {
+                // A leader that is back answers while the WAL sources are being closed, which cancels an early failover.
+                action::inquiry::restart_probe(state, out.now);
+            }
             Some(Role::Candidate(Candidate::new(state.store.view(), out.now)))
         }
     }

@@ -70,6 +70,12 @@ pub struct Options {
     #[cfg_attr(feature = "serde", serde(skip_serializing_if = "Option::is_none"))]
     pub cut_off_timeout: Option<Span>,
 
+    /// A primary whose lease ends is suspended for at most this long instead of killed, and resumes if the lease is renewed in the same
+    /// epoch. A standby that has been cut off from the store gives a living leader time for that. The caller must perform
+    /// [`Action::Suspend`](crate::Action::Suspend).
+    #[cfg_attr(feature = "serde", serde(skip_serializing_if = "Option::is_none"))]
+    pub suspend_timeout: Option<Span>,
+
     /// For a model in which time advances in steps of this length. It replaces the fixed delays, pauses and timeouts of leader probes
     /// and failsafe requests, as the model replaces the durations in [`Config`](super::Config).
     #[cfg_attr(feature = "serde", serde(skip_serializing_if = "Option::is_none"))]

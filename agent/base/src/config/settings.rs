@@ -68,6 +68,8 @@ pub struct Settings {
     pub retry_timeout: Option<Span>,
     /// A crashed synchronous primary fails over if that is faster than its recovery.
     pub crash_failover: bool,
+    /// How long a primary without a lease stays suspended; `None` if it is killed at once.
+    pub suspend_timeout: Option<Span>,
     /// Patroni's `loop_wait`: the interval of routine checks.
     pub loop_wait: Duration,
     /// The leader runs a rolling restart when a parameter needs one.
@@ -148,6 +150,7 @@ impl Settings {
         // The leader's keys expire after `ttl`, and only then are routes empty.
         options.cut_off_timeout = Some(self.core.ttl + primacy_core::Span::secs(20));
         options.crash_failover = self.crash_failover;
+        options.suspend_timeout = self.suspend_timeout;
         options.retry_timeout = self.retry_timeout;
         options.bootstrap_from_backup = self.methods.bootstrap.is_some();
         options.clone_without_leader = self.methods.replica.iter().any(Method::needs_no_leader);
@@ -288,6 +291,7 @@ fn build(
     let standby_cluster = super::standby_cluster::config(document, &mut postgres, &mut errors);
     stale_route_timeout(&document["bootstrap"]["dcs"]["primacy"], &mut errors);
     warming_rate(&document["bootstrap"]["dcs"]["primacy"], &mut errors);
+    let suspend_timeout = core_config::suspend_timeout(file.primacy.suspend_timeout.as_deref(), &mut errors);
     literals::check_names(&postgres, &mut errors);
     if let Some(managed) = &store.managed {
         managed_etcd::check(managed, &postgres, &rest, &mut errors);
@@ -311,6 +315,7 @@ fn build(
         dynamic: initial_dynamic(document, &core, loop_wait),
         core,
         retry_timeout: core_config::retry_timeout(&file.bootstrap.dcs),
+        suspend_timeout,
         crash_failover: core_config::crash_failover(&file.bootstrap.dcs, file.primacy.early_failover),
         loop_wait: Duration::from_secs(loop_wait),
         tags: document["tags"].as_object().cloned().unwrap_or_default(),

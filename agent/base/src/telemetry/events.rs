@@ -27,6 +27,7 @@ pub fn log_notice(notice: &Notice) {
         Notice::CrashRecovery { .. }
         | Notice::AwaitsStandby { .. }
         | Notice::LeftSync
+        | Notice::PrimaryResumed
         | Notice::SlotRestart { postponed: false } => tracing::info!(event = name, "{notice}"),
         Notice::NoSuccessor { live_standbys } => {
             let live_standbys = live_standbys.iter().map(Name::as_str).collect::<Vec<_>>().join(",");

@@ -17,7 +17,7 @@ impl Guard {
     /// Updates the set of processes that the kernel kills if the guard dies.
     pub(super) fn register_processes(&mut self) {
         let Some(broadcast) = &mut self.broadcast else { return };
-        if self.stage == Stage::Running
+        if matches!(self.stage, Stage::Running | Stage::Suspended { .. })
             && let Err(error) = broadcast.update(|| self.instance.backends())
             && !std::mem::replace(&mut self.registration_failed, true)
         {
@@ -29,7 +29,7 @@ impl Guard {
 
     /// On an overloaded host, a guard without real-time priority may not run again before the deadline. Once a renewal is overdue
     /// it therefore suspends the instance early, which also frees the CPU for the agent.
-    pub(super) fn suspend_if_overloaded(&mut self) {
+    pub(super) fn stop_if_overloaded(&mut self) {
         let (State::Armed { until, .. }, Some(load)) = (self.state, &self.load) else { return };
         let overdue = now_us() >= self.renewed.midpoint(until);
         if overdue
@@ -39,7 +39,7 @@ impl Guard {
         {
             self.broadcast.iter().for_each(|broadcast| broadcast.stop());
             self.instance.suspend();
-            self.stage = Stage::Suspended;
+            self.stage = Stage::Stopped;
             log::emit(
                 "the host is overloaded and the lease renewal is overdue; suspending PostgreSQL until the lease is renewed",
             );
@@ -49,7 +49,8 @@ impl Guard {
     /// Records an extension of the deadline, and resumes a suspended instance.
     pub(super) fn note_renewal(&mut self) {
         self.renewed = now_us();
-        if self.stage == Stage::Suspended {
+        if matches!(self.stage, Stage::Stopped | Stage::Suspended { .. }) {
+            self.tracer.release();
             self.instance.resume();
             self.stage = Stage::Running;
             log::emit("the lease was renewed; resuming PostgreSQL");
@@ -58,8 +59,7 @@ impl Guard {
 
     /// Sends SIGKILL to every process, and logs `why` if there was one. Fails if some may have been missed.
     fn signal_all(&mut self, why: &str) -> Result<(), String> {
-        self.signal_postmaster(Signal::STOP);
-        self.broadcast.iter().for_each(|broadcast| broadcast.stop());
+        self.stop_known_processes();
         let suspended = self.instance.suspend();
         if suspended.is_complete() && self.stage != Stage::Signalled {
             // All processes are stopped and cannot commit, so disable the watchdog before killing them. While
@@ -79,6 +79,12 @@ impl Guard {
         Ok(())
     }
 
+    /// Stops the processes that need no search.
+    pub(super) fn stop_known_processes(&self) {
+        self.signal_postmaster(Signal::STOP);
+        self.broadcast.iter().for_each(|broadcast| broadcast.stop());
+    }
+
     fn signal_postmaster(&self, signal: Signal) {
         if let Some(postmaster) = &self.postmaster {
             // This fails only if the postmaster has already exited.
@@ -93,6 +99,9 @@ impl Guard {
     /// Kills the instance and waits up to `wait` for its processes to exit. Returns whether they have.
     pub(super) fn kill(&mut self, wait: Duration, why: &str) -> Result<bool, String> {
         let end = Instant::now() + wait;
+        if matches!(self.stage, Stage::Suspended { .. }) {
+            self.stage = Stage::Stopped;
+        }
         // While children are exiting there is no need to scan all processes again.
         let exiting = self.stage == Stage::Signalled && self.has_exiting_children();
         let outcome = if exiting { Ok(()) } else { self.signal_all(why) };

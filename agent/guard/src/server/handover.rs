@@ -13,6 +13,7 @@ use crate::load::Load;
 use crate::priority::Priority;
 use crate::proc::Proc;
 use crate::protocol::{GuardMessage, HANDOVER_FORMAT, Response, Upgrade, VERSION};
+use crate::tracer::Tracer;
 use crate::watchdog::{self, Watchdog};
 use crate::{cgroup, log};
 use rustix::process::Rlimit;
@@ -93,7 +94,7 @@ impl Guard {
         if !upgrade.formats.contains(&HANDOVER_FORMAT) {
             return Err(format!("{path} cannot take over the state of this guard"));
         }
-        if self.stage != Stage::Running || self.pending_notification.is_some() {
+        if self.is_fencing() {
             return Err("PostgreSQL is being fenced".to_owned());
         }
         let kill_at = self.status().armed.map_or(u64::MAX, |(_, until)| until);
@@ -148,7 +149,7 @@ impl Guard {
             lock: adopt(from.lock)?.into(),
             lock_path: options.run_dir.join(LOCK),
             listener: adopt(from.listener)?.into(),
-            agent: agent.transpose()?.map(|(stream, buffer)| Agent { stream, buffer }),
+            agent: agent.transpose()?.map(|(stream, buffer)| Agent::new(stream, buffer)),
             state: from.armed.map_or(State::Idle, |(epoch, until)| State::Armed { epoch, until }),
             proc,
             instance: instance.with_own_descendants(),
@@ -163,6 +164,8 @@ impl Guard {
             // A new watch would access storage, which may hang past the kill deadline.
             sessions: super::SessionWatch::default(),
             stage: Stage::Running,
+            requested_suspension: None,
+            tracer: Tracer::default(),
             pending_notification: None,
             renewed: from.renewed,
             load: from.priority.raise().is_err().then(Load::open),

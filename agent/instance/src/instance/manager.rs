@@ -10,7 +10,7 @@ use super::replication::{Follower, SlotManager, member_addresses, reconnection, 
 use super::timing::{RETRY_INTERVAL, probe_deadline};
 use super::{adapter, archive, former_primary};
 use crate::config::live::LiveSettings;
-use crate::host::clock::sleep_until;
+use crate::host::clock::{sleep, sleep_until};
 use crate::host::tasks::spawn_permanent;
 use crate::status::StatusHandle;
 use crate::store::directory::Directory;
@@ -158,6 +158,14 @@ impl InstanceManager {
         observation
     }
 
+    /// Waits while PostgreSQL is suspended. A probe would find it hung and its standbys silent.
+    async fn await_resumption(&self) {
+        while self.ctx.with_node(|node| node.suspended_until().is_some()) == Some(true) {
+            self.monitor.mark_changed();
+            sleep(RETRY_INTERVAL).await;
+        }
+    }
+
     /// Starts the periodic checks of the superuser role and the agent's sessions, without waiting for them.
     fn check_sessions(&self, is_primary: bool) {
         let (postgres, check_login) = (self.postgres(), is_primary && !self.ctx.in_maintenance());
@@ -200,6 +208,7 @@ impl primacy_driver::Postgres for InstanceManager {
             () = self.reconfigurer.changed() => {}
             () = self.monitor.wait() => {}
         }
+        self.await_resumption().await;
         self.reconfigurer.apply().await;
         let observation = self.probe().await;
         self.executor.note_idle();
@@ -224,7 +233,12 @@ impl primacy_driver::Postgres for InstanceManager {
 
     async fn arm(&self, epoch: Epoch, until: Time) -> Guard {
         self.reconfigurer.update_watchdog();
+        self.guard.allow_suspension(self.ctx.settings().suspend_timeout.is_some());
         self.guard.arm(epoch, until).await
+    }
+
+    async fn suspend(&self, epoch: Epoch, until: Time) -> Guard {
+        self.guard.suspend(epoch, until).await
     }
 
     fn busy_guard(&self) -> Option<Guard> {

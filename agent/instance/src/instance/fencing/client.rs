@@ -47,6 +47,8 @@ pub struct GuardClient {
     location: RefCell<Rc<Location>>,
     /// The watchdog's safety margin for the lease timings in effect.
     margin: Cell<Option<Margin>>,
+    /// Whether the core may ask for a suspension.
+    suspends: Cell<bool>,
     /// When a guard that monitors this agent is due its next request.
     next_keepalive: Cell<Instant>,
     /// Opened at startup, so that PostgreSQL can still be killed when the agent has run out of file
@@ -84,6 +86,7 @@ impl GuardClient {
         Ok(GuardClient {
             location: RefCell::new(Rc::new(location)),
             margin: Cell::new(None),
+            suspends: Cell::new(false),
             next_keepalive: Cell::new(Instant::now()),
             proc: Arc::new(Proc::open()?),
             connection: RefCell::default(),
@@ -110,6 +113,12 @@ impl GuardClient {
             self.margin.set(policy.margin(config.ttl));
         }
         self.connected().into_iter().for_each(|client| self.pass_watchdog_timing(&client));
+    }
+
+    /// Sets whether the guard suspends PostgreSQL at the kill deadline, from the next [`arm`](Self::arm) on.
+    pub(crate) fn allow_suspension(&self, is_allowed: bool) {
+        self.suspends.set(is_allowed);
+        self.connected().into_iter().for_each(|client| client.allow_suspension(is_allowed));
     }
 
     fn pass_watchdog_timing(&self, client: &Client) {
@@ -183,6 +192,22 @@ impl GuardClient {
             }
             Err(error) => {
                 tracing::warn!(%error, "could not extend the guard's kill deadline");
+                self.state_if_busy().unwrap_or(Guard::Lost)
+            }
+        }
+    }
+
+    /// Makes the guard keep PostgreSQL suspended until `until`, and returns the guard's state.
+    pub(crate) async fn suspend(&self, epoch: Epoch, until: Time) -> Guard {
+        let Some(client) = self.connected() else { return Guard::Lost };
+        match client.suspend(epoch.0, until.0, Instant::now() + REQUEST_TIMEOUT).await {
+            Ok(status) => state(status.armed),
+            Err(Error::Refused(reason)) => {
+                tracing::warn!("the guard does not suspend PostgreSQL, because {reason}");
+                Guard::Idle
+            }
+            Err(error) => {
+                tracing::warn!(%error, "the guard has not confirmed the suspension of PostgreSQL");
                 self.state_if_busy().unwrap_or(Guard::Lost)
             }
         }
@@ -454,6 +479,7 @@ impl GuardClient {
     ) -> Rc<Client> {
         let client = Rc::new(client);
         self.pass_watchdog_timing(&client);
+        client.allow_suspension(self.suspends.get());
         let process = Pid::from_raw(status.pid).and_then(|pid| pidfd_open(pid, PidfdFlags::empty()).ok());
         let connection = Connection { client: client.clone(), events, process };
         self.connection.replace(Some(connection));
