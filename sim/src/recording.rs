@@ -262,6 +262,7 @@ fn active_faults(world: &World, schedule: &Schedule, host: HostId) -> Vec<String
         (machine.up && machine.agent == Agent::Down, "agent down"),
         (matches!(machine.agent, Agent::Frozen(_)), "agent frozen"),
         (machine.up && machine.guard == SimGuard::Dead, "no guard"),
+        (machine.postgres.is_suspended(), "PostgreSQL is suspended"),
         (machine.postgres.stopped, "PostgreSQL hangs"),
         (machine.postgres.stuck, "storage hangs"),
         (machine.postgres.full, "storage full"),

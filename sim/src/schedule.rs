@@ -3,7 +3,7 @@ use crate::plan::{BURST_SEEDS, Knobs};
 use crate::rng::Rng;
 use crate::world::World;
 use crate::world::event::{Event, Fault, HostId};
-use crate::world::host::{Agent, Message, SimGuard};
+use crate::world::host::{Agent, Message};
 use crate::world::postgres::Postgres;
 use primacy_core::OpId;
 use primacy_core::instance::Op;
@@ -121,7 +121,7 @@ impl Schedule {
             Event::Perform(host, op) => self.schedule_operation(world, host, op),
             Event::GuardFires(host) => {
                 let machine = &world.hosts[usize::from(host)];
-                if let SimGuard::Armed { until, .. } = machine.guard {
+                if let Some(until) = world.guard_acts_at(host) {
                     let budget = world.setup.configs[usize::from(host)].stop_budget.0;
                     let late = self.rng.between(0, budget * 9 / 10);
                     self.at((machine.clock.when(until) + late).max(now), Event::GuardFires(host));

@@ -55,6 +55,20 @@ const FAILOVERS: &[(&str, &str, &str)] = &[
     ("switchover", "LEAD set_quorum set_standbys COMMIT stop release LEAD", "!self.acknowledged.ends_by(0)"),
 ];
 
+/// A name, steps after which a suspended primary runs again, and what holds then.
+const RESUMPTIONS: &[(&str, &str, &str)] = &[
+    (
+        "resumption-after-heartbeat",
+        "LEAD set_quorum read stop wait seal heartbeat arm resume",
+        "self.now > 0 && self.deadline[self.holder] <= self.expiry[self.holder]",
+    ),
+    (
+        "resumption-after-grants",
+        "LEAD set_quorum stop wait grant arm resume",
+        "self.now > self.expiry[self.holder] && self.listed[self.holder].size() > 0",
+    ),
+];
+
 /// For each condition, the steps after which two members can acknowledge commits without it.
 const ONE_WRITER: &[(&str, &str)] = &[
     ("guard-stops-primary", "LEAD read wait LEAD"),
@@ -76,6 +90,8 @@ const ONE_WRITER: &[(&str, &str)] = &[
     ("enough-grants", "LEAD set_quorum arm read wait seal LEAD"),
     ("promotion-needs-lease", "claim arm release LEAD promote"),
     ("promotion-needs-guard", "claim read wait LEAD promote"),
+    ("resumption-needs-lease", "LEAD stop release LEAD resume"),
+    ("resumption-needs-renewal", "LEAD stop read wait LEAD resume"),
     ("no-seal-while-streaming", "LEAD set_quorum set_standbys follow seal read LEAD"),
     ("no-seal-while-granted", "LEAD set_quorum grant arm read wait seal LEAD"),
     ("withdrawal-compares-lease", "LEAD set_quorum set_standbys seal read LEAD withdraw follow"),
@@ -125,6 +141,10 @@ pub fn queries(source: &Source) -> Result<Vec<Query>> {
     for (name, steps, goal) in FAILOVERS {
         let has_predecessor = "!all(|m| m == self.holder || self.activated[m] == 0)";
         let goal = format!("{has_predecessor} && self.writes[self.holder] > 0 && {goal}");
+        queries.push(search(source, format!("reachable/{name}"), steps, &goal, None)?);
+    }
+    for (name, steps, goal) in RESUMPTIONS {
+        let goal = format!("self.writes[self.holder] > 0 && {goal}");
         queries.push(search(source, format!("reachable/{name}"), steps, &goal, None)?);
     }
     for (property, table) in [("one_writer", ONE_WRITER), ("fencing", FENCING), ("durability", DURABILITY)] {

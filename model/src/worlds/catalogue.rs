@@ -302,6 +302,8 @@ pub const WORLDS: &[WorldSpec] = &[
     super::defaults::GUARD_CRASH,
     super::defaults::DOUBLE_FAILOVER,
     super::crash::WORLD,
+    super::suspension::ASYNCHRONOUS,
+    super::suspension::WITH_GRANTS,
     super::quorum::FIVE_HOSTS,
     super::quorum::MODE_OFF,
     super::quorum::MODE_ON,

@@ -11,6 +11,7 @@ mod quorum;
 mod restore;
 pub mod restrict;
 mod spec;
+mod suspension;
 
 pub use catalogue::WORLDS;
 pub use initial::settled;

@@ -46,6 +46,8 @@ pub struct Member {
     pub config: Config,
     /// The value of [`Options::retry_timeout`](primacy_core::Options::retry_timeout).
     pub retry_timeout: Option<Span>,
+    /// The value of [`Options::suspend_timeout`](primacy_core::Options::suspend_timeout).
+    pub suspend_timeout: Option<Span>,
     /// Whether it fails over after a crash if that is faster than recovery.
     pub crash_failover: bool,
     /// The member that its `replicatefrom` tag names.

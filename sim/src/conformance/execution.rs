@@ -22,6 +22,7 @@ pub struct IllegalStep {
 #[derive(Clone, Copy, Default)]
 pub struct Seen {
     pub is_suspended: bool,
+    pub has_suspended_primary: bool,
     /// The guard, the epoch that the member held, and whether PostgreSQL was writable.
     pub guard: Option<(SimGuard, Epoch, bool)>,
     pub upstream: Option<HostId>,

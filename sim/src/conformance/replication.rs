@@ -26,7 +26,11 @@ impl Execution {
     pub fn promote_servers(&mut self, world: &World) {
         for (m, host) in hosts(world).filter(|(_, host)| !host.suspended) {
             let epoch = projection::writes(host);
-            if epoch > 0 && epoch != self.model.writes[m] {
+            let was_suspended =
+                std::mem::replace(&mut self.seen[m].has_suspended_primary, host.postgres.is_suspended());
+            if epoch > 0 && epoch != self.model.writes[m] && was_suspended {
+                self.step("resume", m, |model| model.resume(m, epoch));
+            } else if epoch > 0 && epoch != self.model.writes[m] {
                 let (standbys, needed) = projection::setting(world, &host.postgres.acks);
                 self.step("promote", m, |model| model.promote(m, epoch, standbys, needed));
             }

@@ -103,6 +103,13 @@ impl Postgres for AgentTask {
         self.when(|inbox| inbox.acknowledged.take()).await
     }
 
+    async fn suspend(&self, _: Epoch, _: Time) -> Guard {
+        self.harness.change_world(|world, output| world.request_suspension(self.host, output));
+        let guard = self.harness.with_run(|run| run.world.hosts[usize::from(self.host)].guard.status());
+        self.process.contract.borrow_mut().record_guard_status(guard);
+        guard
+    }
+
     fn guard(&self) -> impl Future<Output = Guard> {
         self.when(|inbox| inbox.guard.pop_front())
     }

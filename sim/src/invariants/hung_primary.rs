@@ -57,7 +57,7 @@ fn hangs(world: &World) -> Option<String> {
             operation.op == Op::Promote && machine.clock.at(world.now) < operation.until + GRACE
         });
         let late = machine.postgres.slow || promotes;
-        let hangs = machine.postgres.process != Process::Down && !late;
+        let hangs = machine.postgres.process != Process::Down && !late && !machine.postgres.is_suspended();
         // In maintenance mode, the operator is responsible.
         let node = machine.running().filter(|_| hangs && !machine.paused)?;
         let (lease, config) = (node.lease()?, node.config());

@@ -45,6 +45,7 @@
 //! | I53 | `run` | Routine operation needs no exemption and no consent, and loses no commit in a synchronous mode. |
 //! | I54 | `run` | A procedure ends complete or aborted, and replaced data is quarantined and never serves again. |
 //! | I55 | `run` | A major upgrade keeps all WAL, and the number of synchronous standbys. |
+//! | I56 | `run` | A short disturbance of the whole cluster changes neither the epoch nor the postmaster. |
 
 pub(crate) mod adjusted_lease;
 pub(crate) mod crash_failover;

@@ -17,6 +17,7 @@ const INIT_FILE: &str = "bootstrap: {dcs: {synchronous_mode: quorum, postgresql:
 pub(crate) struct MemberSettings {
     pub config: Config,
     pub retry_timeout: Option<Span>,
+    pub suspend_timeout: Option<Span>,
     pub crash_failover: bool,
 }
 
@@ -28,6 +29,7 @@ impl MemberSettings {
         let member = |host| MemberSettings {
             config: simulated(&config, host, None, &Workload::default()),
             retry_timeout: core_config::retry_timeout(&file.bootstrap.dcs),
+            suspend_timeout: core_config::suspend_timeout(None, &mut Errors::default()),
             crash_failover: core_config::crash_failover(&file.bootstrap.dcs, file.primacy.early_failover),
         };
         (0..hosts).map(member).collect()
@@ -37,6 +39,7 @@ impl MemberSettings {
         let members = (0..).zip(&cluster.members).map(|(host, member)| MemberSettings {
             config: simulated(&member.config, host, member.replicate_from, &cluster.workload),
             retry_timeout: member.retry_timeout,
+            suspend_timeout: member.suspend_timeout,
             crash_failover: member.crash_failover,
         });
         members.collect()

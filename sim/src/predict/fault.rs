@@ -22,6 +22,7 @@ pub enum Fault {
     EtcdOutage,
     SiteLoss(usize),
     SitePartition(usize),
+    NetworkOutage,
 }
 
 impl Fault {
@@ -46,6 +47,7 @@ impl Fault {
             (Fault::StandbyHostLoss, cluster.members.len() > 1),
             (Fault::EtcdLeaderLoss, cluster.etcd.len() > on_primary),
             (Fault::EtcdOutage, true),
+            (Fault::NetworkOutage, true),
         ];
         let sites = (0..cluster.sites.len()).filter(|_| cluster.sites.len() > 1);
         let sites = sites.flat_map(|site| [Fault::SiteLoss(site), Fault::SitePartition(site)]);
@@ -83,6 +85,7 @@ impl Fault {
             }
             Fault::EtcdLeaderLoss => ("etcd-leader-loss", "the host of etcd's leader loses power"),
             Fault::EtcdOutage => ("etcd-outage", "all etcd members stop"),
+            Fault::NetworkOutage => ("network-outage", "all links are down for 8 s"),
             Fault::SiteLoss(site) => {
                 let site = &cluster.sites[site];
                 return (format!("site-loss:{site}"), format!("all hosts at {site} lose power"));

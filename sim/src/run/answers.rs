@@ -12,7 +12,10 @@ use primacy_core::{Message, Node, Span};
 
 /// The label under which failovers in place of crash recovery are counted.
 pub(crate) const CRASH_FAILOVER: &str = "crash_failover";
-const CRASH_RECOVERY: &str = "crash_recovery";
+
+/// The notices that a run counts and traces.
+const DECISIONS: [&str; 6] =
+    [CRASH_FAILOVER, "crash_recovery", "cut_off", "storage_failed", "primary_suspended", "primary_resumed"];
 
 impl Run {
     /// Lets the nodes of a run that has not started yet make inquiries.
@@ -30,6 +33,9 @@ impl Run {
                 Some(_) => Span::millis(self.plan.knobs.ttl_ms) + Span::secs(20),
                 None => Span::secs(if seed.is_multiple_of(3) { 25 } else { 1 }),
             },
+            suspend_timeout: [Some(Span::secs(30)), Some(Span::secs(30)), Some(Span::secs(3)), None]
+                [(seed / 8 % 4) as usize],
+            disturbance: None,
             handover: Default::default(),
         };
         Run { inquiries: Some(inquiries), ..self }
@@ -49,6 +55,7 @@ impl Run {
                 options.crash_failover = member.is_none_or(|it| it.crash_failover);
                 options.retry_timeout = member.map_or(options.retry_timeout, |it| it.retry_timeout);
                 options.cut_off_timeout = Some(inquiries.cut_off_timeout);
+                options.suspend_timeout = member.map_or(inquiries.suspend_timeout, |it| it.suspend_timeout);
                 options.asks_peers = true;
                 options.awaits_late_answers = true;
                 if !std::mem::replace(&mut options.detects_restore, true) {
@@ -215,8 +222,7 @@ impl Run {
     }
 
     fn check_notices(&mut self, inquiries: &Inquiries) {
-        let is_decision =
-            |label: &&str| [CRASH_FAILOVER, CRASH_RECOVERY, "cut_off", "storage_failed"].contains(label);
+        let is_decision = |label: &&str| DECISIONS.contains(label);
         let Some(decision) = self.output.effects.iter().copied().find(is_decision) else { return };
         // A step of a node that the world owns ends with the update of that node's timer.
         let Some(host) = self.output.possible.iter().find_map(|event| match event {

@@ -28,6 +28,10 @@ pub(super) struct Inquiries {
     pub rollback: VecDeque<(RollbackStep, u64)>,
     /// The agents' [`cut_off_timeout`](primacy_core::Options::cut_off_timeout). A short one lets handovers coincide with other faults.
     pub cut_off_timeout: Span,
+    /// The agents' [`suspend_timeout`](primacy_core::Options::suspend_timeout).
+    pub suspend_timeout: Option<Span>,
+    /// The epoch that must outlast the disturbance phase, once that has begun.
+    pub disturbance: Option<Epoch>,
     /// The remaining steps of the handover phase, each with the time until the next one in microseconds.
     pub handover: VecDeque<(HandoverStep, u64)>,
 }

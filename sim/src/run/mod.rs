@@ -8,6 +8,7 @@ mod answers;
 mod bias;
 mod biased_fault;
 mod cascade;
+mod disturbance;
 mod excuses;
 mod external;
 mod handover_phase;

@@ -171,10 +171,17 @@ impl Run {
                     None => self.phase = Phase::Over,
                 }
             }
-            Phase::Slow => match self.begin_address_phase() {
-                Some(length_us) => self.enter(Phase::Address, length_us),
-                None => self.phase = Phase::Over,
-            },
+            Phase::Slow => {
+                let length_us = self.begin_disturbance().unwrap_or(0);
+                self.enter(Phase::Disturbance, length_us);
+            }
+            Phase::Disturbance => {
+                self.end_disturbance();
+                match self.begin_address_phase() {
+                    Some(length_us) => self.enter(Phase::Address, length_us),
+                    None => self.phase = Phase::Over,
+                }
+            }
             Phase::Address => {
                 self.end_address_phase();
                 self.plan_rollback();

@@ -112,6 +112,8 @@ pub(super) enum Phase {
     Quiet,
     /// As before, but all hosts are slow.
     Slow,
+    /// The whole cluster is cut off or paused for a limited time.
+    Disturbance,
     /// The leader's host loses its address.
     Address,
     /// The store is restored, or a data directory is reverted.

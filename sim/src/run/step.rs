@@ -120,7 +120,12 @@ impl Run {
             Event::Fault(Fault::StoreRestored) => self.restored_at = self.world.now,
             _ => {}
         }
-        if let Event::Fault(_)
+        if let Event::GuardFires(host) = *event
+            && self.world.hosts[usize::from(host)].postgres.is_suspended()
+        {
+            let line = format_args!("  ! the guard of {} suspends PostgreSQL", name(host));
+            self.add_trace_line(recording::marker_site(event), line);
+        } else if let Event::Fault(_)
         | Event::GuardFires(_)
         | Event::Operate(..)
         | Event::Fail(..)
@@ -276,6 +281,8 @@ impl Run {
             }
             if self.phase == Phase::Slow {
                 self.check_slow_phase(*host, event);
+            } else if self.phase == Phase::Disturbance {
+                self.check_disturbance(*host, event);
             } else if self.phase == Phase::Address {
                 self.check_address_phase(*host, event);
             } else if self.quiet && !quiescence::is_quiet(event) {

@@ -181,15 +181,27 @@ impl Model {
     pub fn promote(&mut self, m: Member, epoch: Epoch, standbys: Members, needed: Count) {
         self.rule("promotion-needs-lease", epoch == self.holds[m]);
         self.rule("promotion-needs-guard", self.now < self.deadline[m]);
+        self.write_in(m, epoch, standbys, needed);
+    }
+
+    /// A primary shuts down, crashes, is killed or is suspended.
+    pub fn stop(&mut self, m: Member) {
+        self.writes[m] = 0;
+    }
+
+    /// A guard resumes a primary that it has suspended at its deadline. The suspension itself is a `stop`, which keeps the settings
+    /// and the standbys' reports.
+    pub fn resume(&mut self, m: Member, epoch: Epoch) {
+        self.rule("resumption-needs-lease", epoch == self.holds[m]);
+        self.rule("resumption-needs-renewal", self.now < self.deadline[m]);
+        self.write_in(m, epoch, self.standbys[m], self.needed[m]);
+    }
+
+    fn write_in(&mut self, m: Member, epoch: Epoch, standbys: Members, needed: Count) {
         self.rule("wal-promotion-needs-eligibility", self.was_eligible[m]);
         self.rule("wal-promotion-keeps-directory", self.wal[m].includes(&self.confirmed[m]));
         self.writes[m] = epoch;
         self.set_standbys(m, standbys, needed);
-    }
-
-    /// A primary shuts down, crashes or is killed.
-    pub fn stop(&mut self, m: Member) {
-        self.writes[m] = 0;
     }
 }
 

@@ -39,6 +39,7 @@ pub fn replay<'a>(steps: impl IntoIterator<Item = (&'a str, &'a [u64])>) -> Opti
                 model.promote(m, epoch as Epoch, Members(standbys), needed)
             }
             ("stop", []) => model.stop(m),
+            ("resume", &[epoch]) => model.resume(m, epoch as Epoch),
             ("seal", []) => model.seal(m),
             ("withdraw", &[epoch]) => model.withdraw(m, epoch as Epoch),
             ("follow", &[epoch]) => model.follow(m, epoch as Epoch),

@@ -114,6 +114,7 @@ impl World {
             match action {
                 Action::Report(notice) => self.record_notice(host, notice, output),
                 Action::Ask(inquiry) => self.start_inquiry(host, inquiry, output),
+                Action::Suspend { .. } => self.request_suspension(host, output),
                 _ => {}
             }
         }
@@ -270,6 +271,7 @@ impl World {
     /// Drops the state that ends with an agent process: its pending requests, its child processes and its
     /// watch.
     pub(crate) fn drop_agent_state(&mut self, host: HostId) {
+        self.kill_abandoned(host);
         let machine = self.host(host);
         machine.waiting.clear();
         machine.asked.clear();

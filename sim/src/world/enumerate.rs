@@ -132,7 +132,7 @@ impl World {
         }
         let now = self.local(host);
         let budget = self.setup.configs[usize::from(host)].stop_budget;
-        let kill = matches!(machine.guard, SimGuard::Armed { until, .. } if now >= until + budget);
+        let kill = self.guard_acts_at(host).is_some_and(|at| now >= at + budget);
         kill || machine.postgres.orphans
             || machine.running().is_some_and(|node| self.agent_blocks_tick(machine, node, now))
     }
@@ -167,7 +167,7 @@ impl World {
     fn host_events(&self, host: HostId, events: &mut Vec<Event>) {
         let machine = &self.hosts[usize::from(host)];
         let now = self.local(host);
-        if matches!(machine.guard, SimGuard::Armed { until, .. } if now >= until) && machine.awake() {
+        if self.guard_acts_at(host).is_some_and(|at| now >= at) && machine.awake() {
             events.push(Event::GuardFires(host));
         }
         if let Some(node) = machine.running() {

@@ -209,6 +209,9 @@ impl World {
         if machine.postgres.process == Process::Down || machine.postgres.stuck || !machine.awake() {
             return false;
         }
+        if machine.postgres.is_suspended() {
+            output.possible.push(Event::GuardFires(host));
+        }
         machine.postgres.die();
         self.abort_operation(host, output);
         output.possible.push(Event::Look(host));
@@ -224,8 +227,8 @@ impl World {
         }
         machine.guard = SimGuard::Dead;
         if machine.postgres.process != Process::Down {
-            // Sessions that were already killed cannot commit; they are only blocked in disk I/O.
-            let sessions = machine.postgres.process == Process::Primary && !machine.postgres.doomed;
+            // Sessions that were already killed or suspended cannot commit.
+            let sessions = machine.postgres.process == Process::Primary && machine.postgres.can_acknowledge();
             machine.postgres.die();
             machine.postgres.orphans = sessions;
             output.possible.push(Event::OrphansEnd(host));

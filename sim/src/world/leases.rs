@@ -46,7 +46,9 @@ impl World {
             let machine = &self.hosts[usize::from(leader)];
             let is_armed =
                 matches!(machine.guard, SimGuard::Armed { until, .. } if self.local(leader) < until);
-            leader != by && (is_armed || machine.postgres.can_acknowledge())
+            let may_resume =
+                machine.postgres.is_suspended() && machine.node().is_some_and(|it| it.config().failsafe);
+            leader != by && (is_armed || may_resume || machine.postgres.can_acknowledge())
         };
         if before.released.is_none() && self.setup.host(&before.holder).is_some_and(runs) {
             self.record.break_assumption(Some(before));

@@ -34,7 +34,10 @@ impl World {
             Message::Promise(_) | Message::Done(..) | Message::Guard(_) => (None, listens),
             Message::Arm(..) => (None, true),
         };
-        if link.is_some_and(|link| self.cuts.contains(&link)) {
+        // The next agent has a new connection to the guard.
+        let has_no_receiver = matches!(self.flights[at].cargo, Message::Guard(_))
+            && self.hosts[usize::from(host)].node().is_none();
+        if has_no_receiver || link.is_some_and(|link| self.cuts.contains(&link)) {
             self.flights.remove(at);
             return true;
         }

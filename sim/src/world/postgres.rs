@@ -25,7 +25,7 @@ pub struct Postgres {
     pub aside: u8,
     /// Whether the standby is still replaying its local WAL and accepts no connections.
     pub replays: bool,
-    /// Whether an operator has paused WAL replay.
+    /// Whether an operator has paused WAL replay or, on a primary, the guard has suspended all processes.
     pub paused: bool,
     /// Whether the standby receives no WAL although it is connected.
     pub stalls: bool,
@@ -212,7 +212,12 @@ impl Data {
 impl Postgres {
     /// Whether a commit can be acknowledged here.
     pub fn can_acknowledge(&self) -> bool {
-        (self.process == Process::Primary && !self.doomed) || self.orphans
+        (self.process == Process::Primary && !self.doomed && !self.paused) || self.orphans
+    }
+
+    /// Whether the guard has suspended this primary.
+    pub fn is_suspended(&self) -> bool {
+        self.process == Process::Primary && self.paused && !self.doomed
     }
 
     /// Whether the server last ran as a synchronous primary, according to its configuration files. Standbys

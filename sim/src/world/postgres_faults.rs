@@ -66,7 +66,8 @@ impl World {
     pub(crate) fn replay_resumed(&mut self, host: HostId, output: &mut StepOutput) -> bool {
         output.possible.push(Event::Replicate(host));
         self.reschedule_operation(host, output);
-        std::mem::take(&mut self.host(host).postgres.paused)
+        let postgres = &mut self.host(host).postgres;
+        postgres.process != Process::Primary && std::mem::take(&mut postgres.paused)
     }
 
     pub(crate) fn storage_quick(&mut self, host: HostId, output: &mut StepOutput) -> bool {
@@ -174,7 +175,7 @@ impl World {
         std::mem::take(&mut postgres.keeps_dying) || refuses
     }
 
-    fn resume_instance(&mut self, host: HostId, output: &mut StepOutput) -> bool {
+    pub(super) fn resume_instance(&mut self, host: HostId, output: &mut StepOutput) -> bool {
         output.possible.extend([Event::Look(host), Event::Replicate(host), Event::Replayed(host)]);
         self.enable_replication(host, output);
         true
@@ -184,7 +185,7 @@ impl World {
 impl Postgres {
     /// Whether the processes are blocked: no statement is answered and no WAL is sent or received.
     pub fn hangs(&self) -> bool {
-        self.stopped || self.stuck
+        self.stopped || self.stuck || self.is_suspended()
     }
 
     /// The reason why a start would fail now, if any.

@@ -122,7 +122,7 @@ impl World {
     /// Probes the instance if its state differs from the node's last observation.
     fn settle_probe(&mut self, host: HostId, output: &mut StepOutput) -> bool {
         let machine = &self.hosts[usize::from(host)];
-        let Some(node) = machine.running() else { return false };
+        let Some(node) = machine.running().filter(|_| !machine.postgres.is_suspended()) else { return false };
         let (known, observed) = (node.instance(), self.instance(host));
         // A node sees a half-rewound data directory as incomplete, whatever it contains.
         let torn = *known == Instance::Incomplete && machine.saved.mending;

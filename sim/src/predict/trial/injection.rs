@@ -8,6 +8,9 @@ use crate::predict::fault::Fault as Kind;
 use crate::world::event::{Event, Fault, HostId, Site};
 use primacy_core::{Command, Name};
 
+/// The length of [`Kind::NetworkOutage`], in microseconds.
+const NETWORK_OUTAGE_US: u64 = 8_000_000;
+
 impl Trial {
     fn fault(&mut self, fault: Fault) {
         self.apply(&Event::Fault(fault));
@@ -54,6 +57,7 @@ impl Trial {
             Kind::PostgresFreeze => self.fault(Fault::PostgresHangs(primary)),
             Kind::PrimaryCutFromEtcd => self.etcd.isolate(&[primary.into()], now, &mut self.rng),
             Kind::EtcdOutage => self.etcd.stop(&all, now, &mut self.rng),
+            Kind::NetworkOutage => self.interrupt_network(&all),
             Kind::PrimaryHostLoss | Kind::PrimaryAndEtcdLeaderLoss => {
                 return self.power_off(vec![primary.into()]);
             }
@@ -70,6 +74,24 @@ impl Trial {
             Kind::SitePartition(site) => return self.partition(at_site(site)),
         }
         Vec::new()
+    }
+
+    /// Cuts every link, including those of the clients, and restores them after a while. etcd then elects a leader.
+    fn interrupt_network(&mut self, machines: &[Machine]) {
+        let pairs = self.all_hosts().flat_map(|from| self.all_hosts().map(move |to| (from, to)));
+        let cuts = pairs.map(|(from, to)| Fault::Cut(Site::Host(from), Site::Host(to))).collect();
+        self.etcd.stop(machines, self.now(), &mut self.rng);
+        self.client.unreachable = Some(self.cluster.primary as HostId);
+        self.faults(cuts);
+        self.advance(NETWORK_OUTAGE_US);
+        self.add_trace_line(format_args!("! the links are up again"));
+        self.etcd.stop(&[], self.now(), &mut self.rng);
+        self.heal_links();
+    }
+
+    fn heal_links(&mut self) {
+        self.client.unreachable = None;
+        self.faults(self.run.world.cuts.iter().map(|(from, to)| Fault::Heal(*from, *to)).collect());
     }
 
     /// One of the electable standbys with the highest priority.
@@ -121,9 +143,8 @@ impl Trial {
     /// Undoes any fault. etcd and its clients return to their `healthy` state, because another leader or endpoint may be too
     /// distant for the cluster to recover.
     pub(super) fn repair(&mut self, healthy: Etcd) {
-        self.client.unreachable = None;
         self.etcd = healthy;
-        self.faults(self.run.world.cuts.iter().map(|(from, to)| Fault::Heal(*from, *to)).collect());
+        self.heal_links();
         for host in self.all_hosts() {
             self.connect_to_etcd(host, 0);
             for fault in [Fault::HostStarts, Fault::AgentThaws, Fault::AgentStarts, Fault::PostgresGoesOn] {

@@ -174,6 +174,7 @@ impl Trial {
             let member = &self.cluster.members[usize::from(host)];
             self.run.world.set_options(host, |options| {
                 options.crash_failover = member.crash_failover;
+                options.suspend_timeout = member.suspend_timeout;
                 options.asks_peers = true;
             });
             let timeout = member.retry_timeout;

@@ -3,7 +3,7 @@
 use super::queue::Step;
 use super::state::Trial;
 use crate::world::event::{Event, HostId, MessageId};
-use crate::world::host::{Agent, Message, SimGuard};
+use crate::world::host::{Agent, Message};
 use crate::world::postgres::Process;
 use primacy_core::instance::Op;
 use primacy_core::{OpId, Time};
@@ -32,7 +32,7 @@ impl Trial {
             Event::Perform(host, op) => return self.schedule_operation(host, op),
             Event::GuardFires(host) => {
                 let machine = &self.run.world.hosts[usize::from(host)];
-                let SimGuard::Armed { until, .. } = machine.guard else { return };
+                let Some(until) = self.run.world.guard_acts_at(host) else { return };
                 machine.clock.when(until).saturating_sub(self.now()) + self.draw(BRIEF_US)
             }
             Event::Look(_) | Event::Replayed(_) | Event::OrphansEnd(_) => self.draw(BRIEF_US),
@@ -45,7 +45,7 @@ impl Trial {
 
     pub(super) fn is_guard_due(&self, host: HostId) -> bool {
         let world = &self.run.world;
-        matches!(world.hosts[usize::from(host)].guard, SimGuard::Armed { until, .. } if world.local(host) >= until)
+        world.guard_acts_at(host).is_some_and(|at| world.local(host) >= at)
     }
 
     fn schedule_timer(&mut self, host: HostId) {
