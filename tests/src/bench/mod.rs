@@ -3,12 +3,14 @@
 //! | Module | Purpose |
 //! |---|---|
 //! | `compare` | Primacy and Patroni under the same faults |
+//! | `disturbance` | Both systems during disturbances that end by themselves |
 //! | `fleet` | One etcd under the traffic of many clusters |
 //! | `overload` | Checks that overload causes no role change |
 //! | `proxy` | `primacy proxy` and HAProxy under the same load |
 //! | `system`, `load`, `watch` | The start of either system, pgbench, and a watch on etcd |
 
 mod compare;
+mod disturbance;
 mod fleet;
 mod load;
 mod overload;
@@ -34,6 +36,8 @@ pub struct Arguments {
 enum Benchmark {
     /// Measures the outages of psycopg, pgJDBC and node-postgres with their pools, beside Patroni with HAProxy.
     Clients(compare::clients::Arguments),
+    /// Cuts all links or pauses hosts for some seconds, and shows what clients notice, beside Patroni with HAProxy.
+    Disturbance(disturbance::Arguments),
     /// Drives one three-member etcd with the traffic of many clusters.
     Fleet(fleet::Arguments),
     /// Overloads a cluster with clients, reconnect storms and bulk loads, and fails if a role changes.
@@ -47,6 +51,7 @@ pub fn run(arguments: &Arguments, options: &Options) -> Result<bool> {
     match &arguments.benchmark {
         None => compare::run(&arguments.comparison, options),
         Some(Benchmark::Clients(arguments)) => compare::clients::run(arguments, options),
+        Some(Benchmark::Disturbance(arguments)) => disturbance::run(arguments, options),
         Some(Benchmark::Fleet(arguments)) => fleet::run(arguments, options),
         Some(Benchmark::Overload(arguments)) => overload::run(arguments, options),
         Some(Benchmark::Proxy(arguments)) => proxy::run(arguments, options),

@@ -6,6 +6,7 @@ mod clients;
 mod config;
 mod container;
 mod dashboard;
+mod disturbance;
 mod doctor;
 mod drivers;
 mod election;
@@ -70,6 +71,7 @@ pub const AREAS: &[(&str, &[Case])] = &[
     ("config", config::CASES),
     ("container", container::CASES),
     ("dashboard", dashboard::CASES),
+    ("disturbance", disturbance::CASES),
     ("doctor", doctor::CASES),
     ("election", election::CASES),
     ("failover-losses", failover_losses::CASES),

@@ -25,7 +25,7 @@ pub const CASES: &[Case] = &[
     Case::full("proxy-limit-and-drain", limit_and_drain),
 ];
 
-const READ_WRITE: u16 = 5000;
+pub(super) const READ_WRITE: u16 = 5000;
 const READ_ONLY: u16 = 5001;
 const SLEEP: &str = "SELECT pg_sleep(600)";
 const CANCELED: &str = "canceling statement due to user request";
@@ -58,7 +58,7 @@ pub(super) fn start_with_tls<const N: usize>(cluster: &Cluster) -> Result<[Node;
 }
 
 /// Starts a proxy on the client host, with `port` for the primary and the next port for standbys.
-fn start_proxy(cluster: &Cluster, port: u16, mut section: Value) -> Result<Program> {
+pub(super) fn start_proxy(cluster: &Cluster, port: u16, mut section: Value) -> Result<Program> {
     let (client, address) = (cluster.client(), CLIENT.address());
     section["read_write"] = json!(format!("{address}:{port}"));
     section["read_only"] = json!(format!("{address}:{}", port + 1));
@@ -70,7 +70,7 @@ fn start_proxy(cluster: &Cluster, port: u16, mut section: Value) -> Result<Progr
     Ok(proxy)
 }
 
-fn conninfo(port: u16, options: &str) -> String {
+pub(super) fn conninfo(port: u16, options: &str) -> String {
     format!("host={} port={port} dbname=postgres connect_timeout={TIMEOUT} {options}", CLIENT.address())
 }
 

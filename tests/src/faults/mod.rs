@@ -2,6 +2,7 @@
 
 mod catalogue;
 mod context;
+pub(crate) mod disturbance;
 mod etcd;
 pub mod injector;
 pub mod kind;
