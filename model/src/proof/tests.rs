@@ -78,7 +78,8 @@ fn one_seal_too_few_is_not_proved() {
 fn model_without_failovers_fails() {
     let (verdict, output) = prove("reachable/", ["epoch > self.epoch", "self.epoch == 0"]).unwrap();
     assert_eq!(verdict, Verdict::Failed);
-    assert!(output.contains("test result: 0 passed"), "{output}");
+    let mut reached = output.lines().filter(|line| line.contains("found: reached"));
+    assert!(reached.all(|line| line.starts_with("reachable/resumption")), "{output}");
 }
 
 #[test]

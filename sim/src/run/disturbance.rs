@@ -8,9 +8,6 @@ use crate::plan::name;
 use crate::world::event::{Event, Fault, HostId, Site};
 use primacy_core::Event as CoreEvent;
 
-/// The time for the last slow messages to arrive, in microseconds.
-const LEAD_US: u64 = 3_000_000;
-
 /// The time for the leader to renew its lease and for the standbys to reconnect, in microseconds.
 const RECOVERY_US: u64 = 6_000_000;
 
@@ -34,13 +31,15 @@ impl Run {
         let leader = progress::healthy(&self.world).ok().filter(|_| !self.world.is_standby_cluster())?;
         let nodes = self.world.hosts.iter().filter_map(|machine| machine.node());
         let limit = nodes.map(|node| node.options().suspend_timeout).min()??;
+        // The slow phase has ended after this time, and so has the failsafe mode that it may have caused.
+        let ttl = self.world.hosts[usize::from(leader)].node()?.config().ttl;
         let inquiries = self.inquiries.as_mut()?;
         inquiries.disturbance = Some(self.world.epoch());
         let rng = &mut inquiries.rng;
         let kind = [Kind::LinksFail, Kind::HostsPause, Kind::StandbysPause][rng.between(0, 2) as usize];
         let longest = if rng.permille(600) { limit.0.min(8_000_000) } else { limit.0 };
         let length = rng.between(100_000, longest);
-        let start = self.world.now + LEAD_US + rng.between(0, 1_000_000);
+        let start = self.world.now + ttl.0 + rng.between(0, 1_000_000);
         for Interruption { begins, ends } in interruptions(kind, leader, self.hosts()) {
             self.schedule.at(start, Event::Fault(begins));
             self.schedule.at(start + length, Event::Fault(ends));

@@ -19,6 +19,7 @@ use tokio_postgres::{Client, NoTls};
 use super::harness::{Cluster, Node};
 use crate::cluster::size::{SESSIONS, Size, TOUCHED_PAGES};
 use crate::lab::Options;
+use crate::network::Rule;
 use crate::system::processes::children_of;
 use crate::tally::Tally;
 
@@ -55,7 +56,7 @@ pub struct Arguments {
     #[arg(long, value_delimiter = ',', default_value = "idle")]
     load: Vec<Load>,
     /// The processes that receive SIGKILL.
-    #[arg(long, value_delimiter = ',', default_value = "agent")]
+    #[arg(long, value_delimiter = ',', default_value = "agent,network")]
     kill: Vec<Victim>,
 }
 
@@ -103,6 +104,8 @@ enum Victim {
     Agent,
     Guard,
     Both,
+    /// No process. The host is cut off instead, so that the guard suspends PostgreSQL first.
+    Network,
 }
 
 /// Runs all combinations.
@@ -123,7 +126,8 @@ pub fn run(arguments: &Arguments, options: &Options) -> Result<Tally> {
             for &victim in &arguments.kill {
                 for _ in 0..arguments.runs {
                     let name = format!("{privilege:?}, {load:?}, kill {victim:?}").to_lowercase();
-                    tally.log(&name, run_once(&node, arguments, privilege, load, victim));
+                    tally.log(&name, run_once(&cluster, arguments, privilege, load, victim));
+                    cluster.lab().set_rules(Vec::new())?;
                     node.crash()?;
                 }
             }
@@ -136,9 +140,10 @@ fn prepare(cluster: &Cluster, arguments: &Arguments) -> Result<Node> {
     let [node] = cluster.nodes();
     let buffers = arguments.shared_buffers.as_deref().unwrap_or(arguments.size.shared_buffers());
     cluster.parameters(json!({ "shared_buffers": buffers, "max_connections": arguments.sessions() + 20, "log_error_verbosity": "terse", "log_min_error_statement": "panic" }));
+    cluster.dcs(json!({ "failsafe_mode": false }));
     node.run(&["mkfifo", "watchdog"])?;
     // Disable the health check, so that only fencing can stop the primary.
-    node.configure(json!({ "primacy": { "health_age": 0 }, "watchdog": { "mode": "automatic", "device": node.home().join("watchdog") } }));
+    node.configure(json!({ "primacy": { "health_age": 0, "suspend_timeout": 5 }, "watchdog": { "mode": "automatic", "device": node.home().join("watchdog") } }));
     cluster.start::<1>()?;
     // With this fill factor, each row occupies one 8 kB page.
     node.sql(&format!(
@@ -154,12 +159,13 @@ fn prepare(cluster: &Cluster, arguments: &Arguments) -> Result<Node> {
 }
 
 fn run_once(
-    node: &Node,
+    cluster: &Cluster,
     arguments: &Arguments,
     privilege: Privilege,
     load: Load,
     victim: Victim,
 ) -> Result<String> {
+    let [node] = &cluster.nodes();
     let nonblocking = rustix::fs::OFlags::NONBLOCK.bits().cast_signed();
     let mut watchdog =
         File::options().read(true).custom_flags(nonblocking).open(node.home().join("watchdog"))?;
@@ -178,9 +184,12 @@ fn run_once(
     ensure!(last_commit(node).is_some(), "nothing was committed before the fault");
     was_closed(&mut watchdog);
     for (pid, spared) in [(agent, Victim::Guard), (guard, Victim::Agent)] {
-        if victim != spared {
+        if victim != spared && victim != Victim::Network {
             kill_process(Pid::from_raw(pid).context("a process ID")?, Signal::KILL)?;
         }
+    }
+    if victim == Victim::Network {
+        cluster.lab().set_rules(Rule::isolate(node.host))?;
     }
     let mut closed = None;
     while let Some(pid) = backends.last() {

@@ -270,7 +270,6 @@ fn build(
     let rest = rest::config(file.restapi, file.ctl, &mut errors, &mut notes);
     let store =
         store.unwrap_or_else(|| etcd::config(file.etcd3, file.etcd, managed, &mut errors, &mut notes));
-    let loop_wait = file.bootstrap.dcs.loop_wait().max(1);
     let sections = [&file.postgresql.basebackup, &file.bootstrap.dcs.postgresql.basebackup];
     let basebackup = basebackup_options(sections, &mut ignored);
     let log = log::config(&file.log, &mut errors, &mut notes);
@@ -289,8 +288,7 @@ fn build(
     backup::apply(document, &scope, (&mut postgres, &mut methods), &mut warnings, &mut errors);
     let slots = slots::config(&file.bootstrap.dcs, core.acks > 0, &mut postgres, &mut ignored, &mut errors);
     let standby_cluster = super::standby_cluster::config(document, &mut postgres, &mut errors);
-    stale_route_timeout(&document["bootstrap"]["dcs"]["primacy"], &mut errors);
-    warming_rate(&document["bootstrap"]["dcs"]["primacy"], &mut errors);
+    check_dynamic_keys(&document["bootstrap"]["dcs"]["primacy"], &mut errors);
     let suspend_timeout = core_config::suspend_timeout(file.primacy.suspend_timeout.as_deref(), &mut errors);
     literals::check_names(&postgres, &mut errors);
     if let Some(managed) = &store.managed {
@@ -312,12 +310,12 @@ fn build(
         pki,
         pgbouncer,
         bootstrap: Bootstrap { initdb: file.bootstrap.initdb.list(), basebackup },
-        dynamic: initial_dynamic(document, &core, loop_wait),
+        dynamic: initial_dynamic(document, &core, file.bootstrap.dcs.loop_wait().max(1)),
         core,
         retry_timeout: core_config::retry_timeout(&file.bootstrap.dcs),
         suspend_timeout,
         crash_failover: core_config::crash_failover(&file.bootstrap.dcs, file.primacy.early_failover),
-        loop_wait: Duration::from_secs(loop_wait),
+        loop_wait: Duration::from_secs(file.bootstrap.dcs.loop_wait().max(1)),
         tags: document["tags"].as_object().cloned().unwrap_or_default(),
         automatic_restart: file.bootstrap.dcs.primacy.automatic_restart(),
         callbacks,
@@ -335,6 +333,12 @@ fn build(
         ignored: [ignored, notes.ignored].concat(),
         warnings: [warnings, notes.warnings, super::tags::problems(&document["tags"])].concat(),
     })
+}
+
+/// Checks the keys of the dynamic `primacy` section that are read where they are used.
+fn check_dynamic_keys(section: &Value, errors: &mut Errors) {
+    stale_route_timeout(section, errors);
+    warming_rate(section, errors);
 }
 
 fn scope_and_name(file: &raw::File, errors: &mut Errors) -> (String, String) {

@@ -495,6 +495,20 @@ fn reads_quarantine_retention() {
 }
 
 #[test]
+fn reads_suspend_timeout() {
+    assert_eq!(good().options().suspend_timeout, Some(Span::secs(30)));
+    let with = |timeout: &str| {
+        Settings::parse(&GOOD.replace("tags: ", &format!("primacy: {{suspend_timeout: {timeout}}}\ntags: ")))
+    };
+    assert_eq!(with("2min").expect("a valid file").options().suspend_timeout, Some(Span::secs(120)));
+    assert_eq!(with("0").expect("a valid file").options().suspend_timeout, None);
+    for text in ["11min", "-1", "soon"] {
+        let errors = with(text).expect_err("an invalid duration").to_string();
+        assert!(errors.contains("primacy.suspend_timeout: expected a duration"), "{errors}");
+    }
+}
+
+#[test]
 fn reads_health_age() {
     assert_eq!(good().core.health_age, Span::secs(10));
     let with = |age: &str| {

@@ -162,7 +162,7 @@ const STEPS: &[Step] = &[
     step("soak",        Full,   Foreground,  90, "@lab --name verify --postgres 14 --init chaos --minutes 60 --pgbench 2 --rate 20 --soak --upgrade-to 15"),
     step("cases",       Quick,  Foreground,  30, "@lab case quick"),
     step("cases",       Full,   Foreground, 600, "@lab case all --no-skips"),
-    step("fence",       Full,   Foreground,  30, "@lab fence --load=idle,busy --kill=agent,guard,both"),
+    step("fence",       Full,   Foreground,  30, "@lab fence --load=idle,busy --kill=agent,guard,both,network"),
     step("watchdog",    Full,   Foreground,  30, "@lab watchdog"),
     step("samples",     Full,   Foreground,  15, "@lab --name verify samples"),
     step("tools",       Full,   Foreground,  15, "@lab --name verify tools"),
