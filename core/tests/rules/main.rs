@@ -49,6 +49,7 @@ mod status;
 mod store;
 mod succession;
 mod successor;
+mod suspension;
 mod switchover;
 mod sync_replication;
 mod sync_standby_selection;

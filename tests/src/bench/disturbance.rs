@@ -49,6 +49,8 @@ struct Outcome {
     has_kept_sessions: bool,
     /// The seconds from the end of the disturbance to the first commit of a new session.
     resumed_after: f64,
+    /// The seconds by which pgbench's slowest transaction has outlasted the disturbance.
+    slowest_after: f64,
 }
 
 /// Prints the table, and returns whether Primacy kept its primary and all sessions in every run.
@@ -82,7 +84,7 @@ pub fn run(arguments: &Arguments, options: &Options) -> Result<bool> {
         }
     }
     println!(
-        "| System | Disturbance | Postmaster | Open transaction | pgbench | Commits resume after |\n|---|---|---|---|---|--:|"
+        "| System | Disturbance | Postmaster | Open transaction | All of pgbench resumes after | A new session commits after |\n|---|---|---|---|--:|--:|"
     );
     println!("{}\n", rows.join("\n"));
     println!("{}; PostgreSQL {}.", conditions.join("; "), postgres::major()?);
@@ -135,7 +137,7 @@ fn measure(
         cluster.node(primary).processes()?.postmaster.context("the primary has no postmaster")?;
     let client = cluster.client();
     let length = WARM_UP + seconds + AFTERMATH;
-    let pgbench = client.spawn(&["pgbench", "-n", "-c", "4", "-T", &length.to_string(), conninfo])?;
+    let pgbench = client.spawn(&["pgbench", "-nl", "-c", "4", "-T", &length.to_string(), conninfo])?;
     let pause = format!("\\! sleep {length}");
     let transaction =
         client.spawn_sql(conninfo, &["BEGIN", "INSERT INTO marks DEFAULT VALUES", &pause, "COMMIT"])?;
@@ -150,7 +152,14 @@ fn measure(
         has_same_postmaster: cluster.node(load::wait_caught_up(cluster)?).processes()?.postmaster
             == Some(postmaster),
         resumed_after,
+        slowest_after: longest_transaction(cluster)? - seconds as f64,
     })
+}
+
+/// The longest latency in pgbench's log, in seconds. This removes the log.
+fn longest_transaction(cluster: &Cluster) -> Result<f64> {
+    let longest = cluster.client().sh("cut -d' ' -f3 pgbench_log.* | sort -n | tail -1; rm pgbench_log.*")?;
+    Ok(longest.parse::<f64>().context("pgbench's log")? / 1e6)
 }
 
 /// Tries the former primary first.
@@ -166,7 +175,8 @@ impl Outcome {
     fn cells(&self) -> String {
         let postmaster = if self.has_same_postmaster { "kept" } else { "replaced" };
         let transaction = if self.has_committed { "committed" } else { "lost" };
-        let sessions = if self.has_kept_sessions { "no error" } else { "aborted" };
+        let sessions =
+            if self.has_kept_sessions { format!("{:.1} s", self.slowest_after) } else { "aborted".into() };
         format!("{postmaster} | {transaction} | {sessions} | {:.1} s", self.resumed_after)
     }
 }

@@ -1,0 +1,112 @@
+//! A primary that is suspended at its kill deadline, and standbys that were cut off with it.
+
+use crate::host::*;
+use primacy_core::instance::Op;
+use primacy_core::store::Record;
+use primacy_core::{Action, Config, Epoch, FailsafeGrant, Input, Notice, Span, Timer};
+
+const TIMEOUT: Span = secs(30);
+
+/// The asynchronous primary `a` with these electable standbys, and failsafe mode.
+fn leader(standbys: &[&str]) -> Host {
+    let mut a = Host::primary_with(Config { failsafe: true, health_age: Span::ZERO, ..config("a") });
+    a.write_watched([Record::Rule(quorum_record(2, "a", standbys))]);
+    a.with_options(|options| options.suspend_timeout = Some(TIMEOUT))
+}
+
+/// Wakes the leader after a pause that has outlasted its lease.
+fn suspend(a: &mut Host) {
+    a.now = a.lease_deadline() + secs(1);
+    a.input(Input::Wake);
+    assert_eq!((a.role(), a.op()), ("primary", None));
+    assert!(a.node.status(a.now).is_suspended && !a.node.is_leader(a.now));
+}
+
+#[test]
+fn guard_is_asked_to_keep_the_suspension_for_the_timeout() {
+    let mut a = leader(&["b"]);
+    let kill_deadline = a.kill_deadline();
+    let actions = a.node.step(kill_deadline, Input::Wake.into());
+    assert!(actions.contains(&Action::Suspend { epoch: Epoch(2), until: kill_deadline + TIMEOUT }));
+    assert!(actions.contains(&Action::Report(Notice::PrimarySuspended { timeout: TIMEOUT })));
+    a.wake_at(kill_deadline + TIMEOUT);
+    assert_eq!((a.node.lease(), a.op()), (None, Some(&Op::Kill)));
+}
+
+#[test]
+fn committed_heartbeat_resumes() {
+    let mut a = leader(&["b"]);
+    suspend(&mut a);
+    let heartbeat = a.take_heartbeat();
+    a.respond(&heartbeat);
+    assert!(a.node.is_primary(a.now) && a.now < a.kill_deadline());
+    assert_eq!((a.node.suspended_until(), a.op()), (None, None));
+}
+
+#[test]
+fn heartbeat_after_a_claim_kills() {
+    let mut a = leader(&["b"]);
+    suspend(&mut a);
+    let heartbeat = a.take_heartbeat();
+    a.write_unwatched([Record::Reign(lease_record(3, "b"))]);
+    a.respond(&heartbeat);
+    assert_eq!((a.node.lease(), a.op()), (None, Some(&Op::Kill)));
+}
+
+#[test]
+fn only_the_grants_of_all_electable_standbys_resume() {
+    let mut a = leader(&["b", "c"]);
+    suspend(&mut a);
+    for (member, resumes) in [("b", false), ("c", true)] {
+        a.input(Input::Promised(FailsafeGrant { member: member.into(), epoch: Epoch(2), asked: a.now }));
+        assert_eq!(a.node.is_primary(a.now), resumes, "{member}");
+    }
+}
+
+/// An operator may have forced a failover during the pause.
+#[test]
+fn leader_without_electable_standbys_needs_a_heartbeat() {
+    let mut a = leader(&[]);
+    suspend(&mut a);
+    let heartbeat = a.take_heartbeat();
+    a.time_out(&heartbeat);
+    assert!(a.node.suspended_until().is_some());
+}
+
+/// The operation that the leader starts shortly before its kill deadline, if a standby has last flushed WAL `after` its last heartbeat.
+fn operation_before_deadline(after: Span) -> Option<Op> {
+    let mut a = leader(&["b"]);
+    let start = a.now;
+    for (offset, flushed) in [(after, 100), (after + ms(100), 200)] {
+        a.now = start + offset;
+        a.observe(writable(at(2, 200), &[("b", flushed)]));
+    }
+    a.wake_at(a.kill_deadline() - a.node.config().demote_lead);
+    a.op().cloned()
+}
+
+#[test]
+fn clean_shutdown_is_kept_while_replication_works() {
+    assert_eq!(operation_before_deadline(secs(2)), Some(Op::Stop));
+    assert_eq!(operation_before_deadline(ms(500)), None);
+}
+
+/// The time from the read that confirms the lease's expiry until the election, for a standby that wakes up `late`.
+fn delay_of_election(late: Span) -> Span {
+    let mut b = Host::standby().with_options(|options| options.suspend_timeout = Some(TIMEOUT));
+    let (_, expiry) = b.node.eligibility().expect("an electable standby");
+    b.wake_at(expiry + late);
+    let (read, confirmed) = (b.take_read(), b.now);
+    b.respond(&read);
+    if b.role() == "standby" {
+        b.wake_for(Timer::Election);
+    }
+    assert_eq!(b.role(), "candidate");
+    b.now.since(confirmed)
+}
+
+#[test]
+fn only_a_standby_that_was_paused_waits_for_the_leader() {
+    assert_eq!(delay_of_election(Span::ZERO), Span::ZERO);
+    assert_eq!(delay_of_election(secs(3)), secs(2));
+}
