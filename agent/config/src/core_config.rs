@@ -5,6 +5,7 @@ use super::raw;
 use super::time::{parse_duration, parse_time};
 use super::timing;
 use primacy_core::{Config, ConfigError, Name, Span};
+use serde_json::Value;
 use std::time::Duration;
 
 const TTL_SECONDS_MAX: u64 = 3_600;
@@ -41,9 +42,13 @@ pub fn config(name: &str, file: &raw::File, errors: &mut Errors) -> Config {
 }
 
 /// The value of [`Options::suspend_timeout`](primacy_core::Options::suspend_timeout), from `primacy.suspend_timeout`.
-pub fn suspend_timeout(text: Option<&str>, errors: &mut Errors) -> Option<Span> {
-    let Some(text) = text else { return Some(SUSPEND_TIMEOUT) };
-    let Some(given) = parse_duration(text).filter(|given| *given <= SUSPEND_TIMEOUT_MAX) else {
+pub fn suspend_timeout(document: &Value, errors: &mut Errors) -> Option<Span> {
+    let text = match &document["primacy"]["suspend_timeout"] {
+        Value::Null => return Some(SUSPEND_TIMEOUT),
+        Value::String(text) => text.clone(),
+        other => other.to_string(),
+    };
+    let Some(given) = parse_duration(&text).filter(|given| *given <= SUSPEND_TIMEOUT_MAX) else {
         errors.push(format!(
             "primacy.suspend_timeout: expected a duration of up to 10min, such as 30s, or 0 to kill PostgreSQL at once, found {text:?}"
         ));

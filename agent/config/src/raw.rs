@@ -134,7 +134,7 @@ sections! {
 
     /// Settings that Patroni does not have.
     struct Primacy {
-        pub Text: health_age, kill_budget, suspend_timeout;
+        pub Text: health_age, kill_budget;
         pub Flag: early_failover = true;
         pub Texts: source_addresses;
         pub Text.reload(Restart): run_dir;
@@ -144,7 +144,7 @@ sections! {
         pub OptionalPgBouncer: pgbouncer;
         pub Aside: aside;
     } without fields {
-        Text: restore_stall_timeout = "10min";
+        Text: restore_stall_timeout = "10min", suspend_timeout = "30s";
         Count: disk_reserve_mb = 0;
         Flag: require_proxy_source = false, forward_postgres_log = false;
         BackupSecrets: backup_secrets;

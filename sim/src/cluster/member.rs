@@ -121,8 +121,7 @@ impl MemberFile {
             Parsed::read(&self.text, Some(dynamic)).map_err(|error| anyhow!("{path}: {error}"))?;
         let mut errors = Errors::default();
         let mut config = core_config::config(&self.name, &file, &mut errors);
-        let suspend_timeout =
-            core_config::suspend_timeout(file.primacy.suspend_timeout.as_deref(), &mut errors);
+        let suspend_timeout = core_config::suspend_timeout(&document, &mut errors);
         self.check(&errors)?;
         // Mistakes in the dynamic configuration are the same for all members, and are reported once.
         let mistakes = unknown.iter().filter(|key| key.is_mistake && !key.key.starts_with("bootstrap.dcs."));

@@ -24,12 +24,13 @@ pub(crate) struct MemberSettings {
 impl MemberSettings {
     /// The members that `primacy init` and `primacy join` create.
     pub(crate) fn defaults(hosts: HostId) -> Vec<MemberSettings> {
-        let file = Parsed::read(INIT_FILE, None).expect("the default settings are valid").file;
+        let Parsed { file, document, .. } =
+            Parsed::read(INIT_FILE, None).expect("the default settings are valid");
         let config = core_config::config("a", &file, &mut Errors::default());
         let member = |host| MemberSettings {
             config: simulated(&config, host, None, &Workload::default()),
             retry_timeout: core_config::retry_timeout(&file.bootstrap.dcs),
-            suspend_timeout: core_config::suspend_timeout(None, &mut Errors::default()),
+            suspend_timeout: core_config::suspend_timeout(&document, &mut Errors::default()),
             crash_failover: core_config::crash_failover(&file.bootstrap.dcs, file.primacy.early_failover),
         };
         (0..hosts).map(member).collect()

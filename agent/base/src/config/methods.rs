@@ -27,6 +27,8 @@ pub struct Methods {
     sections: Section,
     /// `primacy.forward_postgres_log`. It is stored here because the other structs of the settings are exhaustive.
     pub(super) forwards_log: bool,
+    /// `primacy.suspend_timeout`, for the same reason.
+    pub(super) suspend_timeout: Option<primacy_core::Span>,
 }
 
 /// A named command, and the keys of its section.
@@ -254,8 +256,14 @@ pub(super) fn config(document: &Value, errors: &mut Errors) -> Methods {
             STALL_TIMEOUT
         }),
     };
-    let mut methods =
-        Methods { bootstrap, replica: Vec::new(), stall_timeout, sections, forwards_log: false };
+    let mut methods = Methods {
+        bootstrap,
+        replica: Vec::new(),
+        stall_timeout,
+        sections,
+        forwards_log: false,
+        suspend_timeout: None,
+    };
     methods.replica = methods.named(&names.unwrap_or_default());
     methods
 }

@@ -68,8 +68,6 @@ pub struct Settings {
     pub retry_timeout: Option<Span>,
     /// A crashed synchronous primary fails over if that is faster than its recovery.
     pub crash_failover: bool,
-    /// How long a primary without a lease stays suspended; `None` if it is killed at once.
-    pub suspend_timeout: Option<Span>,
     /// Patroni's `loop_wait`: the interval of routine checks.
     pub loop_wait: Duration,
     /// The leader runs a rolling restart when a parameter needs one.
@@ -150,7 +148,7 @@ impl Settings {
         // The leader's keys expire after `ttl`, and only then are routes empty.
         options.cut_off_timeout = Some(self.core.ttl + primacy_core::Span::secs(20));
         options.crash_failover = self.crash_failover;
-        options.suspend_timeout = self.suspend_timeout;
+        options.suspend_timeout = self.methods.suspend_timeout;
         options.retry_timeout = self.retry_timeout;
         options.bootstrap_from_backup = self.methods.bootstrap.is_some();
         options.clone_without_leader = self.methods.replica.iter().any(Method::needs_no_leader);
@@ -289,7 +287,7 @@ fn build(
     let slots = slots::config(&file.bootstrap.dcs, core.acks > 0, &mut postgres, &mut ignored, &mut errors);
     let standby_cluster = super::standby_cluster::config(document, &mut postgres, &mut errors);
     check_dynamic_keys(&document["bootstrap"]["dcs"]["primacy"], &mut errors);
-    let suspend_timeout = core_config::suspend_timeout(file.primacy.suspend_timeout.as_deref(), &mut errors);
+    methods.suspend_timeout = core_config::suspend_timeout(document, &mut errors);
     literals::check_names(&postgres, &mut errors);
     if let Some(managed) = &store.managed {
         managed_etcd::check(managed, &postgres, &rest, &mut errors);
@@ -313,7 +311,6 @@ fn build(
         dynamic: initial_dynamic(document, &core, file.bootstrap.dcs.loop_wait().max(1)),
         core,
         retry_timeout: core_config::retry_timeout(&file.bootstrap.dcs),
-        suspend_timeout,
         crash_failover: core_config::crash_failover(&file.bootstrap.dcs, file.primacy.early_failover),
         loop_wait: Duration::from_secs(file.bootstrap.dcs.loop_wait().max(1)),
         tags: document["tags"].as_object().cloned().unwrap_or_default(),

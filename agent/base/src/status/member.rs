@@ -70,9 +70,6 @@ pub struct MemberStatus {
     pub failsafe_mode_is_active: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub promised_by: Option<Vec<Name>>,
-    /// PostgreSQL is suspended, because the lease was not renewed in time.
-    #[serde(skip_serializing_if = "Not::not")]
-    pub suspended: bool,
     #[serde(skip_serializing_if = "Not::not")]
     pub pending_restart: bool,
     /// The `old_value` and the `new_value` of each parameter.

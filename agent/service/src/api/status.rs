@@ -40,7 +40,11 @@ pub(super) fn document(api: &Api, snapshot: &Overview, now: Time) -> Value {
             ),
         });
     document.primacy.backup = Option::clone(&api.status.extra.backup.get());
-    json!(document)
+    let mut document = json!(document);
+    if snapshot.node.as_ref().is_some_and(|node| node.suspended_until().is_some()) {
+        document["suspended"] = true.into();
+    }
+    document
 }
 
 pub(super) async fn patroni(State(api): State<Api>, request: Parts) -> ApiResponse {

@@ -176,7 +176,6 @@ pub fn member_status(snapshot: &Overview, settings: &Settings, last_contact: u64
         cluster_unlocked: node.is_some_and(|node| node.is_unlocked),
         failsafe_mode_is_active: node.is_some_and(|node| node.is_in_failsafe),
         promised_by: node.filter(|node| node.is_in_failsafe).map(|node| node.failsafe_grantors.clone()),
-        suspended: node.is_some_and(|node| node.is_suspended),
         pending_restart: pending.is_some(),
         pending_restart_reason: pending.map(convert).unwrap_or_default(),
         scheduled_restart: snapshot.scheduled_restart.as_ref().map(|restart| json!(restart)),
