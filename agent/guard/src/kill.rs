@@ -255,14 +255,20 @@ impl Instance {
         Err(io::Error::other("new processes keep appearing"))
     }
 
+    /// Traces all threads of a process.
     fn trace(&self, pid: i32, tracer: &mut Tracer) -> io::Result<()> {
-        let Err(error) = tracer.hold(pid) else { return Ok(()) };
-        if self.proc.stat(pid)?.is_none_or(|stat| stat.zombie || stat.exiting) {
-            return Ok(());
+        let tasks = fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
+        let threads = tasks.filter_map(|task| task.file_name().to_str()?.parse().ok());
+        for thread in [pid].into_iter().chain(threads) {
+            if let Err(error) = tracer.hold(thread)
+                && self.proc.stat(thread)?.is_some_and(|stat| !stat.zombie && !stat.exiting)
+            {
+                let reason =
+                    format!("process {pid} is in no cgroup of the guard and cannot be traced: {error}");
+                return Err(io::Error::other(reason));
+            }
         }
-        Err(io::Error::other(format!(
-            "process {pid} is in no cgroup of the guard and cannot be traced: {error}"
-        )))
+        Ok(())
     }
 
     /// Undoes [`suspend`](Instance::suspend).

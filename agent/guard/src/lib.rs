@@ -10,7 +10,7 @@
 //! - [`server`] is the guard process: one event loop with the states idle and armed.
 //! - [`kill`] finds and kills the processes of an instance. The agent uses it too, if the guard has died.
 //! - `broadcast` makes the kernel kill all sessions if the guard dies.
-//! - `tracer` keeps suspended processes stopped where no cgroup freezes them.
+//! - `tracer` keeps suspended processes stopped where no cgroup freezes them, and `silence` lets their clients notice.
 //! - [`proc`](mod@proc) reads `/proc`, even when no file descriptors are free.
 //! - [`watchdog`] drives the optional watchdog device, which resets the host if the guard fails.
 //! - [`client`] is the agent's side of the connection.
@@ -47,6 +47,7 @@ pub mod priority;
 pub mod proc;
 pub mod protocol;
 pub mod server;
+mod silence;
 pub mod socket;
 mod tracer;
 pub mod watchdog;

@@ -18,6 +18,7 @@ use crate::log;
 use crate::priority::Priority;
 use crate::proc::Proc;
 use crate::protocol::{self, AgentMessage, GuardMessage, Response, Upgrade, VERSION};
+use crate::silence::Silence;
 use crate::socket::ShortPath;
 use crate::tracer::Tracer;
 use crate::watchdog::Watchdog;
@@ -214,6 +215,7 @@ struct Guard {
     /// The end of a suspension that the agent has requested before the guard has reached its deadline.
     requested_suspension: Option<u64>,
     tracer: Tracer,
+    silence: Silence,
     /// During an unfinished kill: the notification to send when all processes have exited.
     pending_notification: Option<Notification>,
     /// When the deadline was last extended, in microseconds since boot.
@@ -306,6 +308,7 @@ impl Guard {
             stage: Stage::Running,
             requested_suspension: None,
             tracer: Tracer::default(),
+            silence: Silence::default(),
             pending_notification: None,
             renewed: 0,
             load: realtime.is_err().then(Load::open),
@@ -373,6 +376,9 @@ impl Guard {
     fn longest_wait(&self) -> u64 {
         match self.state {
             _ if self.pending_notification.is_some() => 0,
+            _ if matches!(self.stage, Stage::Suspended { .. }) => {
+                self.silence.time_left().unwrap_or(u64::MAX)
+            }
             _ if self.stage == Stage::Running && !self.tracer.is_idle() => DETACH_INTERVAL_US,
             State::Armed { until, .. } if self.load.is_some() => {
                 self.renewed.midpoint(until).saturating_sub(now_us()).max(ARMED_INTERVALS.busy)

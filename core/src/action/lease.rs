@@ -178,7 +178,7 @@ fn on_timeout(state: &mut State, out: &mut Output, heartbeat: &SentHeartbeat) {
     state.store.back_off(retry_at);
     state.lease.note_timeout(heartbeat);
     state.lease.schedule_heartbeat(retry_at);
-    if !query::failsafe::is_active(state) && !state.lease.is_unfenced() {
+    if !query::failsafe::is_active(state) && !state.lease.is_unfenced() && !state.lease.is_suspended() {
         out.emit(Event::BeatMissed {
             authority_left: state.lease.deadline().unwrap_or_default().since(out.now),
         });

@@ -139,8 +139,8 @@ impl fmt::Display for Notice {
             ),
             Notice::PrimarySuspended { timeout } => write!(
                 f,
-                "fencing: the leader lease was not renewed in time; suspending PostgreSQL for up to {timeout}. It resumes \
-                 with its sessions unless another member takes over"
+                "fencing: the leader lease was not renewed in time; asking the guard to suspend PostgreSQL for up to \
+                 {timeout}, so that it can resume unless another member takes over"
             ),
             Notice::PrimaryResumed => {
                 f.write_str("the leader lease is renewed, and no other member has taken over; resuming PostgreSQL")

@@ -129,7 +129,11 @@ pub(crate) fn failsafe_request(state: &State, now: Time) -> Option<FailsafeReque
     if !failsafe::is_active(state) && now < overdue {
         return None;
     }
-    let due = |name: &Name| lease.grants().get(name).is_none_or(|asked| now >= *asked + interval);
+    // A grant that has not sufficed to renew an ending lease would only delay the election if it were repeated.
+    let is_useless = |asked: Time| state.lease.is_ending() && Some(asked) > lease::confirmed_at(state);
+    let due = |name: &Name| {
+        lease.grants().get(name).is_none_or(|asked| now >= *asked + interval && !is_useless(*asked))
+    };
     let others = state.store.view().members.keys().filter(|name| *name != state.me() && due(name));
     let members: Vec<_> = others.cloned().collect();
     let (epoch, nonce, ttl) = (lease.epoch, lease.nonce, state.config().ttl);

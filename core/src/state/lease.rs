@@ -256,6 +256,11 @@ impl LeaderLease {
         }
     }
 
+    /// Whether PostgreSQL is suspended, or is about to be.
+    pub fn is_ending(&self) -> bool {
+        matches!(self.disturbance(), Some(Disturbance::LeaseEnds | Disturbance::Suspended { .. }))
+    }
+
     pub fn is_suspended(&self) -> bool {
         self.suspended_until().is_some()
     }

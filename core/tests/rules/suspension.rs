@@ -63,6 +63,26 @@ fn only_the_grants_of_all_electable_standbys_resume() {
     }
 }
 
+#[test]
+fn grant_that_has_not_resumed_is_not_renewed() {
+    let mut a = leader(&["b", "c"]);
+    suspend(&mut a);
+    let is_asked = |a: &Host, name: &str| {
+        a.node.failsafe_request(a.now).is_some_and(|request| request.members.contains(&name.into()))
+    };
+    let grant = |a: &mut Host, member: &str| {
+        a.input(Input::Promised(FailsafeGrant { member: member.into(), epoch: Epoch(2), asked: a.now }));
+    };
+    assert!(is_asked(&a, "b"));
+    grant(&mut a, "b");
+    a.advance(secs(10));
+    assert!(!is_asked(&a, "b"));
+    grant(&mut a, "c");
+    assert!(is_asked(&a, "b"), "together with that of c, a new grant suffices");
+    grant(&mut a, "b");
+    assert!(a.node.is_primary(a.now));
+}
+
 /// An operator may have forced a failover during the pause.
 #[test]
 fn leader_without_electable_standbys_needs_a_heartbeat() {

@@ -59,6 +59,11 @@ impl Run {
                 _ => steps.extend([(cut, long)]),
             }
             if kind < 2 { Some(false) } else { is_replaceable }
+        } else if !config.failsafe && config.acks > 0 && rng.permille(400) {
+            // The lease and one grant must expire, but not the suspension.
+            let long = 2 * config.ttl.0 + HANDOVER_US;
+            steps.push_back((Step::Fault(Fault::Cut(here, Site::Store)), long));
+            is_replaceable
         } else if config.health_age > Span::ZERO {
             let long = config.health_age.0 + HANDOVER_US;
             let fails = Step::StorageFails(leader, true);

@@ -79,8 +79,8 @@ impl World {
         }
         let may_ask = machine.node().is_some_and(|node| node.options().suspend_timeout.is_some());
         if may_ask && machine.postgres.process == Process::Primary && machine.postgres.can_acknowledge() {
-            machine.postgres.paused = true;
             self.restart_hang_timer(host);
+            self.host(host).postgres.paused = true;
             output.possible.push(Event::GuardFires(host));
             return true;
         }

@@ -19,6 +19,7 @@ pub const CASES: &[Case] = &[
         keeps_sessions(cluster, "off", &[Disturbance::Switch, Disturbance::Snapshot])
     }),
     Case::full("suspension-with-successor", with_successor),
+    Case::full("suspension-direct-client", direct_client),
     Case::full("suspension-timeout", timeout),
     Case::full("suspension-agent-crash", agent_crash),
 ];
@@ -26,7 +27,7 @@ pub const CASES: &[Case] = &[
 /// Longer than the lease and than `wal_receiver_timeout`.
 const LENGTH: Duration = Duration::from_secs(7);
 
-const SUSPENDED: &str = "suspending PostgreSQL for up to";
+const SUSPENDED: &str = "asking the guard to suspend PostgreSQL";
 
 /// Begins a transaction through the proxy, which commits once the client's directory has the file `commit`.
 fn open_transaction(cluster: &Cluster, primary: &Node) -> Result<Job> {
@@ -87,14 +88,34 @@ fn with_successor(cluster: &Cluster) -> Result<()> {
     ensure!(!session.wait(TIMEOUT)?.success, "the transaction has committed");
     primary.thaw();
     ensure!(!answers(&primary)?, "SIGCONT has resumed PostgreSQL");
-    ensure!(
-        primary.get("/patroni")?.text.contains("\"suspended\":true"),
-        "/patroni does not show the suspension"
-    );
+    let status = primary.get("/patroni")?.text;
+    ensure!(status.contains("\"state\":\"suspended\"") && !primary.is_ok("/health"), "{status}");
     cluster.lab().set_rules(Vec::new())?;
     primary.wait_ok("/replica")?;
     ensure!(primary.processes()?.postmaster != postmaster && !primary.has_logged_event("primary_resumed"));
     Ok(())
+}
+
+/// A client that still reaches a suspended primary gives up by its own keepalive settings. One without them keeps its session.
+fn direct_client(cluster: &Cluster) -> Result<()> {
+    cluster.configure(json!({ "primacy": { "suspend_timeout": "10min" } }));
+    cluster.dcs(json!({ "failsafe_mode": false }));
+    let [node] = cluster.start()?;
+    let connect = |options: &str| {
+        let conninfo = format!("host={} user=postgres dbname=postgres {options}", node.host.address());
+        cluster.client().spawn_sql(&conninfo, &["SELECT pg_sleep(12)", "SELECT repeat('x', 1000000)"])
+    };
+    let impatient =
+        connect("tcp_user_timeout=3000 keepalives_idle=1 keepalives_interval=1 keepalives_count=2")?;
+    let patient = connect("")?;
+    node.wait_sql("SELECT count(*) FROM pg_stat_activity WHERE wait_event = 'PgSleep'", "2")?;
+    let cut = |rule| Rule { ports: vec![2379], ..rule };
+    cluster.lab().set_rules(Rule::isolate(node.host).into_iter().map(cut).collect())?;
+    node.wait_log(SUSPENDED)?;
+    let output = impatient.wait(TIMEOUT)?;
+    ensure!(output.text.contains("timed out"), "{}", output.text);
+    cluster.lab().set_rules(Vec::new())?;
+    patient.wait(TIMEOUT)?.checked().map(drop)
 }
 
 /// After `suspend_timeout`, the former primary is killed and serves reads as a standby.

@@ -4,6 +4,7 @@ use super::{Guard, RETRY_DELAY, Stage, State, WITHOUT_AGENT, reap};
 use crate::clock::now_us;
 use crate::log;
 use crate::protocol::GuardMessage;
+use crate::silence::Silence;
 use crate::wire::{KillReason, Notification};
 use rustix::process::{Signal, pidfd_send_signal};
 use std::time::{Duration, Instant};
@@ -50,6 +51,7 @@ impl Guard {
     pub(super) fn note_renewal(&mut self) {
         self.renewed = now_us();
         if matches!(self.stage, Stage::Stopped | Stage::Suspended { .. }) {
+            self.silence = Silence::default();
             self.tracer.release();
             self.instance.resume();
             self.stage = Stage::Running;
@@ -102,6 +104,8 @@ impl Guard {
         if matches!(self.stage, Stage::Suspended { .. }) {
             self.stage = Stage::Stopped;
         }
+        // The guard's descriptors would keep the connections open.
+        self.silence = Silence::default();
         // While children are exiting there is no need to scan all processes again.
         let exiting = self.stage == Stage::Signalled && self.has_exiting_children();
         let outcome = if exiting { Ok(()) } else { self.signal_all(why) };

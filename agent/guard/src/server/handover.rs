@@ -13,6 +13,7 @@ use crate::load::Load;
 use crate::priority::Priority;
 use crate::proc::Proc;
 use crate::protocol::{GuardMessage, HANDOVER_FORMAT, Response, Upgrade, VERSION};
+use crate::silence::Silence;
 use crate::tracer::Tracer;
 use crate::watchdog::{self, Watchdog};
 use crate::{cgroup, log};
@@ -166,6 +167,7 @@ impl Guard {
             stage: Stage::Running,
             requested_suspension: None,
             tracer: Tracer::default(),
+            silence: Silence::default(),
             pending_notification: None,
             renewed: from.renewed,
             load: from.priority.raise().is_err().then(Load::open),

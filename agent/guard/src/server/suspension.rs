@@ -3,6 +3,7 @@
 use super::{Guard, Stage, State};
 use crate::clock::now_us;
 use crate::log;
+use crate::silence::Silence;
 use crate::wire::KillReason;
 
 /// How long the guard waits for the agent to confirm a suspension, in microseconds. After a pause of the host, the agent has had no
@@ -17,6 +18,9 @@ impl Guard {
         }
         if matches!(self.stage, Stage::Running | Stage::Stopped) && self.may_suspend() {
             self.suspend();
+        }
+        if self.silence.time_left() == Some(0) {
+            self.silence = Silence::default();
         }
         if !matches!(self.stage, Stage::Suspended { kill_at } if now_us() < kill_at) {
             self.kill_unrequested(KillReason::Fence);
@@ -53,10 +57,20 @@ impl Guard {
                     "fencing: the leader lease was not renewed in time; suspended PostgreSQL ({count} processes, at {})",
                     log::timestamp()
                 ));
+                self.silence_connections();
             }
             Err(error) => log::emit(&format!(
-                "could not suspend PostgreSQL: {error}; delegate a cgroup to the agent, or allow it to use ptrace"
+                "could not suspend PostgreSQL: {error}; unless a debugger was attached, delegate a cgroup to the agent or allow it to use ptrace"
             )),
+        }
+    }
+
+    fn silence_connections(&mut self) {
+        let results: Vec<_> = self.instance.backends().into_iter().map(|pid| self.silence.add(pid)).collect();
+        if let Some(error) = results.into_iter().find_map(Result::err) {
+            log::emit(&format!(
+                "some clients will not notice the suspension, because their keepalives are still answered: {error}"
+            ));
         }
     }
 

@@ -91,6 +91,23 @@ fn only_a_renewal_for_the_same_epoch_resumes() {
 }
 
 #[test]
+fn sigcont_resumes_no_thread() {
+    let fixture = Fixture::new();
+    let mut agent = fixture.agent();
+    let write = "import itertools, threading; file = open('work', 'ab', 0); \
+                 threading.Thread(target=lambda: any(file.write(b'.') < 0 for _ in itertools.count())).start()";
+    send(&mut agent, Request::Arm { epoch: EPOCH, until: in_ms(2_000) }).unwrap();
+    send(&mut agent, fixture.start(&format!("python3 -c \"{write}\"; :"), Some(EPOCH))).unwrap();
+    suspend_for(&mut agent, 60_000).unwrap();
+    sleep(Duration::from_secs(2));
+    send(&mut agent, Request::Status).unwrap();
+    signal_all(&fixture, Signal::CONT);
+    assert!(!works(&fixture));
+    send(&mut agent, Request::Arm { epoch: EPOCH, until: in_ms(60_000) }).unwrap();
+    wait_until(|| works(&fixture));
+}
+
+#[test]
 fn signal_during_a_suspension_arrives_afterwards() {
     let fixture = Fixture::new();
     let mut agent = suspended(&fixture, 60_000);

@@ -22,6 +22,10 @@ pub(super) fn snapshot(api: &Api) -> Overview {
     if snapshot.details.postmaster.is_some_and(has_exited) {
         snapshot.work.activity.get_or_insert(PostgresState::Stopped.as_str());
         snapshot.details.rejects_connections = true;
+    } else if snapshot.node.as_ref().is_some_and(|node| node.suspended_until().is_some()) {
+        snapshot.work.activity = Some("suspended");
+        snapshot.details.rejects_connections = true;
+        snapshot.details.replication.clear();
     }
     snapshot
 }
@@ -40,11 +44,7 @@ pub(super) fn document(api: &Api, snapshot: &Overview, now: Time) -> Value {
             ),
         });
     document.primacy.backup = Option::clone(&api.status.extra.backup.get());
-    let mut document = json!(document);
-    if snapshot.node.as_ref().is_some_and(|node| node.suspended_until().is_some()) {
-        document["suspended"] = true.into();
-    }
-    document
+    json!(document)
 }
 
 pub(super) async fn patroni(State(api): State<Api>, request: Parts) -> ApiResponse {

@@ -135,6 +135,11 @@ fn member(member: &Member) -> Outcome {
     } else if let Some(reason) = &status.waits {
         Outcome::warning(reason, "provide what it waits for; see docs/operations/runbook.md")
             .critical_if(status.role != "replica")
+    } else if status.state == "suspended" {
+        Outcome::warning(
+            "PostgreSQL is suspended, because the leader lease was not renewed (docs/concepts/disturbances.md)",
+            format!("restore its access to {STORE} and to the other members"),
+        )
     } else if status.failsafe_mode_is_active {
         Outcome::warning(
             format!("it cannot reach {STORE} and runs in failsafe mode (docs/concepts/failsafe.md)"),
