@@ -56,7 +56,9 @@ pub(crate) fn is_leader_current(state: &State, now: Time) -> bool {
             } else {
                 lease::leader_timeout(state, record)
             };
-            let probed_until = state.election.leader_reached() + Span(record.suspect_after.0 / 2);
+            // An agent that has lost its lease still answers probes.
+            let probed_until = (state.election.leader_reached() + Span(record.suspect_after.0 / 2))
+                .min(lease::expiry(state, record));
             now < (state.store.changed_at() + timeout).max(probed_until)
         })
 }

@@ -22,7 +22,8 @@ pub(crate) fn has_stood_down(state: &State, now: Time) -> bool {
     let has_ended = state.store.lease_record().is_some_and(|record| {
         record.released.is_some() || !state.store.lease_never_expires() && now >= lease::expiry(state, record)
     });
-    is_held(state) && is_idle && has_ended && !state.store.is_stale()
+    let is_predecessor_fenced = now >= state.store.replaced_lease_end();
+    is_held(state) && is_idle && has_ended && is_predecessor_fenced && !state.store.is_stale()
 }
 
 /// Whether a restore or an upgrade has replaced the local data. A backup or a copy is judged once it has its own lineage.

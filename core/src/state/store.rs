@@ -36,6 +36,9 @@ pub(crate) struct StoreCache {
     /// The last activated epoch, and when this node first saw it activated.
     #[cfg_attr(feature = "serde", serde(rename = "admission"))]
     activation: (Epoch, Time),
+    /// Until this time, a leader that an early failover has replaced may still be running.
+    #[cfg_attr(feature = "serde", serde(default))]
+    replaced_lease_end: Time,
 }
 
 /// A store request in flight.
@@ -74,6 +77,7 @@ impl StoreCache {
             overdue_reads: Vec::new(),
             retry_at: Time(0),
             activation: (Epoch(0), Time(0)),
+            replaced_lease_end: Time(0),
         }
     }
 
@@ -174,6 +178,10 @@ impl StoreCache {
 
     pub fn changed_at(&self) -> Time {
         self.changed_at
+    }
+
+    pub fn replaced_lease_end(&self) -> Time {
+        self.replaced_lease_end
     }
 
     pub fn last_read(&self) -> Option<Time> {
@@ -282,6 +290,12 @@ impl StoreCache {
         if self.activation.0 != self.active_epoch() {
             self.activation = (self.active_epoch(), now);
         }
+        if let Some(replaced) = before.record().filter(|record| record.epoch < self.epoch())
+            && replaced.released.is_none()
+            && replaced.suspect_after > Span::ZERO
+        {
+            self.replaced_lease_end = self.replaced_lease_end.max(self.changed_at + replaced.ttl);
+        }
         let changed = self.lease_version() != *before;
         if changed {
             self.changed_at = now;
@@ -311,6 +325,8 @@ impl StoreCache {
         }
         visitor.seen(&mut self.changed_at, &mut reads, turns);
         visitor.due(&mut self.retry_at);
+        // Only procedures use this, and no decision of the node does.
+        self.replaced_lease_end = Time(0);
         let early_failover = self.lease_record().is_some_and(|record| record.suspect_after > Span::ZERO);
         if early_failover && config.calm_after > Span::ZERO {
             visitor.past(&mut self.activation.1, config.calm_after);

@@ -55,7 +55,7 @@ pub struct Arguments {
     /// The load that the sessions generate.
     #[arg(long, value_delimiter = ',', default_value = "idle")]
     load: Vec<Load>,
-    /// The processes that receive SIGKILL.
+    /// The processes that receive SIGKILL, or `network` to isolate the host.
     #[arg(long, value_delimiter = ',', default_value = "agent,network")]
     kill: Vec<Victim>,
 }
