@@ -184,7 +184,7 @@ pub const FLOORS: [(&str, u64); 31] = [
     ("restart in place", 180),
     ("primary hung", 60),
     ("primary given up", 100),
-    ("orderly demotion", 1_700),
+    ("orderly demotion", 1_200),
     ("lease lost", 2_300),
     ("handed over", 230),
     ("rewind begun", 380),

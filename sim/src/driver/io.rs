@@ -98,9 +98,21 @@ impl Postgres for AgentTask {
             (*arming, *acknowledged) = (None, None);
             self.process.contract.borrow_mut().end(id);
         });
+        self.process.inbox.borrow_mut().is_arm_sent = false;
         self.may_hang().await;
+        self.process.inbox.borrow_mut().is_arm_sent = true;
         self.harness.execute_effect(self.host, Effect::Arm { epoch, until });
         self.when(|inbox| inbox.acknowledged.take()).await
+    }
+
+    /// A pause of the host makes a request time out although the guard works. The agent recognizes that by the guard's process state.
+    fn busy_guard(&self) -> Option<Guard> {
+        let guard = self.harness.with_run(|run| run.world.hosts[usize::from(self.host)].guard.status());
+        if !self.process.inbox.borrow().is_arm_sent || !matches!(guard, Guard::Armed { .. }) {
+            return None;
+        }
+        self.process.contract.borrow_mut().record_guard_status(guard);
+        Some(guard)
     }
 
     async fn suspend(&self, _: Epoch, _: Time) -> Guard {

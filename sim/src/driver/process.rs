@@ -45,6 +45,8 @@ pub(super) struct Inbox {
     /// The kill deadline that the guard has been asked to acknowledge.
     pub arming: Option<(Epoch, Time)>,
     pub acknowledged: Option<Guard>,
+    /// Whether the latest request for a kill deadline was sent, which is not the case while the guard hangs.
+    pub is_arm_sent: bool,
     pub guard: VecDeque<Guard>,
     /// Whether the driver is waiting for a probe result.
     pub probing: bool,
