@@ -73,6 +73,8 @@ struct Shared {
     armed: Option<(u32, u64)>,
     /// The last request for an upgrade.
     upgrade: Option<u64>,
+    /// The last request to start PostgreSQL.
+    start: Option<u64>,
     /// The watchdog's timing, which every request carries.
     kill_budget: Option<u64>,
     margin: Option<Margin>,
@@ -189,6 +191,12 @@ impl Client {
         }
     }
 
+    /// Whether the guard may still start PostgreSQL, because it has not answered such a request. It answers in order.
+    pub fn has_unanswered_start(&self) -> bool {
+        let shared = locked(&self.shared);
+        shared.start.is_some_and(|id| shared.waiting.contains_key(&id))
+    }
+
     /// Whether the guard has sent something that this process, which may itself have been delayed, has not read yet.
     fn has_unread_message(&self) -> bool {
         let unread = self.writer.try_lock().map(|writer| rustix::io::ioctl_fionread(writer.0.as_ref()));
@@ -255,6 +263,9 @@ impl Client {
             writer.1 += 1;
             if matches!(request, Command::Upgrade(_)) {
                 locked(&self.shared).upgrade = Some(writer.1);
+            }
+            if matches!(request, Command::V1(Request::Start(_))) {
+                locked(&self.shared).start = Some(writer.1);
             }
             let Shared { kill_budget, margin, suspends, .. } = *locked(&self.shared);
             let message =

@@ -349,10 +349,10 @@ impl GuardClient {
                 }
                 Err(Error::TimedOut) if client.is_busy(&self.proc) => {
                     tracing::warn!("the guard is busy; killing the PostgreSQL processes directly");
-                    self.signal_directly().await;
-                    // Report failure even so: the busy guard may still execute an earlier request to start
-                    // PostgreSQL.
-                    return false;
+                    // A postmaster that the guard starts during or after the signals would miss them.
+                    let may_start = client.has_unanswered_start();
+                    let signalled = self.signal_directly().await;
+                    return signalled && !may_start && !client.has_unanswered_start();
                 }
                 Err(error) => {
                     tracing::warn!(%error, "the guard does not respond; killing it and PostgreSQL directly")
@@ -586,5 +586,52 @@ fn state(armed: Option<(u32, u64)>) -> Guard {
     match armed {
         Some((epoch, until)) => Guard::Armed { epoch: Epoch(epoch), until: Time(until) },
         None => Guard::Idle,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use primacy_guard::server::{Options, SOCKET};
+    use serde_json::json;
+    use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
+    use tokio::net::UnixListener;
+
+    /// Answers the first request as a guard does, and no other one.
+    async fn busy_guard(listener: UnixListener) {
+        let (stream, _) = listener.accept().await.expect("the agent connects");
+        let mut stream = BufReader::new(stream);
+        stream.read_line(&mut String::new()).await.expect("the agent asks for the status");
+        let answer = json!({"answer": [1, {"status": {"pid": 0, "version": protocol::VERSION}}]});
+        stream.write_all(format!("{answer}\n").as_bytes()).await.expect("the agent is connected");
+        pending().await
+    }
+
+    async fn connect_to_busy_guard(name: &str) -> GuardClient {
+        let run_dir = std::env::temp_dir().join(format!("primacy-{name}-{}", std::process::id()));
+        std::fs::create_dir_all(&run_dir).expect("the directory can be created");
+        tokio::spawn(busy_guard(UnixListener::bind(run_dir.join(SOCKET)).expect("the socket is unused")));
+        let options = Options { run_dir: run_dir.clone(), data_dir: run_dir.join("data"), watchdog: None };
+        let guard =
+            GuardClient::new(Location { program: "/nonexistent".into(), options }).expect("/proc exists");
+        guard.reattach().await.expect("the guard answers");
+        std::fs::remove_dir_all(run_dir).expect("the directory can be removed");
+        guard
+    }
+
+    #[tokio::test]
+    async fn a_kill_does_not_wait_for_a_busy_guard() {
+        let guard = connect_to_busy_guard("busy-guard").await;
+        assert!(guard.signal_all().await);
+        assert!(guard.connected().is_some(), "a busy guard is not killed");
+    }
+
+    #[tokio::test]
+    async fn a_kill_waits_for_a_busy_guard_that_may_still_start_postgresql() {
+        let guard = connect_to_busy_guard("starting-guard").await;
+        let start = Start { argv: Vec::new(), env: Vec::new(), log: "log".into(), primary: Some(1) };
+        let started = guard.start(start, now() + primacy_core::Span::millis(10)).await;
+        assert!(matches!(started, Err(Error::TimedOut)));
+        assert!(!guard.signal_all().await);
     }
 }
