@@ -6,11 +6,12 @@ use super::failure::{Code, Failure};
 use super::survey::contact_members;
 use super::switchover::report;
 use super::terminal::confirm_loss;
-use crate::config::{STORE, Settings, tags};
+use crate::config::{STORE, Settings};
 use crate::control::preconditions::ForcedFailover;
 use crate::http::{self, Answer, Outcome};
 use crate::peer::contact::{Contact, Contacts};
 use crate::store::directory::{Contents, Member};
+use crate::store::member_key::field;
 use crate::store::snapshot::Snapshot;
 use serde_json::json;
 use std::time::Duration;
@@ -104,10 +105,9 @@ fn leader_is_unresponsive(contents: &Contents) -> bool {
 fn best(contents: &Contents, answers: &Contacts) -> Option<String> {
     let others = contents.members.iter().filter(|(name, _)| contents.leader_name() != Some(name));
     let rank = |(name, member): &(&String, &Member)| {
-        let published = member.number("timeline").zip(member.number("xlog_location"));
-        let answered =
-            answers.get(name).and_then(Contact::position).map(|end| (end.epoch.0.into(), end.lsn.0));
-        let excluded = member.more.get("tags").is_some_and(tags::forbids_failover);
+        let published = member.get(field::TIMELINE).known().zip(member.get(field::XLOG_LOCATION).known());
+        let answered = answers.get(name).and_then(Contact::position).map(|end| (end.epoch, end.lsn));
+        let excluded = member.tags().forbid_failover();
         (!excluded, published.is_some(), answered.or(published))
     };
     others.max_by_key(rank).map(|(name, _)| name.clone())

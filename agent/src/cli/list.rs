@@ -11,6 +11,7 @@ use crate::patroni;
 use crate::status::advice::Available;
 use crate::status::progress::ProgressReport;
 use crate::store::managed::split_members;
+use crate::store::member_key::field;
 use crate::store::snapshot::Snapshot;
 use crate::store::split;
 use crate::store::switchover::ScheduledSwitchover;
@@ -92,14 +93,13 @@ fn use_own_answer(row: &mut Value, snapshot: &Snapshot) {
         return;
     };
     row["Source"] = json!("agent");
-    let says = |field: &str| member.more.get(field).is_some_and(|value| *value == true);
     if member.state == NO_ANSWER {
         row["Role"] = json!("Unknown");
     } else if row["Role"] == "Leader" && member.role == "standby_leader" {
         row["Role"] = json!("Standby Leader");
-    } else if says("sync_standby") {
+    } else if member.is_set(field::SYNC_STANDBY) {
         row["Role"] = json!("Sync Standby");
-    } else if says("quorum_standby") {
+    } else if member.is_set(field::QUORUM_STANDBY) {
         row["Role"] = json!("Quorum Standby");
     } else if row["Role"] == "Replica" && member.role != "replica" {
         row["Role"] = json!("Unknown");

@@ -6,6 +6,7 @@ use super::failure::{Code, Failure};
 use super::terminal::print;
 use crate::config::pause::{disable, enable};
 use crate::config::{STORE, Settings};
+use crate::store::member_key::field;
 use primacy_core::pause::FOREVER;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -36,7 +37,7 @@ async fn wait_for_members(settings: &Settings, paused: bool) -> Result<(), Failu
     loop {
         let snapshot = read_cluster(settings).await?;
         let members = snapshot.contents.members.iter();
-        let pending = members.filter(|(_, member)| member.more.contains_key("pause") != paused);
+        let pending = members.filter(|(_, member)| member.is_set(field::PAUSE) != paused);
         let mut pending: Vec<&str> = pending.map(|(name, _)| name.as_str()).collect();
         // A leader's lease does not expire in maintenance mode. Failover works again only after that leader has
         // restored the normal lease, even if its agent is not running at present.

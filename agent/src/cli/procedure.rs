@@ -4,13 +4,17 @@ use super::args::ProcedureArgs;
 use super::cluster::{read_cluster, settings, store_client};
 use super::failure::Failure;
 use super::terminal::{print, print_line};
-use crate::procedure::command::{abort, describe, follow, result, title};
+use crate::procedure::command::{abort, describe, follow, result, title, unreadable};
 use crate::store::directory::Contents;
-use crate::store::procedure::find;
+use crate::store::procedure::{find, is_unreadable};
 
 pub async fn run(args: &ProcedureArgs) -> Result<(), Failure> {
     let settings = settings(&args.cluster)?;
-    let stored = find(&read_cluster(&settings).await?.contents);
+    let contents = read_cluster(&settings).await?.contents;
+    if is_unreadable(&contents) {
+        return Err(unreadable());
+    }
+    let stored = find(&contents);
     if args.abort {
         let aborted = abort(&store_client(&settings)?).await?;
         return print_line(&format!("aborted the {}", title(&aborted.goal)));

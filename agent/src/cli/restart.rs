@@ -11,6 +11,7 @@ use crate::http::{self, Answer, Outcome};
 use crate::procedure::rolling::{self, lowered_limits};
 use crate::status::MemberStatus;
 use crate::store::directory::{Contents, Member};
+use crate::store::member_key::field;
 use primacy_core::policy::procedure::Restart;
 use serde_json::{Value, json};
 use std::time::Duration;
@@ -129,12 +130,7 @@ pub async fn flush(settings: &Settings, names: &[String]) -> Result<(), Failure>
 /// Whether this is a primary whose pending changes only lower limits. It must restart first, because a
 /// standby cannot run with lower limits than its primary.
 fn only_lowers_limits(member: &Member) -> bool {
-    let lowered = member
-        .more
-        .get("pending_restart_reason")
-        .and_then(Value::as_object)
-        .map(lowered_limits)
-        .unwrap_or_default();
+    let lowered = lowered_limits(&member.get(field::PENDING_RESTART_REASON).known().unwrap_or_default());
     member.role == "primary" && !lowered.is_empty() && !lowered.contains(&false)
 }
 

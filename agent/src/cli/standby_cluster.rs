@@ -13,6 +13,7 @@ use crate::instance::offline;
 use crate::instance::other_site::{self, OtherSite, Server};
 use crate::peer::contact::{Contact, Contacts};
 use crate::store::directory::{ARCHIVER_TIMEOUT, Member};
+use crate::store::member_key::field;
 use crate::store::snapshot::Snapshot;
 use primacy_core::instance::Data;
 use primacy_core::policy::standby_cluster::{has_written, is_standby_cluster};
@@ -82,7 +83,7 @@ async fn promotion_risk(
             end,
             has_shutdown: site.has_shutdown_at(end).await,
             is_own: own.as_ref().is_none_or(|own| has_written(&view, own)),
-            has_diverged: leader.more.contains_key("diverged"),
+            has_diverged: leader.is_set(field::DIVERGED),
         };
         let timeline = own.as_ref().map(|own| own.position.epoch).unwrap_or_default();
         let mut risk = risks::of_promotion(&servers, system, own.as_ref(), received);

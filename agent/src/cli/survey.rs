@@ -8,15 +8,17 @@ use crate::config::{Endpoint, Rest, Settings};
 use crate::http;
 use crate::offline::Operator;
 use crate::peer::contact::Contacts;
+use crate::status::member::Wal;
 use crate::store::addresses;
 use crate::store::directory::{Contents, Member};
+use crate::store::member_key::field;
 use crate::store::snapshot::Snapshot;
 use futures_util::future::join_all;
 use http_body_util::BodyExt as _;
-use primacy_core::Lsn;
 use primacy_postgres::format;
+use serde::Deserialize as _;
 use serde::{Deserialize, Serialize};
-use serde_json::{Value, json};
+use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
@@ -92,7 +94,7 @@ pub(super) async fn add_cut_off_leader(settings: &Settings, stored: &mut Snapsho
 /// Whether the leader has answered that it runs in failsafe mode.
 pub(super) fn is_leader_cut_off(contents: &Contents) -> bool {
     let leader = contents.leader_name().and_then(|name| contents.members.get(name));
-    leader.is_some_and(|it| it.more.get("failsafe_mode_is_active").is_some_and(|active| *active == true))
+    leader.is_some_and(|it| it.is_set(field::FAILSAFE_MODE_IS_ACTIVE))
 }
 
 /// Contacts the agent and PostgreSQL of every member that `snapshot` or this host knows, apart from `except`, and prints
@@ -146,14 +148,11 @@ fn snapshot(scope: &str, answers: Vec<(String, Member, Option<Answer>)>) -> Snap
         member.state = status["state"].as_str().unwrap_or(NO_ANSWER).to_owned();
         member.role = status["role"].as_str().unwrap_or_default().to_owned();
         member.more = status.as_object().cloned().unwrap_or_default();
-        for (field, location) in [("receive_lsn", "received_location"), ("replay_lsn", "replayed_location")] {
-            member.more.insert(field.to_owned(), json!(status["xlog"][location]));
-        }
+        let wal = Wal::deserialize(&status["xlog"]).unwrap_or_default();
+        member.set(field::RECEIVE_LSN, wal.received_location);
+        member.set(field::REPLAY_LSN, wal.replayed_location);
         if is_primary {
-            snapshot.wal_end = Lsn(["location", "received_location"]
-                .iter()
-                .find_map(|it| status["xlog"][*it].as_u64())
-                .unwrap_or_default());
+            snapshot.wal_end = wal.location.or(wal.received_location).unwrap_or_default();
             primaries.push(name.clone());
         }
         snapshot.contents.members.insert(name, member);

@@ -10,7 +10,8 @@ use crate::config::Settings;
 use crate::procedure::command::{begin, follow, require_none, result};
 use crate::procedure::old_directories;
 use crate::store::StoreClient;
-use crate::store::directory::{Contents, POSTGRES_MAJOR_FIELD};
+use crate::store::directory::Contents;
+use crate::store::member_key::field;
 use crate::store::procedure::{find, too_old_for_upgrade};
 use primacy_core::policy::procedure::{Cleanup, Goal, Procedure, Upgrade};
 use primacy_postgres::Version;
@@ -110,8 +111,10 @@ async fn check(
     let leader = contents
         .leader_name()
         .ok_or_else(|| refuse("the cluster has no primary; see `primacy list`".to_owned()))?;
-    let present =
-        contents.members.get(leader).and_then(|key| Version::parse(key.text(POSTGRES_MAJOR_FIELD)?).ok());
+    let present = contents
+        .members
+        .get(leader)
+        .and_then(|key| Version::parse(&key.get(field::POSTGRES_MAJOR).known()?).ok());
     if let Some(present) = present.filter(|present| *present >= to) {
         return Err(refuse(format!(
             "--to: the cluster runs PostgreSQL {present}, and can be upgraded only to a later major version. For a minor release, install \

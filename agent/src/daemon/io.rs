@@ -15,6 +15,7 @@ use crate::status::elections::Elections;
 use crate::status::{CloneOptions, Commands, StatusHandle, Writer};
 use crate::store::Published;
 use crate::store::directory::Directory;
+use crate::store::member_key::field;
 use crate::telemetry;
 use crate::telemetry::journal::Journal;
 use crate::telemetry::rate_limit::LogRateLimiter;
@@ -149,11 +150,15 @@ impl AgentIo {
         }
     }
 
-    /// Keeps the state and progress in the member key current during an operation, when the node may get no input for a long time.
-    pub(super) async fn publish_during_operations(&self) -> Infallible {
+    /// Keeps the member key current while the node gets no input: the progress of an operation, and the number of PgBouncer instances.
+    pub(super) async fn publish_between_inputs(&self) -> Infallible {
+        let mut pgbouncers = self.status.pgbouncer.reports.subscribe();
         loop {
-            tick(OPERATION_PUBLISH_INTERVAL).await;
-            if let Some(node) = self.status.work.get().activity.and_then(|_| self.status.node()) {
+            let has_changed = tokio::select! {
+                _ = tick(OPERATION_PUBLISH_INTERVAL) => self.status.work.get().activity.is_some(),
+                Ok(()) = pgbouncers.changed() => true,
+            };
+            if has_changed && let Some(node) = self.status.node() {
                 self.publish(now(), &node);
             }
         }
@@ -187,7 +192,8 @@ impl AgentIo {
     fn publish(&self, now: Time, node: &Node) {
         let previous = self.store_node(now, node);
         let snapshot = self.status.overview();
-        let member = member_key(&snapshot, &self.settings.get(), now);
+        let mut member = member_key(&snapshot, &self.settings.get(), now);
+        member.set(field::PGBOUNCERS, Some(self.status.pgbouncer.controlled()));
         let notes = Arc::unwrap_or_clone(self.status.notes.get());
         let backlog = Some(snapshot.replay_backlog()).filter(|bytes| *bytes > BACKLOG_MARGIN).unwrap_or(0);
         if self.backlog.replace(backlog) != backlog {

@@ -153,7 +153,7 @@ async fn run_member(
     let member = Member { status, settings: live, store: client, io: &io, guard: instance.guard_client() };
     let exit = tokio::select! {
         exit = primacy_driver::run(node, &BootClock, &store, &instance, &io) => exit,
-        never = io.publish_during_operations() => match never {},
+        never = io.publish_between_inputs() => match never {},
         never = Upgrader::new(held, &settings, gate.clone(), Some(member)).run() => match never {},
     };
     // In maintenance mode the agent exits and leaves PostgreSQL running.

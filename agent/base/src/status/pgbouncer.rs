@@ -38,6 +38,11 @@ pub struct PgBouncers {
 }
 
 impl PgBouncers {
+    /// The number of instances that this agent can pause and repoint.
+    pub fn controlled(&self) -> usize {
+        self.reports.borrow().instances.values().filter(|report| report.problem.is_none()).count()
+    }
+
     /// Has each reachable PgBouncer paused, and waits for its open transactions. Call this while the member is still the
     /// primary, because proxies close their sessions to a member that is not.
     pub async fn drain(&self) -> Drained {

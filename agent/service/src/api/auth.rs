@@ -4,8 +4,9 @@ use super::request::{CLIENT_TIMEOUT, ClientInfo};
 use super::response::ApiResponse;
 use super::state::Api;
 use crate::config::{Allowlist, Rest};
-use crate::host::secret::{self, BEARER_DIGEST_FIELD};
+use crate::host::secret::{self};
 use crate::store::directory::Directory;
+use crate::store::member_key::field;
 use crate::telemetry::rate_limit;
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, StatusCode, header};
@@ -47,14 +48,14 @@ pub(super) fn may_be_leader(api: &Api, client: &ClientInfo, headers: &HeaderMap)
     let leader = api.status.node().and_then(|node| Some(node.view().reign.as_ref()?.holder.clone()));
     let contents = api.directory.get();
     let given = headers.get(header::AUTHORIZATION).map(|value| secret::digest(value.as_bytes()));
-    if given.is_some()
-        && contents.last_seen.values().any(|it| it.text(BEARER_DIGEST_FIELD) == given.as_deref())
+    if given.is_some() && contents.last_seen.values().any(|it| it.get(field::BEARER_DIGEST).known() == given)
     {
         return true;
     }
     // An earlier release publishes no digest, and an agent that has started without etcd knows none.
-    let lacks_digest =
-        leader.and_then(|name| contents.last_seen.get(name.as_str())?.text(BEARER_DIGEST_FIELD)).is_none();
+    let lacks_digest = leader
+        .and_then(|name| contents.last_seen.get(name.as_str())?.get(field::BEARER_DIGEST).known())
+        .is_none();
     lacks_digest && client.address.is_some_and(|address| api.status.addresses.get().others.contains(&address))
 }
 

@@ -5,6 +5,7 @@ use crate::http;
 use crate::pgbouncer::{Members, Trial};
 use crate::status::StatusHandle;
 use crate::store::directory::Directory;
+use crate::store::member_key::{Reading, field};
 use futures_util::future::try_join_all;
 use http_body_util::BodyExt as _;
 use primacy_core::Name;
@@ -37,9 +38,7 @@ pub async fn check(
     if members.is_empty() {
         return Ok(());
     }
-    let agents = members
-        .iter()
-        .filter_map(|(name, it)| Some(check_agent(&settings.rest, status, name, it.api_endpoint()?)));
+    let agents = members.keys().map(|name| check_agent(&settings.rest, status, directory, name));
     try_join_all(agents).await?;
     let candidates = members.into_keys().collect();
     let trial = Trial { settings: pgbouncer, members: Members::known_to(directory), primary, candidates };
@@ -55,13 +54,12 @@ fn is_never_promoted(status: &StatusHandle, name: &str) -> bool {
 async fn check_agent(
     rest: &Rest,
     status: &StatusHandle,
+    directory: &Directory,
     name: &str,
-    endpoint: Endpoint,
 ) -> Result<(), String> {
-    let own =
-        || status.pgbouncer.reports.borrow().instances.values().filter(|it| it.problem.is_none()).count();
+    let own = || status.pgbouncer.controlled();
     let agreement = async {
-        while own() > 0 && controlled_by(rest, &endpoint).await < Some(own()) {
+        while own() > 0 && controlled_by(rest, directory, name).await < Some(own()) {
             sleep(AGREEMENT_TIME / 10).await;
         }
     };
@@ -73,8 +71,17 @@ async fn check_agent(
     })
 }
 
-/// Reads the number from the metrics, which every release with PgBouncer support has.
-async fn controlled_by(rest: &Rest, endpoint: &Endpoint) -> Option<usize> {
+/// The number of instances that the agent of `name` controls; `None` if that is unknown.
+async fn controlled_by(rest: &Rest, directory: &Directory, name: &str) -> Option<usize> {
+    let key = directory.get().members.get(name)?.clone();
+    match key.get(field::PGBOUNCERS) {
+        Reading::Absent => controlled_by_earlier_release(rest, &key.api_endpoint()?).await,
+        reading => reading.known(),
+    }
+}
+
+/// An agent of release 0.3.0 or earlier has the number only in its metrics.
+async fn controlled_by_earlier_release(rest: &Rest, endpoint: &Endpoint) -> Option<usize> {
     let body = http::get(rest, endpoint, "/metrics").await.ok()?.into_body().collect().await.ok()?.to_bytes();
     let page = String::from_utf8_lossy(&body);
     let gauge =

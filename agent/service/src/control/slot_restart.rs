@@ -3,11 +3,11 @@
 use crate::host::clock::{IDLE_TICK, now, tick};
 use crate::status::StatusHandle;
 use crate::store::directory::{Directory, Member};
+use crate::store::member_key::field;
 use primacy_core::instance::Instance;
 use primacy_core::policy::slots::logical::SlotHealth;
 use primacy_core::policy::slots::restart::{CopyRestarts, OtherStandby, is_indispensable};
 use primacy_core::{Message, Name, Node, Span};
-use serde_json::{Value, json};
 use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -64,17 +64,17 @@ fn may_restart(node: &Node) -> bool {
 
 fn other_standbys(me: &Name, directory: &Directory) -> Vec<OtherStandby> {
     let describe = |(name, member): (&String, &Member)| {
-        let state = member.text("replication_state");
+        let state = member.get(field::REPLICATION_STATE).known();
         // A member that is being cloned or only restores from the archive neither confirms commits nor streams soon.
         let counts = member.role == "replica"
             && member.state != "creating replica"
-            && state != Some("in archive recovery");
-        let slots = member.more.get("logical_slots").and_then(Value::as_object);
+            && state.as_deref() != Some("in archive recovery");
+        let slots = member.get(field::LOGICAL_SLOTS).known();
         (counts && name != me.as_str()).then(|| OtherStandby {
             name: name.as_str().into(),
-            streaming: state == Some("streaming") && member.state == "running",
+            streaming: member.is_streaming() && member.state == "running",
             wants_restart: slots
-                .is_some_and(|slots| slots.values().any(|it| *it == json!(SlotHealth::AwaitsRestart))),
+                .is_some_and(|slots| slots.values().any(|it| *it == SlotHealth::AwaitsRestart)),
         })
     };
     directory.get().members.iter().filter_map(describe).collect()

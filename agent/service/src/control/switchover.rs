@@ -9,8 +9,8 @@ use crate::config::{STORE, Settings};
 use crate::host::clock::now;
 use crate::http::{Answer, Outcome};
 use crate::status::StatusHandle;
-use crate::status::disk::{LEVEL_FIELD, published_level};
 use crate::store::directory::Directory;
+use crate::store::directory::Member;
 use crate::store::switchover::{self, ScheduledSwitchover};
 use hyper::StatusCode;
 use jiff::Timestamp;
@@ -89,7 +89,7 @@ pub async fn execute(
 /// Whether the `candidate`, or else every standby, would be read-only as the primary.
 fn lacks_space(directory: &Directory, leader: &str, candidate: Option<&str>) -> bool {
     let members = &directory.get().members;
-    let level = |name: &str| published_level(members.get(name).and_then(|key| key.more.get(LEVEL_FIELD)));
+    let level = |name: &str| members.get(name).map(Member::disk_level).unwrap_or_default();
     let standbys = members.keys().filter(|name| *name != leader && candidate.is_none_or(|it| it == *name));
     standbys.map(|name| level(name)).min().is_some_and(|best| stops_writes(level(leader), best))
 }

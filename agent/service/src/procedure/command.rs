@@ -32,7 +32,7 @@ pub fn title(goal: &Goal) -> String {
             "check before deleting the old version's directories".to_owned()
         }
         Goal::Cleanup(_) => "deletion of the old version's directories".to_owned(),
-        _ => "procedure of a later release".to_owned(),
+        _ => "unknown procedure".to_owned(),
     }
 }
 
@@ -63,11 +63,23 @@ pub fn describe(procedure: &Procedure) -> String {
         Stage::Start => "starting the restored data as the primary".to_owned(),
         Stage::Complete => "complete".to_owned(),
         Stage::Aborted { reason, .. } => format!("aborted: {reason}"),
-        _ => "in a stage of a later release".to_owned(),
+        _ => "its record is of a later release, or damaged".to_owned(),
     }
 }
 
+/// The error for a record that this release cannot read.
+pub fn unreadable() -> Failure {
+    Failure::not_done(format!(
+        "the record of the last procedure is of a later release, or damaged, so it counts as in progress and \
+         nothing was done. Use the command of the newest agent's release. If that fails too, delete the \
+         cluster's key primacy/procedure in {STORE}; see \"Procedures\" in docs/operations/maintenance.md"
+    ))
+}
+
 fn excluded_by(other: &Procedure) -> Failure {
+    if other.goal == Goal::Unknown {
+        return unreadable();
+    }
     let remedy = if other.may_abort() { ", or end it with `primacy procedure --abort`" } else { "" };
     Failure::not_done(format!(
         "the {} is in progress ({}), so nothing was done. Wait for it with `primacy procedure --follow`{remedy}",

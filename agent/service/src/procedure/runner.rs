@@ -43,7 +43,9 @@ pub async fn run(agent: Handles, postgres: Postgres) {
     loop {
         let procedure = find(&agent.directory.get());
         let holds = procedure.as_ref().is_some_and(|it| it.holds(&agent.settings.get().name));
-        if std::mem::replace(&mut is_held, holds) != holds {
+        // A stage that this agent cannot read may still need the hold.
+        let is_known = procedure.as_ref().is_none_or(|it| it.stage != Stage::Unknown);
+        if is_known && std::mem::replace(&mut is_held, holds) != holds {
             agent.status.tell(Message::Hold(holds));
         }
         let changed = agent.directory.procedure_changed.notified();

@@ -1,5 +1,7 @@
 //! `primacy restore --accept`.
 
+mod warning;
+
 use super::progress::Steps;
 use crate::backup::accept::Accepted;
 use crate::cli::backup_args::RestoreArgs;
@@ -7,39 +9,45 @@ use crate::cli::cluster::{read_cluster, store_client};
 use crate::cli::failure::{Code, Failure};
 use crate::cli::terminal::{confirm_loss, notify, print_line};
 use crate::config::Settings;
-use crate::procedure::command::{begin, follow, require_possible, result};
+use crate::procedure::command::{begin, follow, require_none, require_possible, result};
+use crate::store::directory::{Contents, Member};
+use crate::store::member_key::field;
 use crate::store::procedure::{find, too_old};
 use crate::store::snapshot::Snapshot;
-use primacy_core::policy::procedure::{Goal, Restore, Stage};
+use primacy_core::Epoch;
+use primacy_core::policy::procedure::{Goal, Procedure, Restore, Stage};
 use primacy_core::policy::restore::awaited_source;
-use primacy_postgres::Bytes;
+use std::collections::BTreeSet;
+use std::convert::Infallible;
 use std::time::Duration;
+use tokio::time::sleep;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
 
+/// The interval between two searches for members that wait.
+const WAITS_INTERVAL: Duration = Duration::from_secs(9);
+
+const AGENTS_CONTINUE: &str = "The agents continue without this command. Before the switch, `primacy procedure --abort` returns to \
+     the old data.";
+
 pub(super) async fn run(settings: &Settings, args: &RestoreArgs, name: &str) -> Result<(), Failure> {
-    let (snapshot, store) = (read_cluster(settings).await?, store_client(settings)?);
-    let is_same = |goal: &Goal| is_for(goal, settings, name);
-    let begun = match find(&snapshot.contents).filter(|it| !it.has_ended() && is_same(&it.goal)) {
+    let snapshot = read_cluster(settings).await?;
+    let store = store_client(settings)?;
+    let begun = match in_progress(&snapshot.contents, settings, name) {
         Some(begun) => begun,
-        None => begin(&store, &confirmed_goal(settings, &snapshot, args, name)?, is_same).await?,
+        None => {
+            let goal = confirmed_goal(settings, &snapshot, args, name)?;
+            begin(&store, &goal, |other| is_for(other, settings, name)).await?
+        }
     };
-    notify(
-        "The agents continue without this command. Before the switch, `primacy procedure --abort` returns to the old data.",
-    );
+    notify(AGENTS_CONTINUE);
     let ended = tokio::select! {
         ended = follow(&store, &begun, notify) => ended?,
         never = show_waits(settings) => match never {},
     };
-    result(&ended.stage).map_err(|Failure(code, why)| match code {
-        Code::NotDone => Failure(
-            code,
-            format!("{why}. The restore was aborted; the cluster keeps its data, and the copy is kept"),
-        ),
-        _ => Failure(code, why),
-    })?;
-    let leader =
-        read_cluster(settings).await?.contents.leader_name().unwrap_or(settings.name.as_str()).to_owned();
+    result(&ended.stage).map_err(explain_abort)?;
+    let contents = read_cluster(settings).await?.contents;
+    let leader = contents.leader_name().unwrap_or(settings.name.as_str());
     notify(&format!("{leader} is the primary with the restored data, and takes a full backup"));
     await_standbys(settings).await?;
     print_line(&format!(
@@ -47,8 +55,20 @@ pub(super) async fn run(settings: &Settings, args: &RestoreArgs, name: &str) -> 
     ))
 }
 
+fn explain_abort(Failure(code, why): Failure) -> Failure {
+    if code != Code::NotDone {
+        return Failure(code, why);
+    }
+    Failure(code, format!("{why}. The restore was aborted; the cluster keeps its data, and the copy is kept"))
+}
+
+/// The restore to this member's copy `name`, if it is in progress.
+fn in_progress(contents: &Contents, settings: &Settings, name: &str) -> Option<Procedure> {
+    find(contents).filter(|procedure| !procedure.has_ended() && is_for(&procedure.goal, settings, name))
+}
+
 fn is_for(goal: &Goal, settings: &Settings, name: &str) -> bool {
-    matches!(goal, Goal::Restore(it) if it.source == settings.name && it.copy == name)
+    matches!(goal, Goal::Restore(restore) if restore.source == settings.name && restore.copy == name)
 }
 
 /// Makes the checks that need no agent, and asks the operator.
@@ -58,92 +78,80 @@ fn confirmed_goal(
     args: &RestoreArgs,
     name: &str,
 ) -> Result<Goal, Failure> {
-    let (me, contents) = (&settings.name, &snapshot.contents);
-    let refuse = |why: String| Err(Failure::not_done(format!("{why}; nothing was done")));
     let copy = Accepted::open(settings, name)?;
-    let mut restore = Restore::new(me.clone(), name.to_owned());
+    let mut restore = Restore::new(settings.name.clone(), name.to_owned());
     restore.bytes = if args.no_space_check { 0 } else { copy.bytes() };
     restore.excluded = args.exclude.iter().map(|name| name.as_str().into()).collect();
-    require_possible(contents, &Goal::Restore(restore.clone()))?;
-    if let old @ [_, ..] = &too_old(contents)[..] {
-        return refuse(format!(
-            "the agent of {} is of an earlier release, and would ignore the restore; upgrade it",
-            old.join(", ")
+    let goal = Goal::Restore(restore);
+    require_possible(&snapshot.contents, &goal)?;
+    if let Some(why) = refusal(settings, &snapshot.contents, args) {
+        return Err(Failure::not_done(format!("{why}; nothing was done")));
+    }
+    copy.check(settings, &snapshot.view, 0)?;
+    let warning = warning::text(&settings.name, snapshot, &copy.origin);
+    confirm_loss(args.accept_loss, &warning, "Replace the data of the whole cluster?")?;
+    Ok(goal)
+}
+
+/// Why the agents could not carry out a restore now.
+fn refusal(settings: &Settings, contents: &Contents, args: &RestoreArgs) -> Option<String> {
+    let me = &settings.name;
+    let old = too_old(contents).join(", ");
+    if !old.is_empty() {
+        return Some(format!(
+            "the agent of {old} is of an earlier release, and would ignore the restore; upgrade it"
         ));
     }
     if !contents.members.contains_key(me.as_str()) {
-        return refuse(format!("the agent of {me} is not running; start it"));
+        return Some(format!("the agent of {me} is not running; start it"));
     }
     if contents.is_paused() {
-        return refuse("the cluster is in maintenance mode; run `primacy resume` first".to_owned());
+        return Some("the cluster is in maintenance mode; run `primacy resume` first".to_owned());
     }
-    if let Some(running) = args.exclude.iter().find(|name| contents.members.contains_key(*name)) {
-        return refuse(format!("--exclude: the agent of {running} is running"));
-    }
-    copy.check(settings, &snapshot.view, 0)?;
-    confirm_loss(
-        args.accept_loss,
-        &warning(settings, snapshot, &copy),
-        "Replace the data of the whole cluster?",
-    )?;
-    Ok(Goal::Restore(restore))
-}
-
-fn warning(settings: &Settings, snapshot: &Snapshot, copy: &Accepted) -> String {
-    let (fork, view, me) = (copy.origin.fork, &snapshot.view, &settings.name);
-    let after =
-        copy.origin.last_commit.as_ref().map(|time| format!("that of {time}, at ")).unwrap_or_default();
-    let mut text = format!(
-        "This discards every commit after {after}{fork}. The cluster has reached {} on timeline {}, {} of WAL further",
-        primacy_postgres::format_lsn(snapshot.wal_end.0),
-        view.epoch(),
-        Bytes(snapshot.wal_end.0.saturating_sub(fork.lsn.0)),
-    );
-    text +=
-        &format!(".\nAll sessions end, {me} becomes the primary, and the other members are cloned from it");
-    if view.members.keys().any(|name| name != me) {
-        text += ". Until a clone is complete, commits are not replicated, or wait if synchronous_mode_strict is on";
-    }
-    let down: Vec<_> = view
-        .members
-        .keys()
-        .map(|it| it.as_str())
-        .filter(|it| !snapshot.contents.members.contains_key(*it))
-        .collect();
-    if !down.is_empty() {
-        text += &format!(".\nThese members are down, and are cloned when they return: {}", down.join(", "));
-    }
-    text += ".\nAny subscriptions stay disabled, and must be resynchronized. The old data directories are quarantined";
-    let failure = snapshot
-        .contents
-        .members
-        .iter()
-        .find_map(|(name, key)| Some((name, key.more.get("archive")?["error"].as_str()?)));
-    text + &failure.map_or(", and their WAL is archived".to_owned(), |(name, error)| {
-format!(".\nArchiving fails on {name}: {error}.\nUnless you repair that first, no later restore can get the unarchived commits back")
-})
+    let running = args.exclude.iter().find(|name| contents.members.contains_key(*name))?;
+    Some(format!("--exclude: the agent of {running} is running"))
 }
 
 /// Prints what the source and the standbys wait for once the cluster has switched, since only the operator may be able to end that.
-pub(in crate::cli) async fn show_waits(settings: &Settings) -> std::convert::Infallible {
-    let mut shown = std::collections::BTreeSet::new();
+pub(in crate::cli) async fn show_waits(settings: &Settings) -> Infallible {
+    let mut shown = BTreeSet::new();
     loop {
-        tokio::time::sleep(POLL_INTERVAL * 30).await;
+        sleep(WAITS_INTERVAL).await;
         let contents = read_cluster(settings).await.unwrap_or_default().contents;
-        let switched = find(&contents).filter(|it| !it.has_ended() && !it.may_abort());
-        let has_switched = switched.is_some();
-        let is_down = switched
-            .is_some_and(|it| matches!(it.goal, Goal::Restore(_)) && it.stage == Stage::Start)
-            && !contents.members.contains_key(settings.name.as_str());
-        let waits =
-            contents.members.iter().filter_map(|(name, key)| Some(format!("{name}: {}", obstacle(key)?)));
-        let waits = waits.chain(is_down.then(|| format!("waiting for the agent of {}", settings.name)));
-        waits.filter(|line| has_switched && shown.insert(line.clone())).for_each(|line| notify(&line));
+        for line in waits_after_switch(settings, &contents) {
+            if shown.insert(line.clone()) {
+                notify(&line);
+            }
+        }
     }
 }
 
-fn obstacle(member: &crate::store::directory::Member) -> Option<&str> {
-    member.text("needs_operator").or(member.text("waits"))
+fn waits_after_switch(settings: &Settings, contents: &Contents) -> Vec<String> {
+    let mut lines = Vec::new();
+    let Some(procedure) = find(contents) else { return lines };
+    if procedure.has_ended() || procedure.may_abort() {
+        return lines;
+    }
+    for (name, key) in &contents.members {
+        if let Some(why) = obstacle(key) {
+            lines.push(format!("{name}: {why}"));
+        }
+    }
+    let needs_source = matches!(procedure.goal, Goal::Restore(_)) && procedure.stage == Stage::Start;
+    if needs_source && !contents.members.contains_key(settings.name.as_str()) {
+        lines.push(format!("waiting for the agent of {}", settings.name));
+    }
+    lines
+}
+
+fn obstacle(key: &Member) -> Option<String> {
+    key.get(field::NEEDS_OPERATOR).known().or_else(|| key.get(field::WAITS).known())
+}
+
+/// Whether a standby receives the WAL of `epoch`.
+fn follows(key: &Member, epoch: Epoch) -> bool {
+    let Some(upstream) = key.get(field::UPSTREAM).known() else { return false };
+    upstream.epoch == epoch && (upstream.archive || key.is_streaming())
 }
 
 /// Waits until each running standby follows the primary, or cannot without an operator.
@@ -151,25 +159,26 @@ pub(in crate::cli) async fn await_standbys(settings: &Settings) -> Result<(), Fa
     let steps = Steps::default();
     loop {
         let Snapshot { contents, view, .. } = read_cluster(settings).await?;
-        let standbys = || contents.members.iter().filter(|(name, _)| contents.leader_name() != Some(name));
-        let follows = |key: &crate::store::directory::Member| {
-            key.more.get("upstream").is_some_and(|it| {
-                it["epoch"] == view.epoch().0
-                    && (it["archive"] == true || key.text("replication_state") == Some("streaming"))
-            })
-        };
-        let pending: Vec<_> = standbys()
-            .filter(|(_, key)| !follows(key) && obstacle(key).is_none())
-            .map(|(name, _)| name.as_str())
-            .collect();
+        let mut pending = Vec::new();
+        let mut warnings = Vec::new();
+        for (name, key) in &contents.members {
+            if contents.leader_name() == Some(name) {
+                continue;
+            }
+            if let Some(why) = obstacle(key) {
+                warnings.push(format!("warning: {name}: {why}"));
+            } else if !follows(key, view.epoch()) {
+                pending.push(name.as_str());
+            }
+        }
         if pending.is_empty() {
-            standbys()
-                .filter_map(|(name, key)| Some((name, obstacle(key)?)))
-                .for_each(|(name, why)| notify(&format!("warning: {name}: {why}")));
+            for warning in &warnings {
+                notify(warning);
+            }
             return Ok(());
         }
         steps.show(&format!("cloning {}; `primacy list` shows the progress", pending.join(", ")));
-        tokio::time::sleep(POLL_INTERVAL).await;
+        sleep(POLL_INTERVAL).await;
     }
 }
 
@@ -180,15 +189,17 @@ pub(super) fn has_prepared(settings: &Settings, names: &[String]) -> bool {
 
 /// Fails if the cluster is switching to this copy, or has switched and not moved it into place yet.
 pub(super) fn require_unused(settings: &Settings, snapshot: &Snapshot, name: &str) -> Result<(), Failure> {
-    let id = Accepted::open(settings, name).ok().and_then(|copy| copy.data_dir());
-    let is_awaited = awaited_source(&snapshot.view).is_some()
-        && snapshot.view.rule.as_ref().map(|it| it.leader_copy) == id;
-    if is_awaited
-        || find(&snapshot.contents).is_some_and(|it| !it.has_ended() && is_for(&it.goal, settings, name))
-    {
+    let own_id = Accepted::open(settings, name).ok().and_then(|copy| copy.data_dir());
+    let leaders_id = snapshot.view.rule.as_ref().map(|record| record.leader_copy);
+    let is_awaited = awaited_source(&snapshot.view).is_some() && leaders_id == own_id;
+    if is_awaited || in_progress(&snapshot.contents, settings, name).is_some() {
         return Err(Failure::not_done(format!(
             "copy {name} is becoming the cluster's data; see `primacy procedure`"
         )));
+    }
+    // A record that cannot be read may name this copy.
+    if own_id.is_some() && find(&snapshot.contents).is_some_and(|procedure| procedure.goal == Goal::Unknown) {
+        return require_none(&snapshot.contents);
     }
     Ok(())
 }

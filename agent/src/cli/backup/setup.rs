@@ -12,6 +12,7 @@ use crate::config::{Section, Settings};
 use crate::host::machine::or_value;
 use crate::procedure::rolling;
 use crate::store::StoreClient;
+use crate::store::member_key::field;
 use primacy_core::policy::procedure::Restart;
 use serde_json::{Value, json};
 
@@ -36,7 +37,7 @@ pub(super) async fn run(args: &SetupArgs) -> Result<(), Failure> {
     let prepared = prepare_wanted(&settings, &snapshot, proposed, &notify).await;
     prepared
         .map_err(|error| Failure::not_done(format!("{error:#}\nThe cluster's settings are unchanged.")))?;
-    if snapshot.contents.members.values().any(|member| !member.more.contains_key("archive")) {
+    if snapshot.contents.members.values().any(|member| member.get(field::ARCHIVE).is_absent()) {
         let effect = match snapshot.contents.members.len() {
             1 => "restart",
             _ => "rolling restart, in which a switchover ends the open sessions",

@@ -2,14 +2,13 @@
 
 use super::fields::Fields;
 use super::sync_role;
-use crate::status::archive::ArchiveStatus;
 use crate::store::directory::{Contents, Member};
+use crate::store::member_key::field;
 use crate::store::patroni_keys::PROMOTED;
 use crate::store::switchover::ScheduledSwitchover;
 use primacy_core::policy::standby_cluster::is_standby_cluster;
 use primacy_core::store::View;
 use primacy_core::{Lsn, Status, lineage};
-use serde::Deserialize as _;
 use serde_json::{Value, json};
 
 /// The timeline switches that lead to the newest verified timeline, oldest first. The epoch records have no timestamps, so
@@ -76,38 +75,42 @@ fn cluster_member(name: &str, member: &Member, role: &str, end: Option<Lsn>) -> 
     let mut document = Fields::default();
     document.put("name", name);
     document.put("role", role);
-    document.put("state", member.text("replication_state").unwrap_or(&member.state));
+    document
+        .put("state", member.get(field::REPLICATION_STATE).known().unwrap_or_else(|| member.state.clone()));
     document.put("api_url", &member.api_url);
     if let Some(crate::config::Address { host, port }) = member.address() {
         document.put("host", host);
         document.put("port", port);
     }
-    document.optional("timeline", member.number("timeline"));
-    let fields = [
-        "tags",
-        "guard",
-        "progress",
-        "waits",
-        "pending_restart",
-        "pending_restart_reason",
-        "scheduled_restart",
-        "needs_operator",
-        "upstream",
-        "delayed_replay",
-        "topology_error",
+    document.optional("timeline", member.get(field::TIMELINE).known());
+    // These are shown as they were published, also by Patroni or by a later release.
+    let copied = [
+        field::TAGS.name(),
+        field::GUARD.name(),
+        field::PROGRESS.name(),
+        field::WAITS.name(),
+        field::PENDING_RESTART.name(),
+        field::PENDING_RESTART_REASON.name(),
+        field::SCHEDULED_RESTART.name(),
+        field::NEEDS_OPERATOR.name(),
+        field::UPSTREAM.name(),
+        field::DELAYED_REPLAY.name(),
+        field::TOPOLOGY_ERROR.name(),
     ];
-    for field in fields {
-        document.optional(field, member.more.get(field));
+    for name in copied {
+        document.optional(name, member.more.get(name));
     }
-    if let Some(Ok(archive)) = member.more.get("archive").map(ArchiveStatus::deserialize) {
+    if let Some(archive) = member.get(field::ARCHIVE).known() {
         document.put("archive", archive.summary());
     }
     if !["leader", "standby_leader"].contains(&role) {
-        for (kind, field) in [("receive_", "receive_lsn"), ("replay_", "replay_lsn"), ("", "xlog_location")] {
+        let positions =
+            [("receive_", field::RECEIVE_LSN), ("replay_", field::REPLAY_LSN), ("", field::XLOG_LOCATION)];
+        for (kind, field) in positions {
             let unknown = || json!("unknown");
-            let lsn = member.number(field);
-            let lag = lsn.zip(end).map(|(lsn, end)| json!(end.0.saturating_sub(lsn)));
-            document.put(&format!("{kind}lsn"), lsn.map_or_else(unknown, |lsn| json!(Lsn(lsn).to_string())));
+            let lsn = member.get(field).known();
+            let lag = lsn.zip(end).map(|(lsn, end)| json!(end.0.saturating_sub(lsn.0)));
+            document.put(&format!("{kind}lsn"), lsn.map_or_else(unknown, |lsn| json!(lsn.to_string())));
             document.put(&format!("{kind}lag"), lag.unwrap_or_else(unknown));
         }
     }

@@ -1,15 +1,13 @@
 //! Documents about this member: the body of `GET /patroni` and the value of its member key.
 
-use super::fields::Fields;
 use super::sync_role;
 use crate::config::Settings;
 use crate::host::secret;
-use crate::status::archive::{HELD_FIELD, PROMOTED_SITE_FIELD};
 use crate::status::member::{Checksums, Extensions, Identity, Wal};
-use crate::status::upstream::{DELAYED_FIELD, ERROR_FIELD, UPSTREAM_FIELD};
 use crate::status::wait_reason::wait_reason;
-use crate::status::{MemberStatus, Overview, SOURCE_ADDRESSES_FIELD};
-use crate::store::directory::{Member, POSTGRES_MAJOR_FIELD, WAITS_WITH_DATA_FIELD};
+use crate::status::{MemberStatus, Overview};
+use crate::store::directory::Member;
+use crate::store::member_key::{Tags, field};
 use primacy_core::instance::Instance;
 use primacy_core::status::{MemberRole, PostgresState, SyncRole};
 use primacy_core::{Lsn, Node, Status, Time};
@@ -54,61 +52,63 @@ fn replication_state(node: Option<&Status>, settings: &Settings) -> Option<&'sta
 pub fn member(snapshot: &Overview, settings: &Settings, now: Time) -> Member {
     let node = snapshot.status(now);
     let postgres = &settings.postgres;
-    let mut more = Fields::default();
-    more.put("version", VERSION);
-    let proxy_url = postgres.proxy.as_ref().map(|proxy| format!("postgres://{proxy}/{}", postgres.database));
-    more.optional("proxy_url", proxy_url);
-    let digest = settings.rest.bearer().map(|bearer| secret::digest(bearer.as_bytes()));
-    more.optional(secret::BEARER_DIGEST_FIELD, digest);
-    more.unless_empty(SOURCE_ADDRESSES_FIELD, &snapshot.addresses.own);
-    more.unless_empty("tags", published_tags(&settings.tags));
-    more.flag("pending_restart", snapshot.waits_for_restart().is_some());
-    more.optional("pending_restart_reason", snapshot.waits_for_restart());
-    more.optional("scheduled_restart", snapshot.scheduled_restart.as_ref());
-    more.flag("pause", node.as_ref().is_some_and(|node| node.is_paused));
-    more.optional("needs_operator", snapshot.needs_operator());
-    more.flag(WAITS_WITH_DATA_FIELD, snapshot.waits_with_data());
-    more.flag("diverged", snapshot.work.source_verdict.is_some_and(|verdict| verdict.needs_repair()));
-    let level = Some(snapshot.disk.level).filter(|level| *level != Default::default());
-    more.optional(crate::status::disk::LEVEL_FIELD, level);
-    more.optional("guard", snapshot.details.guard_weak.as_ref().map(|_| "weak"));
-    more.optional("progress", snapshot.progress.as_ref());
-    more.optional("waits", snapshot.local_wait());
-    more.unless_empty("logical_slots", &snapshot.logical_slots);
-    more.optional("archive", snapshot.archive.as_ref());
-    if let Some(node) = snapshot.node.as_ref().filter(|node| node.is_primary(now)) {
-        more.flag(HELD_FIELD, snapshot.archiver_opened != node.view().epoch());
-        more.optional(PROMOTED_SITE_FIELD, snapshot.promoted_site);
-    }
-    let (following, is_delayed, error) =
-        snapshot.upstream.published(&snapshot.delay, snapshot.node.as_deref());
-    more.optional(UPSTREAM_FIELD, following);
-    more.flag(DELAYED_FIELD, is_delayed);
-    more.optional(ERROR_FIELD, error);
-    more.flag(crate::status::upstream::WATCHES_STREAMS_FIELD, true);
-    more.optional(
-        POSTGRES_MAJOR_FIELD,
-        snapshot.details.server_version.map(|number| (number / 10_000).to_string()),
-    );
-    let data = snapshot
-        .node
-        .as_deref()
-        .and_then(|node| node.instance().data().filter(|_| node.instance().is_running()));
-    if let Some(data) = data {
-        let end = data.position.lsn.max(snapshot.details.received.unwrap_or_default());
-        more.put("xlog_location", end);
-        more.put("timeline", data.position.epoch);
-        more.optional("receive_lsn", snapshot.details.received);
-        more.optional("replay_lsn", snapshot.details.replayed);
-        more.optional("replication_state", replication_state(node.as_ref(), settings));
-    }
-    Member {
+    let mut key = Member {
         conn_url: format!("postgres://{}/{}", postgres.connect, postgres.database),
         api_url: settings.rest.url("/patroni"),
         state: state(snapshot, node.as_ref()).to_owned(),
         role: role(node.as_ref()).to_owned(),
-        more: more.0,
+        more: Map::new(),
+    };
+    let proxy_url = postgres.proxy.as_ref().map(|proxy| format!("postgres://{proxy}/{}", postgres.database));
+    let digest = settings.rest.bearer().map(|bearer| secret::digest(bearer.as_bytes()));
+    let addresses = Some(snapshot.addresses.own.clone()).filter(|own| !own.is_empty());
+    let tags = Some(published_tags(&settings.tags)).filter(|tags| !tags.is_empty());
+    key.set(field::VERSION, Some(VERSION.to_owned()));
+    key.set(field::PROXY_URL, proxy_url);
+    key.set(field::BEARER_DIGEST, digest);
+    key.set(field::SOURCE_ADDRESSES, addresses);
+    key.set(field::TAGS, tags.map(Tags));
+
+    let pending = snapshot.waits_for_restart();
+    let has_diverged = snapshot.work.source_verdict.is_some_and(|verdict| verdict.needs_repair());
+    let level = Some(snapshot.disk.level).filter(|level| *level != Default::default());
+    let logical_slots = Some(snapshot.logical_slots.clone()).filter(|slots| !slots.is_empty());
+    key.set_flag(field::PENDING_RESTART, pending.is_some());
+    key.set(field::PENDING_RESTART_REASON, pending.and_then(Value::as_object).cloned());
+    key.set(field::SCHEDULED_RESTART, snapshot.scheduled_restart.clone());
+    key.set_flag(field::PAUSE, node.as_ref().is_some_and(|node| node.is_paused));
+    key.set(field::NEEDS_OPERATOR, snapshot.needs_operator());
+    key.set_flag(field::WAITS_WITH_DATA, snapshot.waits_with_data());
+    key.set_flag(field::DIVERGED, has_diverged);
+    key.set(field::DISK, level);
+    key.set(field::GUARD, snapshot.details.guard_weak.as_ref().map(|_| "weak".to_owned()));
+    key.set(field::PROGRESS, snapshot.progress.clone());
+    key.set(field::WAITS, snapshot.local_wait());
+    key.set(field::LOGICAL_SLOTS, logical_slots);
+    key.set(field::ARCHIVE, snapshot.archive.clone());
+    if let Some(node) = snapshot.node.as_ref().filter(|node| node.is_primary(now)) {
+        key.set_flag(field::ARCHIVER_HELD, snapshot.archiver_opened != node.view().epoch());
+        key.set(field::PROMOTED_SITE, snapshot.promoted_site);
     }
+
+    let (following, is_delayed, error) =
+        snapshot.upstream.published(&snapshot.delay, snapshot.node.as_deref());
+    let major = snapshot.details.server_version.map(|number| (number / 10_000).to_string());
+    key.set(field::UPSTREAM, following);
+    key.set_flag(field::DELAYED_REPLAY, is_delayed);
+    key.set(field::TOPOLOGY_ERROR, error);
+    key.set_flag(field::WATCHES_STREAMS, true);
+    key.set(field::POSTGRES_MAJOR, major);
+    let running = snapshot.node.as_deref().map(Node::instance).filter(|instance| instance.is_running());
+    if let Some(data) = running.and_then(Instance::data) {
+        let end = data.position.lsn.max(snapshot.details.received.unwrap_or_default());
+        key.set(field::XLOG_LOCATION, Some(end));
+        key.set(field::TIMELINE, Some(data.position.epoch));
+        key.set(field::RECEIVE_LSN, snapshot.details.received);
+        key.set(field::REPLAY_LSN, snapshot.details.replayed);
+        key.set(field::REPLICATION_STATE, replication_state(node.as_ref(), settings).map(str::to_owned));
+    }
+    key
 }
 
 /// The tags to publish. As in Patroni, a standard tag that is false is omitted, unless its priority tag is also set.

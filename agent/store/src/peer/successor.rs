@@ -6,12 +6,13 @@ use super::leader_probe::postgres_responds;
 use crate::host::clock::duration;
 use crate::status::MemberStatus;
 use crate::store::directory::Member;
+use crate::store::member_key::field;
 use futures_util::future::{join, select_ok};
 use http_body_util::{BodyExt as _, Limited};
 use hyper::Method;
 use primacy_core::inquiry::{Answer, StoreAccess};
 use primacy_core::successor::Candidacy;
-use primacy_core::{Lsn, Name, Span};
+use primacy_core::{Name, Span};
 use tokio::time::timeout;
 
 /// The size limit for a member's status document.
@@ -52,7 +53,9 @@ async fn fetch_status(client: &PeerClient, name: &Name, member: &Member) -> Opti
 
 /// Derives the answer from the member key, for a member that is unreachable over REST.
 pub(super) fn registered(member: &Member) -> Answer {
-    let end =
-        member.number("xlog_location").filter(|_| member.role == "replica" && member.state == "running");
-    Answer::Registered(end.map(|end| Candidacy::new(Lsn(end))))
+    let end = member
+        .get(field::XLOG_LOCATION)
+        .known()
+        .filter(|_| member.role == "replica" && member.state == "running");
+    Answer::Registered(end.map(Candidacy::new))
 }

@@ -3,18 +3,17 @@
 
 use super::backend::Entry;
 use super::dynamic_config::Stored;
+use super::member_key::field;
 use super::paths::{Meaning, Paths};
 use super::slot_status::SlotStatus;
 use super::switchover::ScheduledSwitchover;
-use crate::config::{Address, Endpoint, Section, StandbyCluster, pause, tags};
-use crate::status::archive::HELD_FIELD;
+use crate::config::{Address, Endpoint, Section, StandbyCluster, pause};
 use crate::status::routing::MemberUrls;
-use crate::status::upstream::{DELAYED_FIELD, ERROR_FIELD, Following, UPSTREAM_FIELD};
 use crate::status::{Notes, Shared};
 use primacy_core::policy::clone_source::{self, Standby};
 use primacy_core::policy::topology::{Report, Topology};
 use primacy_core::store::Key;
-use primacy_core::{Epoch, Lsn, Name};
+use primacy_core::{Epoch, Name};
 use primacy_postgres::Upstream;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -22,15 +21,6 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
-
-/// The flag in the key of a member that has a database and needs an operator.
-pub(crate) const WAITS_WITH_DATA_FIELD: &str = "waits_with_data";
-
-/// The flag in the key of a member whose agent takes part in procedures.
-pub(super) const PROCEDURES_FIELD: &str = "procedures";
-
-/// The flag in the key of a member whose agent verifies a major upgrade, and can delete the old directory.
-pub(super) const VERIFIES_UPGRADES_FIELD: &str = "verifies_upgrades";
 
 /// The field with the major version of a running PostgreSQL, by which a member without data chooses its programs.
 pub const POSTGRES_MAJOR_FIELD: &str = "postgres_major";
@@ -105,7 +95,7 @@ pub struct Member {
     pub state: String,
     /// `primary`, `replica`, `uninitialized`.
     pub role: String,
-    /// All other fields, including those that this release does not know.
+    /// All other fields, including those that this release does not know. Read them with [`get`](Self::get).
     #[serde(flatten)]
     pub more: serde_json::Map<String, Value>,
 }
@@ -143,27 +133,26 @@ impl Member {
 
     /// Whether this new leader is about to enable archiving. Backup tools refuse a server whose `archive_command` is still empty.
     pub fn awaits_archiver(&self) -> bool {
-        let is_failing = self
-            .more
-            .get("archive")
-            .is_some_and(|archive| archive["error"].is_string() && archive["failures"] != 0);
-        !["primary", "standby_leader"].contains(&self.role.as_str())
-            || self.more.contains_key(HELD_FIELD) && !is_failing
+        let has_role = ["primary", "standby_leader"].contains(&self.role.as_str());
+        let archive = self.get(field::ARCHIVE).known();
+        let is_failing = archive.is_some_and(|archive| archive.error.is_some() && archive.failures > 0);
+        !has_role || (self.is_set(field::ARCHIVER_HELD) && !is_failing)
     }
 
     /// The member's place in the replication tree.
     pub fn as_report(&self) -> Report {
-        let tag = |name: &str| self.more.get("tags").map_or(&Value::Null, |tags| &tags[name]);
+        let tags = self.tags();
         let mut report = Report::default();
-        report.replicate_from = tags::member_name(tag("replicatefrom"));
+        report.replicate_from = tags.replicate_from();
         // The only error of a member with this tag is a missing `restore_command`, which makes it stream.
-        report.no_stream = tags::is_true(tag("nostream")) && !self.more.contains_key(ERROR_FIELD);
-        report.delayed = self.more.contains_key(DELAYED_FIELD);
-        report.end = Lsn(self.number("xlog_location").unwrap_or_default());
-        if let Some(Ok(following)) = self.more.get(UPSTREAM_FIELD).map(Following::deserialize) {
-            (report.epoch, report.data_dir) = (Some(following.epoch), following.data_dir);
+        report.no_stream = tags.forbid_streaming() && self.get(field::TOPOLOGY_ERROR).is_absent();
+        report.delayed = self.is_set(field::DELAYED_REPLAY);
+        report.end = self.get(field::XLOG_LOCATION).known().unwrap_or_default();
+        if let Some(following) = self.get(field::UPSTREAM).known() {
+            report.epoch = Some(following.epoch);
+            report.data_dir = following.data_dir;
             report.upstream = following.upstream();
-            report.receiving = following.is_receiving(self.text("replication_state"));
+            report.receiving = following.is_receiving(self.get(field::REPLICATION_STATE).known().as_deref());
         }
         report
     }
@@ -172,11 +161,11 @@ impl Member {
     fn as_standby<'a>(&self, name: &'a str) -> Option<Standby<'a>> {
         Some(Standby {
             name,
-            offers_clone: self.more.get("tags").is_some_and(|tags| tags::is_true(&tags["clonefrom"])),
-            streaming: self.text("replication_state") == Some("streaming"),
-            timeline: Epoch(self.number("timeline")?.try_into().ok()?),
-            received: Lsn(self.number("xlog_location")?),
-            replayed: Lsn(self.number("replay_lsn")?),
+            offers_clone: self.tags().offer_clone(),
+            streaming: self.is_streaming(),
+            timeline: self.get(field::TIMELINE).known()?,
+            received: self.get(field::XLOG_LOCATION).known()?,
+            replayed: self.get(field::REPLAY_LSN).known()?,
         })
     }
 }
@@ -308,9 +297,7 @@ impl Contents {
     /// because the operator stops its agent for the remedy.
     pub fn waiting_with_data(&self, me: &Name) -> Option<&str> {
         let mut others = self.last_seen.iter().filter(|(name, _)| *name != me.as_str());
-        others
-            .find(|(_, member)| member.more.contains_key(WAITS_WITH_DATA_FIELD))
-            .map(|(name, _)| name.as_str())
+        others.find(|(_, member)| member.is_set(field::WAITS_WITH_DATA)).map(|(name, _)| name.as_str())
     }
 
     /// The standby that `me` should clone in `epoch`, with its address; `None` to clone the primary. The member that
@@ -336,10 +323,11 @@ impl Contents {
         Topology::new(leader.clone(), epoch, self.reports())
     }
 
-    /// Records a member's report. An invalid value counts as absent.
+    /// Records a member's report. An invalid value counts as absent, except that of the procedure.
     pub fn update_note(&mut self, name: &str, value: &[u8]) {
         match serde_json::from_slice(value) {
             Ok(value) => drop(self.notes.insert(name.to_owned(), value)),
+            Err(_) if name == PROCEDURE_NOTE => drop(self.notes.insert(name.to_owned(), Value::Null)),
             Err(_) => drop(self.notes.remove(name)),
         }
     }

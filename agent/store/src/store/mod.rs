@@ -22,6 +22,7 @@ mod latency;
 mod lease;
 mod lease_watch;
 pub mod managed;
+pub mod member_key;
 mod membership;
 mod overtaken;
 pub mod paths;

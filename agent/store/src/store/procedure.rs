@@ -1,7 +1,8 @@
 //! The record of the cluster's [procedure](primacy_core::policy::procedure).
 
 use super::backend::{Backend, StoreError, Write};
-use super::directory::{Contents, Member, PROCEDURE_NOTE, PROCEDURES_FIELD, VERIFIES_UPGRADES_FIELD};
+use super::directory::{Contents, Member, PROCEDURE_NOTE};
+use super::member_key::field;
 use super::{hosts, patroni_keys, records, transaction};
 use crate::host::clock::calendar_now;
 use crate::status::elections::{self, Election};
@@ -13,31 +14,40 @@ use std::time::Duration;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The present or last procedure among the cached keys.
+/// The present or last procedure among the cached keys. An [unreadable](is_unreadable) record counts as a procedure in progress, of which
+/// the goal and the stage are unknown.
 pub fn find(contents: &Contents) -> Option<Procedure> {
-    Procedure::deserialize(contents.notes.get(PROCEDURE_NOTE)?).ok()
+    match Procedure::deserialize(contents.notes.get(PROCEDURE_NOTE)?) {
+        Ok(procedure) => Some(procedure),
+        Err(_) => Procedure::begin(None, Goal::Unknown),
+    }
+}
+
+/// Whether the record exists, but is damaged or in the format of a later release.
+pub fn is_unreadable(contents: &Contents) -> bool {
+    contents.notes.get(PROCEDURE_NOTE).is_some_and(|record| Procedure::deserialize(record).is_err())
 }
 
 /// Marks `key` as that of a member whose agent carries out procedures.
 pub fn with_support(mut key: Member) -> Member {
-    key.more.insert(PROCEDURES_FIELD.to_owned(), true.into());
-    key.more.insert(VERIFIES_UPGRADES_FIELD.to_owned(), true.into());
+    key.set_flag(field::PROCEDURES, true);
+    key.set_flag(field::VERIFIES_UPGRADES, true);
     key
 }
 
 /// The running members whose agents would ignore a procedure, because they are of an earlier release.
 pub fn too_old(contents: &Contents) -> Vec<&str> {
-    without_flag(contents, PROCEDURES_FIELD)
+    members_without(contents, |key| key.is_set(field::PROCEDURES))
 }
 
 /// The running members whose agents would not verify a major upgrade, because they are of an earlier release.
 pub fn too_old_for_upgrade(contents: &Contents) -> Vec<&str> {
-    without_flag(contents, VERIFIES_UPGRADES_FIELD)
+    members_without(contents, |key| key.is_set(field::VERIFIES_UPGRADES))
 }
 
-fn without_flag<'a>(contents: &'a Contents, flag: &str) -> Vec<&'a str> {
+fn members_without(contents: &Contents, has_support: fn(&Member) -> bool) -> Vec<&str> {
     let members = contents.members.iter();
-    members.filter(|(_, key)| !key.more.contains_key(flag)).map(|(name, _)| name.as_str()).collect()
+    members.filter(|(_, key)| !has_support(key)).map(|(name, _)| name.as_str()).collect()
 }
 
 /// Reads the present or last procedure.
@@ -95,18 +105,25 @@ pub async fn switch(
     txn: &Txn,
 ) -> Result<bool, StoreError> {
     let Some((_, revision)) = read_stage(store, seen).await? else { return Ok(false) };
-    let (paths, key) = (store.paths(), store.paths().note(PROCEDURE_NOTE));
-    let expected = txn.compare.iter().map(|(key, revision)| transaction::unchanged(paths, key, *revision));
-    let writes = txn.put.iter().map(|record| Write::Put(paths.of(&record.key()), records::encode(record)));
-    let writes = writes.chain(txn.put.iter().filter_map(|record| {
-        let Record::Initialize(initialize) = record else { return None };
-        let (key, value) = patroni_keys::initialize(paths, initialize.system);
-        Some(Write::Put(key, value))
-    }));
-    let writes =
-        writes.chain(cause_of_timeline(next, txn).map(|(name, note)| Write::Put(paths.note(&name), note)));
-    let own = Write::Put(key.clone(), format::encode(next).expect("a procedure is a JSON object"));
-    let (expected, writes) = (expected.chain([(key, revision)]).collect(), writes.chain([own]).collect());
+    let paths = store.paths();
+    let key = paths.note(PROCEDURE_NOTE);
+    let mut expected = Vec::new();
+    for (record, revision) in &txn.compare {
+        expected.push(transaction::unchanged(paths, record, *revision));
+    }
+    expected.push((key.clone(), revision));
+    let mut writes = Vec::new();
+    for record in &txn.put {
+        writes.push(Write::Put(paths.of(&record.key()), records::encode(record)));
+        if let Record::Initialize(initialize) = record {
+            let (key, value) = patroni_keys::initialize(paths, initialize.system);
+            writes.push(Write::Put(key, value));
+        }
+    }
+    if let Some((name, note)) = cause_of_timeline(next, txn) {
+        writes.push(Write::Put(paths.note(&name), note));
+    }
+    writes.push(Write::Put(key, format::encode(next).expect("a procedure is a JSON object")));
     store.compare_and_swap(expected, writes, REQUEST_TIMEOUT).await
 }
 
@@ -128,4 +145,24 @@ fn cause_of_timeline(procedure: &Procedure, txn: &Txn) -> Option<(String, Vec<u8
 async fn read_stage(store: &impl Backend, seen: &Procedure) -> Result<Option<(Procedure, i64)>, StoreError> {
     let (stored, revision) = hosts::read::<Procedure>(store, store.paths().note(PROCEDURE_NOTE)).await?;
     Ok(stored.filter(|it| (it.id, it.step) == (seen.id, seen.step)).map(|it| (it, revision)))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use serde_json::json;
+
+    #[test]
+    fn an_unreadable_record_counts_as_in_progress() {
+        let mut later = json!(Procedure::begin(None, Goal::Rotation));
+        later["reports"] = json!({"a": {"result": "of_a_later_release"}});
+        for record in [later.to_string().as_str(), "{\"id\": 3, \"goal", ""] {
+            let mut contents = Contents::default();
+            contents.update_note(PROCEDURE_NOTE, record.as_bytes());
+            let found = find(&contents).unwrap_or_else(|| panic!("{record:?} counts as no procedure"));
+            assert!(!found.has_ended() && !found.may_abort(), "{record:?}");
+            assert!(Procedure::begin(Some(&found), Goal::Rotation).is_none(), "{record:?}");
+            assert!(is_unreadable(&contents), "{record:?}");
+        }
+    }
 }

@@ -6,6 +6,7 @@
 use super::backend::{Backend, Cause, LeaseId, StoreError, Write};
 use super::directory::{Directory, Member};
 use super::lease::SharedLease;
+use super::member_key::field;
 use super::patroni_keys::{self, Published};
 use super::transaction::unchanged;
 use super::{dynamic_config, hosts};
@@ -13,6 +14,7 @@ use crate::config::live::LiveSettings;
 use crate::config::{Endpoint, StoreKind, pause};
 use crate::host::clock::{duration, sleep, span};
 use crate::status::Notes;
+use crate::status::progress::ProgressReport;
 use primacy_core::store::{Key, QuorumRecord, Versioned};
 use primacy_core::{Name, Revision, Span};
 use rustix::process::{Signal, getpid, kill_process};
@@ -34,15 +36,15 @@ const POSITION_INTERVAL: Duration = Duration::from_secs(3);
 const YIELD_TIME: Duration = Duration::from_millis(1_500);
 
 /// The fields of the member key that change continuously.
-const POSITION_FIELDS: [&str; 4] = ["xlog_location", "receive_lsn", "replay_lsn", "archive"];
+const POSITION_FIELDS: [&str; 4] =
+    [field::XLOG_LOCATION.name(), field::RECEIVE_LSN.name(), field::REPLAY_LSN.name(), field::ARCHIVE.name()];
 
 /// Reduces a member key to the fields whose changes are published immediately.
 fn without_positions(mut member: Member) -> Member {
     POSITION_FIELDS.iter().for_each(|field| drop(member.more.shift_remove(*field)));
     // Keep the name of the running operation, but not its progress.
-    if let Some(progress) = member.more.get_mut("progress") {
-        *progress = progress["what"].take();
-    }
+    let operation = member.get(field::PROGRESS).known().map(|progress| progress.what);
+    member.set(field::PROGRESS, operation.map(|what| ProgressReport { what, ..ProgressReport::default() }));
     member
 }
 

@@ -3,9 +3,9 @@
 
 use super::backend::Backend;
 use super::directory::Directory;
+use super::member_key::field;
 use super::patroni_keys::{self, Published};
 use super::transaction::unchanged;
-use primacy_core::Lsn;
 use primacy_core::store::Key;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -23,11 +23,11 @@ pub(super) async fn run(client: impl Backend, directory: Directory, published: w
         let status = slots.borrow_and_update().clone();
         let (revision, end) = {
             let published = published.borrow();
-            (published.lease_revision, published.member.number("xlog_location"))
+            (published.lease_revision, published.member.get(field::XLOG_LOCATION).known())
         };
         let Some((revision, end)) = revision.zip(end) else { continue };
         let still_leader = unchanged(client.paths(), &Key::Reign, revision);
-        let put = patroni_keys::status(client.paths(), &status, Lsn(end));
+        let put = patroni_keys::status(client.paths(), &status, end);
         if let Err(error) = client.compare_and_swap(vec![still_leader], vec![put], REQUEST_TIMEOUT).await {
             tracing::debug!(target: "primacy::store::etcd::status_key", %error, "could not write the status key; a heartbeat will");
         }

@@ -9,10 +9,10 @@ use super::archiver::{Archiver, lookup_deadline, query_deadline};
 use super::foreign_use::Foreign;
 use crate::host::clock::{IDLE_TICK, now, tick};
 use crate::instance::fencing::environment;
-use crate::status::archive::{PROMOTED_SITE_FIELD, PromotedSite};
+use crate::status::archive::PromotedSite;
+use crate::store::member_key::field;
 use primacy_core::policy::standby_cluster::is_standby_cluster;
 use primacy_core::{Command, Epoch, Lsn, Node, Position};
-use serde::Deserialize as _;
 use std::time::Duration;
 use tokio::time::sleep;
 
@@ -70,7 +70,7 @@ impl Archiver {
     fn reported_site(&self) -> Option<PromotedSite> {
         let contents = self.directory.get();
         let mut others = contents.members.iter().filter(|(name, _)| *name != self.me.as_str());
-        others.find_map(|(_, member)| PromotedSite::deserialize(member.more.get(PROMOTED_SITE_FIELD)?).ok())
+        others.find_map(|(_, member)| member.get(field::PROMOTED_SITE).known())
     }
 
     /// Whether the archive is known not to show `site`, or is no longer the one that `reader` has found it in. A new one may not be

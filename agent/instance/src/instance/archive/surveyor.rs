@@ -5,13 +5,13 @@ use super::survey::{Survey, is_done, is_usable, leads, number};
 use crate::host::clock::{IDLE_TICK, now, tick};
 use crate::instance::fencing::environment;
 use crate::status::archive::ArchiveStatus;
+use crate::store::member_key::field;
 use crate::telemetry::rate_limit::LogRateLimiter;
 use primacy_core::archive::{History, Ledger};
 use primacy_core::policy::standby_cluster::is_standby_cluster;
 use primacy_core::{Name, lineage};
 use primacy_postgres::Instant;
 use primacy_postgres::archive::{Archive, Marker};
-use serde::Deserialize as _;
 use serde_json::Value;
 use std::sync::Arc;
 use std::time::Duration;
@@ -205,7 +205,7 @@ impl Archiver {
         let contents = self.directory.get();
         let others = contents.last_seen.iter().filter(|(name, _)| *name != self.me.as_str());
         let statuses = others.filter_map(|(name, member)| {
-            let status = ArchiveStatus::deserialize(member.more.get("archive")?).ok()?;
+            let status = member.get(field::ARCHIVE).known()?;
             let present = contents.members.contains_key(name);
             Some((
                 name.as_str().into(),

@@ -5,7 +5,7 @@ use crate::host::clock::{deadline, now};
 use crate::host::tasks::spawn_permanent;
 use crate::instance::context::Context;
 use crate::instance::timing::probe_deadline;
-use crate::status::disk::{DiskLimit, LEVEL_FIELD, published_level};
+use crate::status::disk::DiskLimit;
 use crate::telemetry::rate_limit::{self, LogRateLimiter};
 use crate::telemetry::standing;
 use primacy_core::instance::{Instance, Op};
@@ -69,7 +69,7 @@ fn is_leader(ctx: &Context) -> bool {
 fn other_levels(ctx: &Context) -> BTreeMap<Name, Level> {
     let (settings, directory) = (ctx.settings(), ctx.directory.get());
     let others = directory.members.iter().filter(|(name, _)| *name != settings.name.as_str());
-    others.map(|(name, key)| (name.as_str().into(), published_level(key.more.get(LEVEL_FIELD)))).collect()
+    others.map(|(name, key)| (name.as_str().into(), key.disk_level())).collect()
 }
 
 async fn restrict(check: SpaceCheck) {

@@ -6,9 +6,10 @@
 use crate::host::clock::{duration, tick};
 use crate::host::tasks::spawn_permanent;
 use crate::instance::context::Context;
-use crate::status::{self, SOURCE_ADDRESSES_FIELD, Writer};
+use crate::status::{self, Writer};
 use crate::store::addresses::{self, Addresses};
 use crate::store::directory::Member;
+use crate::store::member_key::field;
 use futures_util::future::join_all;
 use primacy_postgres::{Instant, files, format};
 use serde::{Deserialize, Serialize};
@@ -150,8 +151,7 @@ impl Tracker {
     /// The host and the source addresses in each member key.
     fn published(&self) -> BTreeMap<String, Option<(String, BTreeSet<IpAddr>)>> {
         let read = |member: &Member| {
-            let sources =
-                member.more.get(SOURCE_ADDRESSES_FIELD).and_then(|list| BTreeSet::deserialize(list).ok());
+            let sources = member.get(field::SOURCE_ADDRESSES).known();
             Some((member.address()?.host, sources.unwrap_or_default()))
         };
         self.ctx.directory.get().members.iter().map(|(name, member)| (name.clone(), read(member))).collect()

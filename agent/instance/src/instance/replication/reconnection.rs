@@ -4,7 +4,7 @@ use crate::host::clock::{IDLE_TICK, now, sleep, tick};
 use crate::instance::context::Context;
 use crate::instance::timing::{FAST_PROBE_INTERVAL, probe_deadline};
 use crate::status::MemberStatus;
-use crate::status::upstream::WATCHES_STREAMS_FIELD;
+use crate::store::member_key::field;
 use primacy_base::http;
 use primacy_core::instance::Instance;
 use primacy_core::policy::topology::Upstream;
@@ -25,7 +25,7 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// Whether the agent of `member` detects silent standbys. A standby of an older one needs a short `wal_sender_timeout`.
 pub(super) fn watches_streams(ctx: &Context, member: &str) -> bool {
-    ctx.directory.get().last_seen.get(member).is_some_and(|key| key.more.contains_key(WATCHES_STREAMS_FIELD))
+    ctx.directory.get().last_seen.get(member).is_some_and(|key| key.is_set(field::WATCHES_STREAMS))
 }
 
 /// Frees the slot of each silent standby as soon as its agent says that it has lost the stream. Never ends.

@@ -1,13 +1,13 @@
 //! Finds out which of the primary's slots the standbys could continue after a failover.
 
 use crate::instance::context::Context;
+use crate::store::member_key::field;
 use futures_util::future::join_all;
 use primacy_core::policy::crash::Inventory;
 use primacy_core::policy::slots::logical::SlotHealth;
 use primacy_core::quorum::Quorum;
 use primacy_core::{Lsn, Name};
 use primacy_postgres::{Error, Instant, SlotList, StoredSlot, slot_name};
-use serde_json::json;
 use std::collections::BTreeMap;
 
 /// The slots in the data directory, except those of the members and of the agent.
@@ -61,6 +61,7 @@ fn has_ready_copy(ctx: &Context, standby: &Name, list: &SlotList, slot: &StoredS
         return copy.synced;
     }
     let contents = ctx.directory.get();
-    let reported = contents.members.get(standby.as_str()).and_then(|key| key.more.get("logical_slots"));
-    reported.is_some_and(|health| health[&slot.name] == json!(SlotHealth::Ready))
+    let reported =
+        contents.members.get(standby.as_str()).and_then(|key| key.get(field::LOGICAL_SLOTS).known());
+    reported.is_some_and(|health| health.get(&slot.name) == Some(&SlotHealth::Ready))
 }

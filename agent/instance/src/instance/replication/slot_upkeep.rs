@@ -4,6 +4,7 @@ use super::slot_plan::Plan;
 use crate::host::clock::{deadline, now};
 use crate::instance::context::Context;
 use crate::instance::timing::probe_deadline;
+use crate::store::member_key::field;
 use crate::store::slot_status::SlotStatus;
 use primacy_core::policy::slots::unknown::IdleSlot;
 use primacy_core::rejoin::WalVolume;
@@ -242,7 +243,8 @@ async fn member_positions(
             Err(_) => BTreeMap::new(),
         };
         let slot = slot_name(member.as_str());
-        let published = || ctx.directory.get().members.get(member.as_str())?.number("xlog_location");
+        let published =
+            || Some(ctx.directory.get().members.get(member.as_str())?.get(field::XLOG_LOCATION).known()?.0);
         positions.extend(slots.get(&slot).copied().or_else(published).map(|position| (slot, position)));
     }
     positions

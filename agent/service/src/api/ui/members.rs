@@ -5,9 +5,9 @@
 
 use super::facts::Facts;
 use crate::config::Endpoint;
-use crate::status::archive::ArchiveStatus;
 use crate::status::progress::ProgressReport;
 use crate::store::directory::Member;
+use crate::store::member_key::field;
 use primacy_core::Lsn;
 use primacy_core::status::SyncRole;
 use serde::Deserialize as _;
@@ -49,11 +49,11 @@ fn status(facts: &Facts, name: &str) -> (&'static str, Value) {
     };
     let mut status = json!(key);
     status["xlog"] = json!({
-        "location": key.number("xlog_location").filter(|_| key.role == "primary"),
-        "received_location": key.number("receive_lsn"),
-        "replayed_location": key.number("replay_lsn"),
+        "location": key.get(field::XLOG_LOCATION).known().filter(|_| key.role == "primary"),
+        "received_location": key.get(field::RECEIVE_LSN).known(),
+        "replayed_location": key.get(field::REPLAY_LSN).known(),
     });
-    let archive = key.more.get("archive").and_then(|archive| ArchiveStatus::deserialize(archive).ok());
+    let archive = key.get(field::ARCHIVE).known();
     status["archive"] = json!(archive.map(|archive| archive.summary()));
     if let Some(role) = facts.view.sync_role(&name.into()) {
         status[role.as_str()] = json!(true);

@@ -5,11 +5,10 @@ use crate::backup::coverage::{self, Coverage, Expected};
 use crate::backup::manifest::Unreadable;
 use crate::backup::restore::Site;
 use crate::backup::schedule;
-use crate::status::archive::ArchiveStatus;
 use crate::store::jobs::{Claim, Queue, Record};
+use crate::store::member_key::field;
 use anyhow::Context as _;
 use primacy_core::archive::Segments;
-use serde::Deserialize as _;
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
@@ -92,10 +91,7 @@ impl Worker<'_> {
     fn expected(&self, timeline: u32) -> Option<Expected> {
         let own = self.agent.status.overview().archive.clone()?;
         let contents = self.agent.directory.get();
-        let others = contents
-            .members
-            .values()
-            .filter_map(|key| ArchiveStatus::deserialize(key.more.get("archive")?).ok());
+        let others = contents.members.values().filter_map(|key| key.get(field::ARCHIVE).known());
         let mut pending = Segments::default();
         for status in others.chain([own.clone()]) {
             status.held.ranges().for_each(|range| pending.insert(range));

@@ -1,7 +1,7 @@
 //! Asks the members whether their hosts have the software that the databases need.
 
 use super::limits::no_answer;
-use crate::config::{Rest, tags};
+use crate::config::Rest;
 use crate::doctor::facts::{Fact, Member};
 use crate::doctor::software::{FIELD, databases, problems};
 use crate::http::{self, Connection};
@@ -59,8 +59,7 @@ pub async fn switchover_warnings(
     candidate: Option<&str>,
 ) -> Vec<String> {
     let asked = contents.members.iter().filter(|(name, key)| {
-        let is_promotable =
-            key.state == "running" && !key.more.get("tags").is_some_and(tags::forbids_failover);
+        let is_promotable = key.state == "running" && !key.tags().forbid_failover();
         *name == leader || candidate.map_or(is_promotable, |chosen| chosen == *name)
     });
     let mut reports = query(rest, asked).await;

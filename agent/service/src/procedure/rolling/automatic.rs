@@ -1,13 +1,15 @@
 //! With `primacy.automatic_restart`, the leader's agent runs a rolling restart when a parameter needs one.
 
 use super::command;
+use crate::config::Section;
 use crate::control::Handles;
 use crate::control::failure::Failure;
 use crate::host::clock::now;
 use crate::host::clock::tick;
+use crate::store::member_key::field;
 use crate::store::procedure;
 use primacy_core::policy::procedure::Restart;
-use serde_json::{Value, json};
+use serde_json::json;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::Instant;
@@ -60,11 +62,11 @@ pub async fn run(agent: Handles) {
 }
 
 /// The pending parameters of each member that has any.
-fn pending_parameters(agent: &Handles) -> BTreeMap<String, Value> {
+fn pending_parameters(agent: &Handles) -> BTreeMap<String, Section> {
     let contents = agent.directory.get();
     let members = contents.members.iter();
     members
-        .filter_map(|(name, key)| Some((name.clone(), key.more.get("pending_restart_reason")?.clone())))
+        .filter_map(|(name, key)| Some((name.clone(), key.get(field::PENDING_RESTART_REASON).known()?)))
         .collect()
 }
 

@@ -6,6 +6,7 @@ use crate::backup::pgbackrest::PgBackRest;
 use crate::control::Handles;
 use crate::host::tasks::blocking;
 use crate::instance::environment;
+use crate::store::member_key::field;
 use anyhow::{Context as _, bail, ensure};
 use primacy_core::policy::procedure::{Procedure, Upgrade};
 use primacy_core::policy::standby_cluster::is_standby_cluster;
@@ -66,7 +67,7 @@ impl Member<'_> {
                 .get()
                 .members
                 .get(me.as_str())
-                .is_some_and(|key| key.more.contains_key(crate::status::upstream::DELAYED_FIELD));
+                .is_some_and(|key| key.is_set(field::DELAYED_REPLAY));
             notes
                 .extend(is_delayed.then(|| format!("warning: {me} delays its replay, so it will be cloned")));
         }
@@ -177,11 +178,8 @@ impl Member<'_> {
 
     /// The old version's WAL cannot be archived after the switch, and a restore is the only way back.
     async fn check_archive(&self) -> anyhow::Result<Option<String>> {
-        let (settings, contents) = (self.agent.settings.get(), self.agent.directory.get());
-        let status = contents.members.get(settings.name.as_str()).and_then(|key| key.more.get("archive"));
-        // An error without pending files is about an earlier gap, which nothing can repair.
-        if let Some(error) = status.filter(|it| it["pending_files"] != 0).and_then(|it| it["error"].as_str())
-        {
+        let settings = self.agent.settings.get();
+        if let Some(error) = archiving_failure(self.agent) {
             bail!("archiving fails: {error}. Repair that first; see `primacy doctor`");
         }
         let archive = self.postgres.archive(environment(), Instant::now() + SURVEY_TIMEOUT).await?;
@@ -203,6 +201,12 @@ impl Member<'_> {
             ),
         })
     }
+}
+
+/// Why this member cannot archive its pending WAL. An error without pending files is about an earlier gap, which nothing can repair.
+pub(super) fn archiving_failure(agent: &Handles) -> Option<String> {
+    let archive = agent.status.overview().archive.clone()?;
+    archive.error.filter(|_| archive.pending_files > 0)
 }
 
 async fn rehearse(upgrade: &MajorUpgrade, survey: &Survey) -> anyhow::Result<String> {

@@ -1,6 +1,6 @@
 //! A member's work in the deletion of the old version's directories.
 
-use super::check::SURVEY_TIMEOUT;
+use super::check::{SURVEY_TIMEOUT, archiving_failure};
 use super::findings::{Findings, listed};
 use super::old_directories::{last_replaced, obstacle};
 use crate::backup::pgbackrest::PgBackRest;
@@ -107,8 +107,6 @@ async fn check_backup(agent: &Handles, reads_files: bool) -> anyhow::Result<()> 
     let recoverable = timeout(SURVEY_TIMEOUT, tool.check_recoverable(system.0, view.epoch().0)).await;
     recoverable.context("the repository has not answered")??;
     let report = Option::clone(&agent.status.extra.backup.get()).unwrap_or_default();
-    let contents = agent.directory.get();
-    let archive = contents.members.get(settings.name.as_str()).and_then(|key| key.more.get("archive"));
     let problems = [
         report.has_page_errors.then(|| "it has pages with a wrong checksum".to_owned()),
         report
@@ -117,7 +115,7 @@ async fn check_backup(agent: &Handles, reads_files: bool) -> anyhow::Result<()> 
             .map(|error| format!("`primacy backup verify` must succeed, but has last failed: {error}")),
         report.gap,
         report.other_writer,
-        archive.filter(|it| it["pending_files"] != 0).and_then(|it| Some(it["error"].as_str()?.to_owned())),
+        archiving_failure(agent),
     ];
     if let Some(problem) = problems.into_iter().flatten().next() {
         bail!(problem);
