@@ -12,10 +12,13 @@ use crate::control::stopped_demotion::{self, Request};
 use crate::instance::offline;
 use crate::instance::other_site::{self, OtherSite, Server};
 use crate::peer::contact::{Contact, Contacts};
-use crate::store::directory::{ARCHIVER_TIMEOUT, Member};
+use crate::procedure::command::require_none;
+use crate::store::directory::{ARCHIVER_TIMEOUT, Contents, Member};
 use crate::store::member_key::field;
+use crate::store::procedure::find;
 use crate::store::snapshot::Snapshot;
 use primacy_core::instance::Data;
+use primacy_core::policy::procedure::Goal;
 use primacy_core::policy::standby_cluster::{has_written, is_standby_cluster};
 use primacy_core::store::View;
 use primacy_core::{Position, lineage};
@@ -285,6 +288,8 @@ fn confirm(args: &PromoteArgs, risk: Risk, question: &str) -> Result<(), Failure
 
 /// Writes the `standby_cluster` section.
 async fn store(args: &PromoteArgs, settings: &Settings, section: Value) -> Result<(), Failure> {
+    // A procedure may have begun while the operator was asked.
+    require_no_procedure(&read_cluster(settings).await?.contents)?;
     let patch = Section::from_iter([("standby_cluster".to_owned(), section)]);
     super::dynamic::store(&args.cluster, settings, patch).await
 }
@@ -301,9 +306,17 @@ fn check_state(snapshot: &Snapshot, standby: bool) -> Result<(), Failure> {
     } else if snapshot.contents.leader.is_none() && !standby {
         "the cluster has no leader; start its agents, or run `primacy failover`"
     } else {
-        return Ok(());
+        return require_no_procedure(&snapshot.contents);
     };
     Err(Failure::not_done(refusal))
+}
+
+/// Fails while a procedure is in progress. An automatic restart gives way to an operator, as it does for other procedures.
+fn require_no_procedure(contents: &Contents) -> Result<(), Failure> {
+    match find(contents).map(|procedure| procedure.goal) {
+        Some(Goal::Restart(restart)) if restart.is_automatic => Ok(()),
+        Some(_) | None => require_none(contents),
+    }
 }
 
 async fn wait_for_leader(
@@ -332,4 +345,29 @@ async fn wait_for_leader(
         "the configuration is changed, but no member has the role {role} yet; see `primacy list` and the leader's log"
     );
     Err(Failure(Code::Unknown, message))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use primacy_core::policy::procedure::{Procedure, Restart, Stage, Upgrade};
+
+    fn demotion_during(procedure: &Procedure) -> Result<(), Failure> {
+        let mut snapshot = Snapshot::default();
+        snapshot.contents.update_note("procedure", json!(procedure).to_string().as_bytes());
+        check_state(&snapshot, true)
+    }
+
+    #[test]
+    fn a_procedure_of_an_operator_excludes_a_demotion() {
+        let begin = |goal| Procedure::begin(None, goal).expect("none is in progress");
+        let mut upgrade = begin(Goal::Upgrade(Upgrade::new("a".into(), "18".into())));
+        let Failure(_, why) = demotion_during(&upgrade).expect_err("the upgrade is in progress");
+        assert!(why.contains("the upgrade to PostgreSQL 18 is in progress"), "{why}");
+        upgrade.enter(Stage::Complete);
+        assert!(demotion_during(&upgrade).is_ok());
+        let mut restart = Restart::default();
+        restart.is_automatic = true;
+        assert!(demotion_during(&begin(Goal::Restart(restart))).is_ok());
+    }
 }

@@ -16,7 +16,6 @@ use crate::store::snapshot::Snapshot;
 use futures_util::future::join_all;
 use http_body_util::BodyExt as _;
 use primacy_postgres::format;
-use serde::Deserialize as _;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
@@ -201,6 +200,7 @@ fn remember(settings: &Settings, snapshot: &Snapshot) {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use serde_json::json;
 
     #[test]
     fn only_a_members_own_answer_makes_it_the_leader() {

@@ -61,6 +61,16 @@ pub async fn blocking<T: Send + 'static, E: ToString>(
     result.map_err(|error| error.to_string())?
 }
 
+/// Like [`blocking`], but keeps the error with its causes.
+///
+/// # Errors
+/// The error of `work`, or its panic.
+pub async fn try_blocking<T: Send + 'static, E: Into<anyhow::Error>>(
+    work: impl FnOnce() -> Result<T, E> + Send + 'static,
+) -> anyhow::Result<T> {
+    tokio::task::spawn_blocking(|| work().map_err(Into::into)).await?
+}
+
 /// Receives the next message without holding the borrow across polls. Never completes if the channel is closed.
 pub async fn receive<T>(receiver: &RefCell<UnboundedReceiver<T>>) -> T {
     poll_fn(|cx| match receiver.borrow_mut().poll_recv(cx) {

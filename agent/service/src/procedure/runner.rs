@@ -1,25 +1,23 @@
 //! Advances the cluster's procedure, as far as this member's part goes.
 
 use super::command::{describe, title};
-use super::upgrade::Findings;
-use super::{restore, rolling, upgrade};
+use super::{upgrade, work};
 use crate::backup::accept::Accepted;
 use crate::control::Handles;
 use crate::host::clock::now;
-use crate::host::tasks::Permanent;
-use crate::http::Outcome;
 use crate::store::StoreError;
 use crate::store::directory::Contents;
 use crate::store::procedure::{self as stored, find, update};
-use primacy_core::policy::procedure::{Facts, Goal, Procedure, Report, Stage, Step, next, switch};
-use primacy_core::{Message, Name, Node, Time};
+use primacy_core::instance::Data;
+use primacy_core::policy::procedure::{Facts, Goal, Procedure, Stage, Step, next, switch};
+use primacy_core::{DataDirId, Message, Name, Node, Time};
 use primacy_postgres::Postgres;
 use serde_json::json;
 use std::time::Duration;
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep, timeout};
 
-/// The interval between two decisions while the record is unchanged, and between two attempts to store a report.
+/// The interval between two decisions while the record is unchanged.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// The interval between two attempts to delete the files of an upgrade.
@@ -39,48 +37,78 @@ struct Current {
 
 /// Runs until the agent exits.
 pub async fn run(agent: Handles, postgres: Postgres) {
-    let (mut current, mut is_held) = (None::<Current>, false);
+    let mut current: Option<Current> = None;
+    let mut is_held = false;
     loop {
-        let procedure = find(&agent.directory.get());
-        let holds = procedure.as_ref().is_some_and(|it| it.holds(&agent.settings.get().name));
-        // A stage that this agent cannot read may still need the hold.
-        let is_known = procedure.as_ref().is_none_or(|it| it.stage != Stage::Unknown);
-        if is_known && std::mem::replace(&mut is_held, holds) != holds {
-            agent.status.tell(Message::Hold(holds));
-        }
         let changed = agent.directory.procedure_changed.notified();
-        let Some(procedure) = procedure.clone().filter(|it| !it.has_ended()) else {
-            current.take().and(procedure.as_ref()).inspect(|ended| announce(&agent, ended));
-            let clean_up = async {
-                while postgres.has_upgrade_files() {
-                    upgrade::discard_leftovers(&agent, &postgres, procedure.as_ref()).await;
-                    sleep(CLEANUP_INTERVAL).await;
-                }
-                std::future::pending().await
-            };
-            tokio::select! { () = changed => {}, () = clean_up => {} }
-            continue;
-        };
-        let before = current.take().filter(|it| it.id == procedure.id);
-        let began = before.as_ref().map_or_else(Instant::now, |it| it.began);
-        let stage = current.insert(before.filter(|it| it.step == procedure.step).unwrap_or_else(|| {
-            announce(&agent, &procedure);
-            Current { id: procedure.id, step: procedure.step, began, since: now(), work: JoinSet::new() }
-        }));
-        if let Err(error) = advance(&agent, &postgres, &procedure, stage).await {
-            tracing::debug!(%error, "could not advance the procedure; retrying");
+        let procedure = find(&agent.directory.get());
+        let must_hold = must_hold(procedure.as_ref(), &agent.settings.get().name, is_held);
+        if must_hold != is_held {
+            is_held = must_hold;
+            agent.status.tell(Message::Hold(is_held));
         }
-        let _ = timeout(POLL_INTERVAL, changed).await;
+        match procedure {
+            Some(procedure) if !procedure.has_ended() => {
+                let mut stage = enter(&agent, &procedure, current.take());
+                if let Err(error) = advance(&agent, &postgres, &procedure, &mut stage).await {
+                    tracing::debug!(%error, "could not advance the procedure; retrying");
+                }
+                current = Some(stage);
+                let _ = timeout(POLL_INTERVAL, changed).await;
+            }
+            last => {
+                let was_in_progress = current.take().is_some();
+                if was_in_progress && let Some(ended) = &last {
+                    announce(&agent, ended);
+                }
+                tokio::select! {
+                    () = changed => {}
+                    () = clean_up(&agent, &postgres, last.as_ref()) => {}
+                }
+            }
+        }
     }
+}
+
+/// Whether the node must be held. A stage that this agent cannot read may still need the hold, so it changes nothing.
+fn must_hold(procedure: Option<&Procedure>, me: &Name, is_held: bool) -> bool {
+    match procedure {
+        None => false,
+        Some(procedure) if procedure.stage == Stage::Unknown => is_held,
+        Some(procedure) => procedure.holds(me),
+    }
+}
+
+/// Deletes the files of an upgrade as soon as that is permitted. Never returns.
+async fn clean_up(agent: &Handles, postgres: &Postgres, last: Option<&Procedure>) {
+    while postgres.has_upgrade_files() {
+        upgrade::discard_leftovers(agent, postgres, last).await;
+        sleep(CLEANUP_INTERVAL).await;
+    }
+    std::future::pending().await
+}
+
+/// Returns the stage `before` if the procedure is still in it. Otherwise its work is cancelled, and the new stage is announced.
+fn enter(agent: &Handles, procedure: &Procedure, before: Option<Current>) -> Current {
+    let began = match before {
+        Some(before) if before.id == procedure.id && before.step == procedure.step => return before,
+        Some(before) if before.id == procedure.id => before.began,
+        Some(_) | None => Instant::now(),
+    };
+    announce(agent, procedure);
+    Current { id: procedure.id, step: procedure.step, began, since: now(), work: JoinSet::new() }
 }
 
 fn announce(agent: &Handles, procedure: &Procedure) {
     let message = format!("{}: {}", title(&procedure.goal), describe(procedure));
     tracing::info!("{message}");
-    let fields = json!({"id": procedure.id, "goal": json!(procedure.goal)["kind"], "stage": json!(procedure.stage)["name"]});
+    let goal = json!(procedure.goal);
+    let stage = json!(procedure.stage);
+    let fields = json!({"id": procedure.id, "goal": goal["kind"], "stage": stage["name"]});
     agent.status.events.emit("procedure", &message, &fields);
 }
 
+/// Asks the core for this member's next step, and takes it.
 async fn advance(
     agent: &Handles,
     postgres: &Postgres,
@@ -88,8 +116,9 @@ async fn advance(
     stage: &mut Current,
 ) -> Result<(), StoreError> {
     let Some(node) = agent.status.node() else { return Ok(()) };
-    let running = agent.directory.get().members.keys().map(|name| Name::from(name.as_str())).collect();
-    let removed = removed_members(&agent.directory.get());
+    let contents = agent.directory.get();
+    let running = contents.members.keys().map(|name| Name::from(name.as_str())).collect();
+    let removed = removed_members(&contents);
     let mut facts = Facts::new(&node, now(), &running, stage.since);
     facts.removed = &removed;
     let step = next(procedure, &facts);
@@ -98,17 +127,25 @@ async fn advance(
     }
     match step {
         Step::Work if stage.work.is_empty() => {
-            stage.work.spawn(work(agent.clone(), postgres.clone(), procedure.clone(), stage.began));
+            stage.work.spawn(work::run(agent.clone(), postgres.clone(), procedure.clone(), stage.began));
         }
         Step::Report(report) => {
-            let me = &node.config().me;
-            update(&agent.client, procedure, |it| drop(it.reports.insert(me.clone(), report.clone())))
-                .await?;
+            let add_report = |stored: &mut Procedure| {
+                stored.reports.insert(node.config().me.clone(), report.clone());
+            };
+            update(&agent.client, procedure, add_report).await?;
         }
-        Step::Enter(stage) => drop(update(&agent.client, procedure, |it| it.enter(stage.clone())).await?),
+        Step::Enter(stage) => store_stage(agent, procedure, &stage).await?,
         Step::Switch => switch_to_copy(agent, postgres, procedure, &node).await?,
+        // The member waits, or its work is in progress.
         _ => {}
     }
+    Ok(())
+}
+
+/// Stores the next `stage`, unless the procedure has left the one in which it was `seen`.
+async fn store_stage(agent: &Handles, seen: &Procedure, stage: &Stage) -> Result<(), StoreError> {
+    update(&agent.client, seen, |stored| stored.enter(stage.clone())).await?;
     Ok(())
 }
 
@@ -124,86 +161,56 @@ async fn switch_to_copy(
     seen: &Procedure,
     node: &Node,
 ) -> Result<(), StoreError> {
-    let mut next = seen.clone();
-    let txn = async {
-        let (data, data_dir) = match &seen.goal {
-            Goal::Restore(goal) => {
-                Accepted::open(&agent.settings.get(), &goal.copy)?.inspect(postgres).await?
-            }
-            Goal::Upgrade(goal) => upgrade::inspect(agent, postgres, seen.id, goal).await?,
-            _ => anyhow::bail!("it has no copy"),
-        };
-        switch(&mut next, node, &data, data_dir).map_err(anyhow::Error::msg)
+    let mut switched = seen.clone();
+    let txn = match inspect_copy(agent, postgres, seen).await {
+        Ok((data, data_dir)) => switch(&mut switched, node, &data, data_dir),
+        Err(error) => Err(format!("{error:#}")),
     };
-    match txn.await {
-        Ok(txn) => stored::switch(&agent.client, seen, &next, &txn).await.map(drop),
-        Err(error) => {
-            let aborted = seen.abort_stage(format!("{}: {error:#}", node.config().me));
-            update(&agent.client, seen, |it| it.enter(aborted.clone())).await.map(drop)
+    match txn {
+        Ok(txn) => {
+            // If another write was faster, the next decision sees it.
+            stored::switch(&agent.client, seen, &switched, &txn).await?;
+            Ok(())
+        }
+        Err(reason) => {
+            let aborted = seen.abort_stage(format!("{}: {reason}", node.config().me));
+            store_stage(agent, seen, &aborted).await
         }
     }
 }
 
-/// Why a member's work has failed.
-struct WorkFailure {
-    reason: String,
-    outcome: Outcome,
-}
-
-impl From<anyhow::Error> for WorkFailure {
-    fn from(error: anyhow::Error) -> WorkFailure {
-        WorkFailure { reason: format!("{error:#}"), outcome: Outcome::Failed }
+/// The data of this member's copy, and its ID.
+async fn inspect_copy(
+    agent: &Handles,
+    postgres: &Postgres,
+    procedure: &Procedure,
+) -> anyhow::Result<(Data, DataDirId)> {
+    match &procedure.goal {
+        Goal::Restore(goal) => Accepted::open(&agent.settings.get(), &goal.copy)?.inspect(postgres).await,
+        Goal::Upgrade(goal) => upgrade::inspect(agent, postgres, procedure.id, goal).await,
+        _ => anyhow::bail!("it has no copy"),
     }
 }
 
-/// Does this member's work of the stage, and stores the report.
-async fn work(agent: Handles, postgres: Postgres, procedure: Procedure, began: Instant) {
-    let _permanent = Permanent::here();
-    let me = agent.settings.get().name.clone();
-    let result = match (&procedure.goal, &procedure.stage) {
-        (Goal::Restart(goal), Stage::Choose) => {
-            return rolling::work::choose(&agent, &procedure, goal, began).await;
-        }
-        (Goal::Restart(goal), Stage::Restart { started, is_leader, .. }) => {
-            let restarted = rolling::work::restart(&agent, goal, started.as_ref(), *is_leader).await;
-            restarted
-                .map(|()| Findings::default())
-                .map_err(|it| WorkFailure { reason: it.text, outcome: it.outcome })
-        }
-        (Goal::Restart(_), Stage::Switchover { candidate, .. }) => {
-            let switched = rolling::work::switch_over(&agent, candidate).await;
-            switched
-                .map(|()| Findings::default())
-                .map_err(|it| WorkFailure { reason: it.text, outcome: it.outcome })
-        }
-        (Goal::Restore(goal), stage) => restore::work(&agent, &postgres, goal, stage)
-            .await
-            .map(|()| Findings::default())
-            .map_err(WorkFailure::from),
-        (Goal::Upgrade(goal), _) => {
-            upgrade::work(&agent, &postgres, &procedure, goal).await.map_err(WorkFailure::from)
-        }
-        (Goal::Cleanup(goal), stage) => {
-            upgrade::clean_up(&agent, &postgres, goal, stage).await.map_err(WorkFailure::from)
-        }
-        _ => return,
-    };
-    let change = |procedure: &mut Procedure| match &result {
-        Ok(findings) => findings.record(procedure, &me),
-        Err(failure) => record_failure(procedure, &me, failure),
-    };
-    while update(&agent.client, &procedure, change).await.is_err() {
-        sleep(POLL_INTERVAL).await;
-    }
-}
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use primacy_core::policy::procedure::Restore;
 
-fn record_failure(procedure: &mut Procedure, me: &Name, WorkFailure { reason, outcome }: &WorkFailure) {
-    let is_uncertain = *outcome == Outcome::Unknown;
-    procedure.reports.insert(me.clone(), Report::Failed { reason: reason.clone(), is_uncertain });
-    if !procedure.may_abort() {
-        procedure.note(&format!("warning: {me}: {reason}"));
-    }
-    if let (Goal::Restart(goal), true) = (&mut procedure.goal, rolling::work::had_no_effect(*outcome)) {
-        goal.attempts.remove(me.as_str());
+    #[test]
+    fn an_unreadable_record_neither_begins_nor_ends_a_hold() {
+        let me = Name::from("a");
+        let mut contents = Contents::default();
+        contents.update_note("procedure", b"{\"id\": 3, \"goal");
+        let unreadable = find(&contents);
+        assert!(must_hold(unreadable.as_ref(), &me, true));
+        assert!(!must_hold(unreadable.as_ref(), &me, false));
+
+        let goal = Goal::Restore(Restore::new(me.clone(), "1".to_owned()));
+        let mut restore = Procedure::begin(None, goal).expect("none is in progress");
+        assert!(!must_hold(Some(&restore), &me, true));
+        restore.enter(Stage::Stop);
+        assert!(must_hold(Some(&restore), &me, false));
+        assert!(!must_hold(None, &me, true));
     }
 }

@@ -4,26 +4,41 @@
 //! members have checked their new data. That has no time limit, because the primary reads the whole backup.
 
 use super::record::{Cleanup, Procedure, Report, Stage};
+use super::stages::CleanupStage;
 use super::step::{Facts, STAGE_TIMEOUT, Step, not_running};
-use crate::types::Name;
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
 
 pub(super) fn next(procedure: &Procedure, goal: &Cleanup, facts: &Facts<'_>) -> Step {
-    let has_reported = |name: &Name| procedure.reports.contains_key(name);
-    let pending = facts.running.iter().find(|name| !has_reported(name));
-    let unchecked = facts.down().find(|name| !has_reported(name));
-    match (&procedure.stage, pending, unchecked) {
-        (Stage::Check, _, Some(name)) => Step::Enter(Stage::aborted(not_running(name))),
-        // Its own key may have expired, or not have arrived yet.
-        (Stage::Check | Stage::Delete, ..) if !has_reported(facts.me()) => Step::Work,
-        (Stage::Check, None, None) if goal.is_check => Step::Enter(Stage::Complete),
-        (Stage::Check, None, None) => Step::Enter(Stage::Delete),
-        (Stage::Delete, ..) if pending.is_none() || facts.age > STAGE_TIMEOUT => {
-            Step::Enter(result(procedure, goal))
-        }
-        _ => Step::Wait,
+    let Some(stage) = CleanupStage::of(&procedure.stage) else { return Step::Wait };
+    match stage {
+        CleanupStage::Check => check(procedure, goal, facts),
+        CleanupStage::Delete => delete(procedure, goal, facts),
+    }
+}
+
+fn check(procedure: &Procedure, goal: &Cleanup, facts: &Facts<'_>) -> Step {
+    if let Some(unchecked) = facts.down().find(|name| !procedure.has_reported(name)) {
+        return Step::Enter(Stage::aborted(not_running(unchecked)));
+    }
+    // Its own key may have expired, or not have arrived yet.
+    if !procedure.has_reported(facts.me()) {
+        return Step::Work;
+    }
+    if facts.pending(procedure).is_some() {
+        return Step::Wait;
+    }
+    Step::Enter(if goal.is_check { Stage::Complete } else { Stage::Delete })
+}
+
+fn delete(procedure: &Procedure, goal: &Cleanup, facts: &Facts<'_>) -> Step {
+    if !procedure.has_reported(facts.me()) {
+        Step::Work
+    } else if facts.pending(procedure).is_none() || facts.age > STAGE_TIMEOUT {
+        Step::Enter(result(procedure, goal))
+    } else {
+        Step::Wait
     }
 }
 

@@ -7,7 +7,9 @@
 mod cleanup;
 mod new_directory;
 mod record;
+mod restart;
 mod restore;
+mod stages;
 mod step;
 mod upgrade;
 
@@ -20,32 +22,38 @@ use crate::node::Node;
 use crate::protocol::instance::Data;
 use crate::protocol::records::Record;
 use crate::protocol::transaction::Txn;
-use crate::state::role::Role;
-use crate::types::{DataDirId, Span};
+use crate::types::DataDirId;
 use alloc::format;
 use alloc::string::String;
-use step::work_of;
-
-/// By how much a member's report may come later than the timeout for its work.
-const REPORT_MARGIN: Span = Span::secs(25);
+use step::Switch;
 
 /// The next step of the member with these `facts`.
 pub fn next(procedure: &Procedure, facts: &Facts<'_>) -> Step {
-    let failure = procedure.reports.iter().find_map(|(name, report)| match report {
-        Report::Failed { reason, is_uncertain: true } => {
-            Some(Stage::Aborted { reason: format!("{name}: {reason}"), is_uncertain: true })
-        }
-        Report::Failed { reason, .. } => Some(procedure.abort_stage(format!("{name}: {reason}"))),
-        _ => None,
-    });
-    match (&procedure.goal, failure.filter(|_| procedure.may_abort())) {
-        (_, Some(aborted)) => Step::Enter(aborted),
-        (Goal::Cleanup(cleanup), None) => cleanup::next(procedure, cleanup, facts),
-        (Goal::Restart(restart), None) => next_of_restart(procedure, restart, facts),
-        (Goal::Restore(restore), None) => restore::next(procedure, restore, facts),
-        (Goal::Upgrade(upgrade), None) => upgrade::next(procedure, upgrade, facts),
-        (Goal::Rotation | Goal::Unknown, None) => Step::Wait,
+    if procedure.may_abort()
+        && let Some(aborted) = stage_after_failure(procedure)
+    {
+        return Step::Enter(aborted);
     }
+    match &procedure.goal {
+        Goal::Cleanup(goal) => cleanup::next(procedure, goal, facts),
+        Goal::Restart(goal) => restart::next(procedure, goal, facts),
+        Goal::Restore(goal) => restore::next(procedure, goal, facts),
+        Goal::Upgrade(goal) => upgrade::next(procedure, goal, facts),
+        Goal::Rotation | Goal::Unknown => Step::Wait,
+    }
+}
+
+/// The stage that aborts the procedure, if a member has reported a failure.
+fn stage_after_failure(procedure: &Procedure) -> Option<Stage> {
+    for (name, report) in &procedure.reports {
+        let Report::Failed { reason, is_uncertain } = report else { continue };
+        let reason = format!("{name}: {reason}");
+        if *is_uncertain {
+            return Some(Stage::Aborted { reason, is_uncertain: true });
+        }
+        return Some(procedure.abort_stage(reason));
+    }
+    None
 }
 
 /// The switch to the restored or upgraded `copy`, which has the ID `data_dir` on the `source`. The transaction and the changed
@@ -59,35 +67,15 @@ pub fn switch(
     copy: &Data,
     data_dir: DataDirId,
 ) -> Result<Txn, String> {
-    let (put, stage) = match procedure.goal {
+    let Switch { records, stage } = match procedure.goal {
+        Goal::Restore(_) => restore::switch(procedure, source, copy, data_dir)?,
         Goal::Upgrade(_) => upgrade::switch(procedure, source, copy, data_dir)?,
-        _ => restore::switch(procedure, source, copy, data_dir)?,
+        Goal::Restart(_) | Goal::Rotation | Goal::Cleanup(_) | Goal::Unknown => {
+            return Err("the procedure has no copy".into());
+        }
     };
     procedure.enter(stage);
-    let compare =
-        put.iter().map(Record::key).map(|key| (key.clone(), source.view().revision(&key))).collect();
-    Ok(Txn { compare, put })
-}
-
-fn next_of_restart(procedure: &Procedure, restart: &Restart, facts: &Facts<'_>) -> Step {
-    let is_overdue = facts.age > Span::secs(restart.timeout.into()) + REPORT_MARGIN;
-    let overdue = |what: String, is_uncertain| {
-        let reason = format!("{what} after {} s; check `primacy list`", restart.timeout);
-        Step::Enter(Stage::Aborted { reason, is_uncertain })
-    };
-    match &procedure.stage {
-        Stage::Choose if restart.is_automatic && facts.node.is_paused() => Step::Enter(Stage::Complete),
-        Stage::Choose if matches!(facts.node.role(), Role::Primary(_)) => Step::Work,
-        Stage::Choose if is_overdue => overdue("the cluster has no primary".into(), false),
-        Stage::Restart { member, .. } | Stage::Switchover { leader: member, .. } => {
-            if procedure.reports.contains_key(member) || !facts.running.contains(member) {
-                Step::Enter(Stage::Choose)
-            } else if is_overdue {
-                overdue(format!("{member} has not finished"), true)
-            } else {
-                work_of(member, facts)
-            }
-        }
-        _ => Step::Wait,
-    }
+    let keys = records.iter().map(Record::key);
+    let compare = keys.map(|key| (key.clone(), source.view().revision(&key))).collect();
+    Ok(Txn { compare, put: records })
 }

@@ -332,9 +332,14 @@ impl Procedure {
         }
     }
 
+    pub(super) fn has_reported(&self, member: &Name) -> bool {
+        self.reports.contains_key(member)
+    }
+
     /// Begins the next stage.
     pub fn enter(&mut self, stage: Stage) {
-        (self.stage, self.step) = (stage, self.step + 1);
+        self.stage = stage;
+        self.step += 1;
         self.reports.clear();
     }
 

@@ -2,55 +2,62 @@
 //! [the records](crate::policy::restore) that the switch has written, with or without this procedure.
 
 use super::record::{Procedure, Report, Restore, Stage};
-use super::step::{ANSWER_TIMEOUT, Facts, STAGE_TIMEOUT, Step, lease_revision, work_of};
+use super::stages::RestoreStage;
+use super::step::{ANSWER_TIMEOUT, Facts, STAGE_TIMEOUT, Step, Switch, lease_revision, own_work, work_of};
 use crate::node::Node;
 use crate::protocol::instance::Data;
 use crate::protocol::quorum::Quorum;
-use crate::protocol::records::Record;
 use crate::protocol::view::View;
 use crate::rules::{restore, standby_cluster};
 use crate::types::{DataDirId, Name};
 use alloc::format;
 use alloc::string::String;
-use alloc::vec::Vec;
 
 pub(super) fn next(procedure: &Procedure, goal: &Restore, facts: &Facts<'_>) -> Step {
-    let (source, has_reported) = (&goal.source, |name: &Name| procedure.reports.contains_key(name));
-    let abort = |reason: String| Step::Enter(Stage::aborted(reason));
-    match &procedure.stage {
-        _ if procedure.may_abort() && !facts.running.contains(source) => {
-            abort(format!("the agent of {source}, which has the copy, is not running"))
-        }
-        _ if procedure.may_abort() && facts.node.is_paused() => {
-            abort("the cluster is in maintenance mode; run `primacy resume` first".into())
-        }
-        Stage::Check => match facts.running.iter().find(|name| !has_reported(name)) {
-            None => Step::Enter(Stage::Prepare),
-            Some(name) if facts.age > ANSWER_TIMEOUT => {
-                abort(format!("{name} has not reported; check its log, or stop its agent"))
-            }
-            Some(_) if has_reported(facts.me()) => Step::Wait,
-            Some(_) => Step::Work,
-        },
-        Stage::Prepare if has_reported(source) => Step::Enter(Stage::Stop),
-        Stage::Stop => stop(procedure, goal, facts),
-        Stage::Archive { member, .. }
-            if has_reported(member) || !facts.running.contains(member) || facts.age > STAGE_TIMEOUT =>
-        {
-            Step::Enter(Stage::Start)
-        }
-        Stage::Start if !procedure.reports.is_empty() => Step::Enter(Stage::Complete),
-        // A member that has not seen the switch yet does not lead, because the switch follows the end of every lease.
-        Stage::Start if facts.node.is_primary(facts.now) => Step::Work,
-        Stage::Prepare => work_of(source, facts),
-        Stage::Archive { member, .. } => work_of(member, facts),
-        _ => Step::Wait,
+    if procedure.may_abort()
+        && let Some(reason) = obstacle(goal, facts)
+    {
+        return Step::Enter(Stage::aborted(reason));
+    }
+    let Some(stage) = RestoreStage::of(&procedure.stage) else { return Step::Wait };
+    match stage {
+        RestoreStage::Check => check(procedure, facts),
+        RestoreStage::Prepare if procedure.has_reported(&goal.source) => Step::Enter(Stage::Stop),
+        RestoreStage::Prepare => work_of(&goal.source, facts),
+        RestoreStage::Stop => stop(procedure, goal, facts),
+        RestoreStage::Archive { member } => archive(procedure, member, facts),
+        RestoreStage::Start => start(procedure, facts),
     }
 }
 
+/// Why the restore cannot reach its switch.
+fn obstacle(goal: &Restore, facts: &Facts<'_>) -> Option<String> {
+    if !facts.running.contains(&goal.source) {
+        return Some(format!("the agent of {}, which has the copy, is not running", goal.source));
+    }
+    if facts.node.is_paused() {
+        return Some("the cluster is in maintenance mode; run `primacy resume` first".into());
+    }
+    None
+}
+
+fn check(procedure: &Procedure, facts: &Facts<'_>) -> Step {
+    let Some(pending) = facts.pending(procedure) else { return Step::Enter(Stage::Prepare) };
+    if facts.age > ANSWER_TIMEOUT {
+        let reason = format!("{pending} has not reported; check its log, or stop its agent");
+        return Step::Enter(Stage::aborted(reason));
+    }
+    own_work(procedure, facts)
+}
+
+/// Each member reports when it has seen the last lease end. The source then switches, once no primary can be left.
 fn stop(procedure: &Procedure, goal: &Restore, facts: &Facts<'_>) -> Step {
-    let (node, lease) = (facts.node, lease_revision(facts.node.view()));
-    let has_stood_down = |name: &Name| matches!(procedure.reports.get(name), Some(Report::StoodDown { lease: seen, .. }) if *seen >= lease);
+    let node = facts.node;
+    let lease = lease_revision(node.view());
+    let has_stood_down = |name: &Name| match procedure.reports.get(name) {
+        Some(Report::StoodDown { lease: seen, .. }) => *seen >= lease,
+        _ => false,
+    };
     if facts.age > STAGE_TIMEOUT {
         return Step::Enter(Stage::aborted("the primary has not stopped; check `primacy list`"));
     }
@@ -58,13 +65,13 @@ fn stop(procedure: &Procedure, goal: &Restore, facts: &Facts<'_>) -> Step {
         return Step::Wait;
     }
     if !has_stood_down(facts.me()) {
-        return Step::Report(Report::StoodDown {
-            lease,
-            end: node.instance().data().map(|data| data.position),
-        });
+        let end = node.instance().data().map(|data| data.position);
+        return Step::Report(Report::StoodDown { lease, end });
     }
-    if *facts.me() != goal.source || !(facts.running.iter().all(has_stood_down) || facts.age > ANSWER_TIMEOUT)
-    {
+    if *facts.me() != goal.source {
+        return Step::Wait;
+    }
+    if !facts.running.iter().all(has_stood_down) && facts.age <= ANSWER_TIMEOUT {
         return Step::Wait;
     }
     let is_off = |name: &Name| has_stood_down(name) || goal.excluded.contains(name);
@@ -80,9 +87,26 @@ fn stop(procedure: &Procedure, goal: &Restore, facts: &Facts<'_>) -> Step {
         // Its agent is about to renew the lease, or to lose its registration.
         Some(leader) if facts.running.contains(leader) => Step::Wait,
         Some(leader) => Step::Enter(Stage::aborted(format!(
-            "{leader} may still accept writes in failsafe mode. Start more members, or confirm with --exclude {leader} that it is off"
+            "{leader} may still accept writes in failsafe mode. Start more members, or confirm with \
+             --exclude {leader} that it is off"
         ))),
     }
+}
+
+/// The restored data does not need the old WAL, so the restore continues without a `member` that has failed.
+fn archive(procedure: &Procedure, member: &Name, facts: &Facts<'_>) -> Step {
+    if procedure.has_reported(member) || !facts.running.contains(member) || facts.age > STAGE_TIMEOUT {
+        return Step::Enter(Stage::Start);
+    }
+    work_of(member, facts)
+}
+
+fn start(procedure: &Procedure, facts: &Facts<'_>) -> Step {
+    if !procedure.reports.is_empty() {
+        return Step::Enter(Stage::Complete);
+    }
+    // A member that has not seen the switch yet does not lead, because the switch follows the end of every lease.
+    if facts.node.is_primary(facts.now) { Step::Work } else { Step::Wait }
 }
 
 /// The holder of an expired lease, if the members that have not `stood_down` could still keep it in failsafe mode.
@@ -119,10 +143,10 @@ pub(super) fn switch(
     source: &Node,
     copy: &Data,
     data_dir: DataDirId,
-) -> Result<(Vec<Record>, Stage), String> {
+) -> Result<Switch, String> {
     let view = source.view();
     check_copy(view, copy)?;
-    let put = restore::records(view, source.config(), copy, data_dir, Quorum::default());
+    let records = restore::records(view, source.config(), copy, data_dir, Quorum::default());
     let ends = procedure.reports.iter().filter_map(|(name, report)| match report {
         Report::StoodDown { end, .. } => Some(((*end)?, name.clone())),
         _ => None,
@@ -132,5 +156,6 @@ pub(super) fn switch(
         view.epochs.contains_key(&timeline) && view.rule.as_ref().is_some_and(|it| it.epoch <= timeline)
     };
     let newest = ends.filter(|(end, _)| is_elected(end.epoch)).max();
-    Ok((put, newest.map_or(Stage::Start, |(end, member)| Stage::Archive { member, end })))
+    let stage = newest.map_or(Stage::Start, |(end, member)| Stage::Archive { member, end });
+    Ok(Switch { records, stage })
 }

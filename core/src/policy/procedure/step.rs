@@ -1,13 +1,14 @@
 //! The argument and the result of a decision.
 
-use super::record::{Report, Stage};
+use super::record::{Procedure, Report, Stage};
 use crate::node::Node;
-use crate::protocol::records::Key;
+use crate::protocol::records::{Key, Record};
 use crate::protocol::view::View;
 use crate::types::{Name, Revision, Span, Time};
 use alloc::collections::BTreeSet;
 use alloc::format;
 use alloc::string::String;
+use alloc::vec::Vec;
 
 /// How long a running member may take for a brief step, or for one that the procedure does not depend on.
 pub(super) const ANSWER_TIMEOUT: Span = Span::secs(60);
@@ -43,6 +44,11 @@ impl<'a> Facts<'a> {
         known.filter(|name| !self.running.contains(*name) && !self.removed.contains(name))
     }
 
+    /// A running member that has not reported in the present stage.
+    pub(super) fn pending(&self, procedure: &Procedure) -> Option<&Name> {
+        self.running.iter().find(|name| !procedure.has_reported(name))
+    }
+
     pub(super) fn me(&self) -> &Name {
         &self.node.config().me
     }
@@ -64,6 +70,13 @@ pub enum Step {
     Switch,
 }
 
+/// What the switch to a copy writes.
+pub(super) struct Switch {
+    pub records: Vec<Record>,
+    /// The stage after it.
+    pub stage: Stage,
+}
+
 /// The reason for refusing a procedure that needs the member `name`.
 pub(super) fn not_running(name: &Name) -> String {
     format!("{name} is not running; start it, or run `primacy forget {name}` if it is gone for good")
@@ -76,4 +89,9 @@ pub(super) fn work_of(member: &Name, facts: &Facts<'_>) -> Step {
 /// The revision of the last write that has begun, renewed or released the lease.
 pub(super) fn lease_revision(view: &View) -> Revision {
     view.revision(&Key::Reign).max(view.revision(&Key::Beat))
+}
+
+/// This member's work, until it has reported.
+pub(super) fn own_work(procedure: &Procedure, facts: &Facts<'_>) -> Step {
+    if procedure.has_reported(facts.me()) { Step::Wait } else { Step::Work }
 }

@@ -4,7 +4,10 @@
 //! does. Unlike that, it must have every commit: the switch requires that nobody has taken the lease since the source has released it.
 
 use super::record::{Procedure, Report, Stage, Upgrade};
-use super::step::{ANSWER_TIMEOUT, Facts, STAGE_TIMEOUT, Step, lease_revision, not_running, work_of};
+use super::stages::UpgradeStage;
+use super::step::{
+    ANSWER_TIMEOUT, Facts, STAGE_TIMEOUT, Step, Switch, lease_revision, not_running, own_work, work_of,
+};
 use crate::node::Node;
 use crate::protocol::instance::{Data, Instance};
 use crate::protocol::quorum::Quorum;
@@ -12,8 +15,8 @@ use crate::protocol::records::{Initialize, Record};
 use crate::protocol::view::View;
 use crate::rules::restore;
 use crate::state::role::Role;
-use crate::types::{DataDirId, Name, Position, Span};
-use alloc::collections::BTreeMap;
+use crate::types::{DataDirId, Epoch, Name, Position, Span};
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::format;
 use alloc::string::String;
 use alloc::vec::Vec;
@@ -25,75 +28,126 @@ const SOURCE_FIRST: Span = Span::secs(15);
 const STANDBYS_FIRST: Span = Span::secs(5);
 
 pub(super) fn next(procedure: &Procedure, goal: &Upgrade, facts: &Facts<'_>) -> Step {
-    let (source, has_reported) = (&goal.source, |name: &Name| procedure.reports.contains_key(name));
-    let (node, is_source) = (facts.node, *facts.me() == goal.source);
-    let abort = |reason: &str| Step::Enter(procedure.abort_stage(reason));
-    if let Some(reason) = obstacle(procedure, goal, facts).filter(|_| procedure.may_abort()) {
+    if procedure.may_abort()
+        && let Some(reason) = obstacle(procedure, goal, facts)
+    {
         return Step::Enter(Stage::aborted(reason));
     }
-    let pending = facts.running.iter().find(|name| !has_reported(name));
-    match &procedure.stage {
-        Stage::Check if pending.is_none() => match missing_checksums(goal, node.view()) {
-            Some(reason) => abort(&reason),
+    let Some(stage) = UpgradeStage::of(&procedure.stage) else { return Step::Wait };
+    let source = &goal.source;
+    match stage {
+        UpgradeStage::Check => check(procedure, goal, facts),
+        UpgradeStage::Prepare if procedure.has_reported(source) => Step::Enter(Stage::Stop),
+        UpgradeStage::Prepare => work_of(source, facts),
+        UpgradeStage::Stop => stop(procedure, source, facts),
+        UpgradeStage::Convert { lease, end } if procedure.has_reported(source) => {
+            Step::Enter(Stage::Link { lease, end })
+        }
+        UpgradeStage::Convert { .. } => own_work(procedure, facts),
+        UpgradeStage::Link => link(procedure, source, facts),
+        UpgradeStage::Install { members, timeline } => install(procedure, members, timeline, facts),
+        UpgradeStage::Start => start(source, facts),
+        UpgradeStage::Finish => finish(procedure, facts),
+        UpgradeStage::Resume { reason } => resume(procedure, source, reason, facts),
+    }
+}
+
+fn abort(procedure: &Procedure, reason: impl Into<String>) -> Step {
+    Step::Enter(procedure.abort_stage(reason))
+}
+
+fn check(procedure: &Procedure, goal: &Upgrade, facts: &Facts<'_>) -> Step {
+    let Some(pending) = facts.pending(procedure) else {
+        return match missing_checksums(goal, facts.node.view()) {
+            Some(reason) => abort(procedure, reason),
             None if goal.is_check => Step::Enter(Stage::Complete),
             None => Step::Enter(Stage::Prepare),
-        },
-        Stage::Prepare if has_reported(source) => Step::Enter(Stage::Stop),
-        Stage::Prepare => work_of(source, facts),
-        Stage::Convert { lease, end } if has_reported(source) => {
-            Step::Enter(Stage::Link { lease: *lease, end: *end })
-        }
-        Stage::Check | Stage::Convert { .. } | Stage::Link { .. } if !has_reported(facts.me()) => Step::Work,
-        Stage::Check if has_reported(source) && facts.age > STAGE_TIMEOUT => {
-            abort(&format!("{} has not reported; check its log", pending.unwrap_or(source)))
-        }
-        Stage::Stop if facts.age > STAGE_TIMEOUT => {
-            abort("the primary has not stopped; check `primacy list`")
-        }
-        Stage::Stop if !is_source && node.is_held() && !has_reported(facts.me()) => {
-            Step::Report(Report::Done)
-        }
-        Stage::Stop if is_source && !procedure.holds(source) && facts.age > STANDBYS_FIRST => {
-            Step::Report(Report::Done)
-        }
-        Stage::Stop if is_source && node.has_stood_down(facts.now) => stopped(procedure, node),
-        Stage::Link { .. } if is_source && procedure.reports.get(source) == Some(&Report::Done) => {
-            abort(&format!("the new data directory of {source}, the primary, has failed its verification"))
-        }
-        Stage::Link { .. } if is_source => match (linked_quorum(procedure, node), pending) {
-            (Ok(_), _) if pending.is_none() || facts.age > ANSWER_TIMEOUT => Step::Switch,
-            (Err(reason), _) if pending.is_none() || facts.age > STAGE_TIMEOUT => abort(&reason),
-            _ => Step::Wait,
-        },
-        // A new primary waits only briefly for its synchronous standbys, so they must be running before the election.
-        Stage::Install { members, .. }
-            if members.intersection(facts.running).all(has_reported) || facts.age > ANSWER_TIMEOUT =>
-        {
-            Step::Enter(Stage::Start)
-        }
-        Stage::Install { timeline, .. } => match node.instance() {
-            Instance::Standby { data, ready: true, .. }
-                if data.position.epoch >= *timeline && !has_reported(facts.me()) =>
-            {
-                Step::Report(Report::Done)
-            }
-            _ => Step::Wait,
-        },
-        Stage::Start
-            if node.is_primary(facts.now) || !facts.running.contains(source) || facts.age > SOURCE_FIRST =>
-        {
-            Step::Enter(Stage::Finish)
-        }
-        Stage::Finish if !procedure.reports.is_empty() => Step::Enter(Stage::Complete),
-        Stage::Finish if matches!(node.role(), Role::Primary(_)) => Step::Work,
-        Stage::Resume { reason } if facts.age > SOURCE_FIRST => Step::Enter(Stage::aborted(format!(
-            "{reason}. {source} has not become the primary again; check `primacy list`"
-        ))),
-        Stage::Resume { reason } if !awaits_source(source, facts) => Step::Enter(Stage::aborted(reason)),
-        // The files of the upgrade may have filled the volume.
-        Stage::Resume { .. } if !has_reported(facts.me()) => Step::Work,
-        _ => Step::Wait,
+        };
+    };
+    if !procedure.has_reported(facts.me()) {
+        return Step::Work;
     }
+    // The source's rehearsal has no time limit.
+    if procedure.has_reported(&goal.source) && facts.age > STAGE_TIMEOUT {
+        return abort(procedure, format!("{pending} has not reported; check its log"));
+    }
+    Step::Wait
+}
+
+/// The standbys report that they are held. The source is held after them, or once it has reported that it waits no longer.
+fn stop(procedure: &Procedure, source: &Name, facts: &Facts<'_>) -> Step {
+    let node = facts.node;
+    if facts.age > STAGE_TIMEOUT {
+        return abort(procedure, "the primary has not stopped; check `primacy list`");
+    }
+    if facts.me() != source {
+        let is_due = node.is_held() && !procedure.has_reported(facts.me());
+        return if is_due { Step::Report(Report::Done) } else { Step::Wait };
+    }
+    if !procedure.holds(source) && facts.age > STANDBYS_FIRST {
+        return Step::Report(Report::Done);
+    }
+    if node.has_stood_down(facts.now) { stopped(procedure, node) } else { Step::Wait }
+}
+
+/// Each member builds its new directory, and reports [`Report::Linked`] if it can use that. The source then switches.
+fn link(procedure: &Procedure, source: &Name, facts: &Facts<'_>) -> Step {
+    if !procedure.has_reported(facts.me()) {
+        return Step::Work;
+    }
+    if facts.me() != source {
+        return Step::Wait;
+    }
+    if procedure.reports.get(source) == Some(&Report::Done) {
+        let reason = format!("the new data directory of {source}, the primary, has failed its verification");
+        return abort(procedure, reason);
+    }
+    let have_all_reported = facts.pending(procedure).is_none();
+    match linked_quorum(procedure, facts.node) {
+        Ok(_) if have_all_reported || facts.age > ANSWER_TIMEOUT => Step::Switch,
+        Err(reason) if have_all_reported || facts.age > STAGE_TIMEOUT => abort(procedure, reason),
+        Ok(_) | Err(_) => Step::Wait,
+    }
+}
+
+/// A new primary waits only briefly for its synchronous standbys, so they must be running before the election.
+fn install(procedure: &Procedure, members: &BTreeSet<Name>, timeline: Epoch, facts: &Facts<'_>) -> Step {
+    let have_all_started = members.intersection(facts.running).all(|name| procedure.has_reported(name));
+    if have_all_started || facts.age > ANSWER_TIMEOUT {
+        return Step::Enter(Stage::Start);
+    }
+    let Instance::Standby { data, ready: true, .. } = facts.node.instance() else { return Step::Wait };
+    if data.position.epoch >= timeline && !procedure.has_reported(facts.me()) {
+        return Step::Report(Report::Done);
+    }
+    Step::Wait
+}
+
+/// Only the source can be elected in this stage.
+fn start(source: &Name, facts: &Facts<'_>) -> Step {
+    if facts.node.is_primary(facts.now) || !facts.running.contains(source) || facts.age > SOURCE_FIRST {
+        return Step::Enter(Stage::Finish);
+    }
+    Step::Wait
+}
+
+fn finish(procedure: &Procedure, facts: &Facts<'_>) -> Step {
+    if !procedure.reports.is_empty() {
+        return Step::Enter(Stage::Complete);
+    }
+    if matches!(facts.node.role(), Role::Primary(_)) { Step::Work } else { Step::Wait }
+}
+
+fn resume(procedure: &Procedure, source: &Name, reason: &str, facts: &Facts<'_>) -> Step {
+    if facts.age > SOURCE_FIRST {
+        let reason = format!("{reason}. {source} has not become the primary again; check `primacy list`");
+        return Step::Enter(Stage::aborted(reason));
+    }
+    if !awaits_source(source, facts) {
+        return Step::Enter(Stage::aborted(reason));
+    }
+    // The files of the upgrade may have filled the volume, so each member deletes them at once.
+    own_work(procedure, facts)
 }
 
 /// Whether the other members are still held after an abort, so that the `source` is elected.
@@ -188,22 +242,22 @@ pub(super) fn switch(
     source: &Node,
     copy: &Data,
     data_dir: DataDirId,
-) -> Result<(Vec<Record>, Stage), String> {
+) -> Result<Switch, String> {
     let (view, config, timeline) = (source.view(), source.config(), copy.position.epoch);
     let initialize = view.initialize.as_ref().filter(|_| continues(procedure, view, copy));
     let initialize = initialize.ok_or("the cluster has changed since its primary was stopped")?;
     let quorum = linked_quorum(procedure, source)?;
     let members = quorum.members.keys().chain([&config.me]).cloned().collect();
-    let mut put = restore::records(view, config, copy, data_dir, quorum);
-    put.push(Record::Initialize(Initialize { system: Some(copy.system), ..Initialize::clone(initialize) }));
-    Ok((put, Stage::Install { members, timeline }))
+    let mut records = restore::records(view, config, copy, data_dir, quorum);
+    records
+        .push(Record::Initialize(Initialize { system: Some(copy.system), ..Initialize::clone(initialize) }));
+    Ok(Switch { records, stage: Stage::Install { members, timeline } })
 }
 
 /// Whether `copy` begins an unused timeline at the end of all WAL that the cluster has written.
 fn continues(procedure: &Procedure, view: &View, copy: &Data) -> bool {
-    let (Stage::Link { lease, end }, timeline) = (&procedure.stage, copy.position.epoch) else {
-        return false;
-    };
+    let Stage::Link { lease, end } = &procedure.stage else { return false };
+    let timeline = copy.position.epoch;
     lease_revision(view) == *lease
         && copy.forks.get(&timeline) == Some(end)
         && timeline > restore::highest_used(view)

@@ -11,9 +11,31 @@ use primacy_core::policy::procedure::{Goal, Procedure, Restart, Stage};
 use std::time::Duration;
 use tokio::time::{Instant, sleep, timeout};
 
+/// A member's work in one stage.
+pub(in crate::procedure) enum Task<'a> {
+    Choose,
+    Restart { started: Option<&'a String>, is_leader: bool },
+    SwitchOver { candidate: &'a Name },
+}
+
+impl Task<'_> {
+    /// `None` for a stage in which no member has work.
+    pub fn of(stage: &Stage) -> Option<Task<'_>> {
+        match stage {
+            Stage::Choose => Some(Task::Choose),
+            Stage::Restart { started, is_leader, .. } => {
+                Some(Task::Restart { started: started.as_ref(), is_leader: *is_leader })
+            }
+            Stage::Switchover { candidate, .. } => Some(Task::SwitchOver { candidate }),
+            _ => None,
+        }
+    }
+}
+
 /// Stores what the leader learns, and finally the next stage. `began` is when it first saw the procedure.
 pub async fn choose(agent: &Handles, procedure: &Procedure, goal: &Restart, began: Instant) {
-    let (mut chooser, mut stage) = (Chooser::new(goal.clone(), began, procedure.step == 0), None);
+    let mut chooser = Chooser::new(goal.clone(), began, procedure.step == 0);
+    let mut stage = None;
     let mut stored = goal.clone();
     loop {
         let settings = agent.settings.get();
@@ -24,12 +46,19 @@ pub async fn choose(agent: &Handles, procedure: &Procedure, goal: &Restart, bega
         }
         let change = |procedure: &mut Procedure| {
             procedure.goal = Goal::Restart(chooser.goal.clone());
-            chooser.log.iter().for_each(|line| procedure.note(line));
-            stage.clone().into_iter().for_each(|stage| procedure.enter(stage));
+            for line in &chooser.log {
+                procedure.note(line);
+            }
+            if let Some(stage) = &stage {
+                procedure.enter(stage.clone());
+            }
         };
         if stage.is_some() || !chooser.log.is_empty() || chooser.goal != stored {
             match update(&agent.client, procedure, change).await {
-                Ok(true) if stage.is_none() => (stored, chooser.log) = (chooser.goal.clone(), Vec::new()),
+                Ok(true) if stage.is_none() => {
+                    stored = chooser.goal.clone();
+                    chooser.log.clear();
+                }
                 Ok(_) => return,
                 Err(error) => {
                     tracing::debug!(%error, "could not store the step of the rolling restart; retrying")
@@ -58,10 +87,11 @@ pub async fn restart(
 ) -> Result<(), Answer> {
     let snapshot = loop {
         // An agent that has just started knows neither its server nor its pending parameters.
-        match agent.status.overview() {
-            it if it.details.postmaster_start_time.is_some() && it.pending_restart().is_some() => break it,
-            _ => sleep(POLL_INTERVAL).await,
+        let snapshot = agent.status.overview();
+        if snapshot.details.postmaster_start_time.is_some() && snapshot.pending_restart().is_some() {
+            break snapshot;
         }
+        sleep(POLL_INTERVAL).await;
     };
     if snapshot.details.postmaster_start_time.as_ref().map(|it| &it.text) != started {
         return Ok(());
@@ -69,14 +99,13 @@ pub async fn restart(
     if let Some(condition) = restart::unmet_condition(&conditions(goal, is_leader), &snapshot) {
         return Err(Answer::unavailable(Outcome::Skipped, format!("not restarted, because {condition}")));
     }
-    let late = || {
-        Answer::unavailable(
-            Outcome::Unknown,
-            format!("the restart has not finished after {} s", goal.timeout),
-        )
+    let limit = Duration::from_secs(goal.timeout.into());
+    let Ok(restarted) = timeout(limit, restart::execute(&agent.status)).await else {
+        let reason = format!("the restart has not finished after {} s", goal.timeout);
+        return Err(Answer::unavailable(Outcome::Unknown, reason));
     };
-    let restarted = timeout(Duration::from_secs(goal.timeout.into()), restart::execute(&agent.status)).await;
-    restarted.map_err(|_| late())?.map(drop)
+    restarted?;
+    Ok(())
 }
 
 /// Switches over to `candidate`, unless another member leads already.

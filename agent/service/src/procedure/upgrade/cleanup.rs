@@ -5,51 +5,86 @@ use super::findings::{Findings, listed};
 use super::old_directories::{last_replaced, obstacle};
 use crate::backup::pgbackrest::PgBackRest;
 use crate::control::Handles;
-use crate::host::tasks::blocking;
+use crate::host::tasks::try_blocking;
 use anyhow::{Context as _, bail, ensure};
+use primacy_core::Name;
 use primacy_core::instance::Instance;
 use primacy_core::policy::procedure::{Cleanup, Stage};
 use primacy_postgres::{Instant, Postgres, QuarantinedDir};
 use tokio::time::timeout;
 
-pub(in crate::procedure) async fn clean_up(
+/// A member's work in one stage.
+pub(in crate::procedure) enum Task {
+    Check,
+    Delete,
+}
+
+impl Task {
+    /// `None` for a stage in which no member has work.
+    pub fn of(stage: &Stage) -> Option<Task> {
+        match stage {
+            Stage::Check => Some(Task::Check),
+            Stage::Delete => Some(Task::Delete),
+            _ => None,
+        }
+    }
+}
+
+pub(in crate::procedure) async fn run(
     agent: &Handles,
     postgres: &Postgres,
     goal: &Cleanup,
-    stage: &Stage,
+    task: Task,
 ) -> anyhow::Result<Findings> {
     let me = agent.settings.get().name.clone();
     let own = postgres.clone();
-    let quarantined = blocking(move || own.quarantined_dirs()).await.map_err(anyhow::Error::msg)?;
+    let quarantined = try_blocking(move || own.quarantined_dirs()).await?;
     let replaced = last_replaced(&quarantined);
-    let old = replaced.filter(|dir| obstacle(dir).is_none());
+    let deletable = replaced.filter(|dir| obstacle(dir).is_none());
     let mut findings = Findings::default();
-    if *stage == Stage::Delete {
-        // A member that has joined since the checks has not passed them.
-        if let Some(old) = old.filter(|_| goal.members.contains(&me)) {
-            findings.notes.push(format!("{me}: deleted {}", delete(postgres, old).await?));
+    match task {
+        Task::Check => {
+            check_data(agent, postgres, deletable).await?;
+            require_backup(agent, goal).await?;
+            findings.has_old_directory = deletable.is_some();
+            if goal.is_check {
+                findings.notes.push(describe(&me, replaced));
+            }
         }
-        return Ok(findings);
+        Task::Delete => {
+            // A member that has joined since the checks has not passed them.
+            if goal.members.contains(&me)
+                && let Some(old) = deletable
+            {
+                findings.notes.push(format!("{me}: deleted {}", delete(postgres, old).await?));
+            }
+        }
     }
-    check_data(agent, postgres, old).await?;
+    Ok(findings)
+}
+
+/// On the primary, checks the new version's backup unless the operator has waived that.
+async fn require_backup(agent: &Handles, goal: &Cleanup) -> anyhow::Result<()> {
     let is_primary = agent.status.node_is(|node| matches!(node.instance(), Instance::Primary { .. }));
     if is_primary
         && !goal.waives_backup
         && let Err(error) = check_backup(agent, goal.is_check).await
     {
         bail!(
-            "the new version has no sound backup: {error:#}. To delete the directories nevertheless, pass --without-backup"
+            "the new version has no sound backup: {error:#}. To delete the directories nevertheless, pass \
+             --without-backup"
         );
     }
-    findings.has_old_directory = old.is_some();
-    if goal.is_check {
-        findings.notes.push(match replaced.map(|dir| (dir, obstacle(dir))) {
-            None => format!("{me}: no directory of an old version"),
-            Some((dir, None)) => format!("{me}: {}", shown(dir)),
-            Some((dir, Some(why))) => format!("warning: {me}: {} is kept, because {why}", dir.path.display()),
-        });
+    Ok(())
+}
+
+/// What the operator is told about the directory that the upgrade has `replaced`.
+fn describe(me: &Name, replaced: Option<&QuarantinedDir>) -> String {
+    let Some(dir) = replaced else { return format!("{me}: no directory of an old version") };
+    match obstacle(dir) {
+        None => format!("{me}: {}", shown(dir)),
+        Some(why) => format!("warning: {me}: {} is kept, because {why}", dir.path.display()),
     }
-    Ok(findings)
 }
 
 fn shown(dir: &QuarantinedDir) -> String {
@@ -107,17 +142,11 @@ async fn check_backup(agent: &Handles, reads_files: bool) -> anyhow::Result<()> 
     let recoverable = timeout(SURVEY_TIMEOUT, tool.check_recoverable(system.0, view.epoch().0)).await;
     recoverable.context("the repository has not answered")??;
     let report = Option::clone(&agent.status.extra.backup.get()).unwrap_or_default();
-    let problems = [
-        report.has_page_errors.then(|| "it has pages with a wrong checksum".to_owned()),
-        report
-            .verifications
-            .error
-            .map(|error| format!("`primacy backup verify` must succeed, but has last failed: {error}")),
-        report.gap,
-        report.other_writer,
-        archiving_failure(agent),
-    ];
-    if let Some(problem) = problems.into_iter().flatten().next() {
+    ensure!(!report.has_page_errors, "it has pages with a wrong checksum");
+    if let Some(error) = report.verifications.error {
+        bail!("`primacy backup verify` must succeed, but has last failed: {error}");
+    }
+    if let Some(problem) = report.gap.or(report.other_writer).or_else(|| archiving_failure(agent)) {
         bail!(problem);
     }
     if reads_files {

@@ -4,18 +4,19 @@
 //! |---|---|
 //! | `stages` | the work of each stage, and the removal of what it leaves |
 //! | `check` | the checks while the cluster serves, and what the operator is told |
+//! | `finish` | the new primary's first commit, backups and statistics |
 //! | `findings` | what a member adds to the record |
 //! | `transfer` | a standby's end of `POST /upgrade-bundle` |
 //! | `old_directories` | what the operator may delete afterwards |
 //! | `cleanup` | deletes that, after checking the new data and its backup |
 
 mod check;
-mod cleanup;
+pub(super) mod cleanup;
 mod findings;
+mod finish;
 pub mod old_directories;
 mod stages;
 mod transfer;
 
-pub(super) use cleanup::clean_up;
 pub(super) use findings::Findings;
-pub(super) use stages::{discard_leftovers, inspect, work};
+pub(super) use stages::{Task, discard_leftovers, inspect, run};
