@@ -9,29 +9,20 @@ use super::survey::contact_members;
 use super::terminal::{confirm_loss, notify, print_line, printable};
 use crate::config::{Section, Settings, StandbyCluster};
 use crate::control::stopped_demotion::{self, Request};
-use crate::instance::offline;
-use crate::instance::other_site::{self, OtherSite, Server};
-use crate::peer::contact::{Contact, Contacts};
+use crate::instance::{offline, other_site};
+use crate::peer::contact::Contact;
 use crate::procedure::command::require_none;
 use crate::store::directory::{ARCHIVER_TIMEOUT, Contents, Member};
-use crate::store::member_key::field;
 use crate::store::procedure::find;
 use crate::store::snapshot::Snapshot;
-use primacy_core::instance::Data;
 use primacy_core::policy::procedure::Goal;
-use primacy_core::policy::standby_cluster::{has_written, is_standby_cluster};
-use primacy_core::store::View;
-use primacy_core::{Position, lineage};
-use risks::{Received, Risk};
+use primacy_core::policy::site_change::{Demotion, Risk, Severity};
+use primacy_core::policy::standby_cluster::is_standby_cluster;
 use serde_json::{Value, json};
-use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-
-/// How long a promotion waits for the upstream's last WAL before it refuses.
-const WAL_TIMEOUT: Duration = Duration::from_secs(15);
 
 pub async fn promote(args: &PromoteArgs) -> Result<(), Failure> {
     let settings = settings(&args.cluster)?;
@@ -40,10 +31,9 @@ pub async fn promote(args: &PromoteArgs) -> Result<(), Failure> {
     let members = contact_members(&settings, &snapshot, None).await;
     // Without the section, an earlier command has begun the promotion.
     if let Some(upstream) = snapshot.contents.standby_cluster().transpose() {
-        let risk = match (upstream, OtherSite::new(&settings).await) {
-            (Ok(upstream), Ok(site)) => promotion_risk(&settings, &site, &upstream, &members).await?,
-            (Err(invalid), _) => Risk::Loss(format!("The other site cannot be checked: {invalid}")),
-            (_, Err(error)) => unchecked(&error),
+        let risk = match upstream {
+            Ok(upstream) => risks::of_promotion(&settings, &upstream, &members).await?,
+            Err(invalid) => Risk::unverified(format!("The other site cannot be checked: {invalid}")),
         };
         confirm(args, risk, "Make this cluster writable? Primacy cannot fence the other site.")?;
     }
@@ -59,52 +49,6 @@ pub async fn promote(args: &PromoteArgs) -> Result<(), Failure> {
     print_line(
         "the other site is not fenced: unless it is demoted or stays stopped, both sites accept writes",
     )
-}
-
-/// Examines the upstream, repeatedly while its last WAL may still arrive.
-async fn promotion_risk(
-    settings: &Settings,
-    site: &OtherSite,
-    upstream: &StandbyCluster,
-    members: &Contacts,
-) -> Result<Risk, Failure> {
-    let deadline = Instant::now() + WAL_TIMEOUT;
-    loop {
-        let servers = site.servers(&upstream.hosts).await;
-        let Snapshot { view, contents, .. } = read_cluster(settings).await?;
-        let system = view.initialize.as_ref().and_then(|initialize| initialize.system);
-        let leader = contents.leader.as_ref().and_then(|(name, _)| contents.members.get(name));
-        let (Some(system), Some(heartbeat), Some(leader)) = (system, &view.beat, leader) else {
-            return Err(no_history());
-        };
-        let own = match site.servers(leader.address().as_slice()).await.pop() {
-            Some((_, Server::Standby(own))) => Some(own),
-            _ => None,
-        };
-        let end = own.as_ref().map_or(heartbeat.end, |own| own.position.lsn.max(heartbeat.end));
-        let received = Received {
-            end,
-            has_shutdown: site.has_shutdown_at(end).await,
-            is_own: own.as_ref().is_none_or(|own| has_written(&view, own)),
-            has_diverged: leader.is_set(field::DIVERGED),
-        };
-        let timeline = own.as_ref().map(|own| own.position.epoch).unwrap_or_default();
-        let mut risk = risks::of_promotion(&servers, system, own.as_ref(), received);
-        if let (Risk::None(_), Some(command)) = (&risk, &upstream.restore_command)
-            && let Some(later) = site.later_timeline(command, timeline).await
-        {
-            risk = Risk::Pending(format!(
-                "The archive has timeline {later}, which this cluster has not reached. The other site may accept writes \
-                 again, and its commits would be lost"
-            ));
-        }
-        let ahead = risks::of_member_ahead(members, Position { epoch: timeline, lsn: end });
-        if ahead.is_none() && !matches!(risk, Risk::Pending(_)) || Instant::now() >= deadline {
-            report_servers(&servers);
-            return Ok(ahead.unwrap_or(risk));
-        }
-        sleep(POLL_INTERVAL * 2).await;
-    }
 }
 
 pub async fn demote(args: &DemoteArgs) -> Result<(), Failure> {
@@ -146,15 +90,9 @@ async fn demote_in_store(
             "--host names {name}, a member of this cluster; run the command at the site that is to become the standby"
         )));
     }
-    let risk = match elected_wal(&snapshot.view) {
-        _ if upstream.hosts.is_empty() => {
-            Risk::None("no commit is discarded; the other site cannot be checked through an archive".into())
-        }
-        Some(own) => demotion_risk(settings, upstream, &own, false).await,
-        None => Risk::Loss(
-            "The store does not describe this cluster's WAL, so the upstream cannot be checked".into(),
-        ),
-    };
+    let mut facts = Demotion::default();
+    facts.own = risks::elected_wal(&snapshot.view);
+    let risk = risks::of_demotion(settings, upstream, facts).await;
     confirm(args, risk, &demotion_question(upstream))?;
     store(args, settings, section).await?;
     // A leader that this host cannot reach may still be running.
@@ -197,19 +135,16 @@ async fn demote_member(
     let (name, own) = (&settings.name, &instance.data);
     report(&format!("the store was not reached; {name} is stopped, and its WAL ends at {}", own.position));
     let others = contact_members(settings, &Snapshot::default(), Some(name.as_str())).await;
-    let risk = match upstream.restore_command.as_ref().filter(|_| upstream.hosts.is_empty()) {
-        None => demotion_risk(settings, upstream, own, true).await,
-        Some(command) => match other_site::later_timeline(&instance.postgres, command, own.position.epoch)
-            .await
-        {
-            Some(timeline) => {
-                Risk::None(format!("no commit is discarded; the archive continues on timeline {timeline}"))
-            }
-            None => Risk::Loss(
-                "The archive shows no promotion of another site, so this cluster may still be in use".into(),
-            ),
-        },
-    };
+    let mut facts = Demotion::default();
+    facts.own = Some(own.clone());
+    facts.is_stopped = true;
+    if upstream.hosts.is_empty()
+        && let Some(command) = &upstream.restore_command
+    {
+        facts.later_timeline =
+            other_site::later_timeline(&instance.postgres, command, own.position.epoch).await;
+    }
+    let risk = risks::of_demotion(settings, upstream, facts).await;
     confirm(args, risk, &demotion_question(upstream))?;
     if others.0.iter().any(Contact::is_primary) {
         report(
@@ -232,58 +167,23 @@ fn demotion_question(upstream: &StandbyCluster) -> String {
     format!("Stop all writes, drop any permanent logical slots, and replicate from {}?", upstream.describe())
 }
 
-async fn demotion_risk(settings: &Settings, upstream: &StandbyCluster, own: &Data, is_stopped: bool) -> Risk {
-    let servers = match OtherSite::new(settings).await {
-        Ok(site) => site.servers(&upstream.hosts).await,
-        Err(error) => return unchecked(&error),
-    };
-    report_servers(&servers);
-    risks::of_demotion(&servers, own, is_stopped)
-}
-
-/// The WAL of the last active leader, as the store describes it.
-fn elected_wal(view: &View) -> Option<Data> {
-    let (epoch, lsn) = (view.rule.as_ref()?.epoch, view.beat.as_ref()?.end);
-    let forks = lineage::path(view, epoch)?
-        .into_iter()
-        .map(|(epoch, _)| Some((epoch, view.epochs.get(&epoch)?.fork?)));
-    let forks = Arc::new(forks.collect::<Option<_>>()?);
-    Some(Data { system: view.initialize.as_ref()?.system?, position: Position { epoch, lsn }, forks })
-}
-
-fn no_history() -> Failure {
-    Failure::not_done(
-        "the store does not describe this cluster's WAL; see `primacy list` and the members' logs",
-    )
-}
-
-fn unchecked(error: &anyhow::Error) -> Risk {
-    Risk::Loss(format!("The other site cannot be checked from here: {error:#}. Run the command on a member"))
-}
-
 fn report(line: &str) {
     notify(&printable(line));
 }
 
-fn report_servers(servers: &risks::Servers) {
-    servers.iter().for_each(|server| report(&format!("upstream: {}", risks::describe(server))));
-}
-
 /// `--force` skips the question, but only `--accept-loss` overrides a precondition.
 fn confirm(args: &PromoteArgs, risk: Risk, question: &str) -> Result<(), Failure> {
-    match risk {
-        Risk::None(effect) => {
-            report(&effect);
-            super::terminal::confirm(args.force || args.accept_loss, question)
-        }
-        Risk::Pending(warning) | Risk::Loss(warning) => {
-            if args.accept_loss {
-                report(&format!("warning: {warning}"));
-            }
-            confirm_loss(args.accept_loss, &warning, question)
-        }
-        Risk::Refused(why) => Err(Failure::not_done(format!("{why}; nothing was done"))),
+    if risk.is_permitted() {
+        report(&risk.text);
+        return super::terminal::confirm(args.force || args.accept_loss, question);
     }
+    if risk.severity != Severity::Loss {
+        return Err(Failure::not_done(format!("{}; nothing was done", risk.text)));
+    }
+    if args.accept_loss {
+        report(&format!("warning: {}", risk.text));
+    }
+    confirm_loss(args.accept_loss, &risk.text, question)
 }
 
 /// Writes the `standby_cluster` section.

@@ -16,6 +16,7 @@ pub mod rename;
 pub mod rolling_restart;
 pub mod routing;
 pub mod schedule;
+pub mod site_change;
 pub mod slots;
 pub mod supervision;
 pub mod topology;

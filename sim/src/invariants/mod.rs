@@ -46,6 +46,7 @@
 //! | I54 | `run` | A procedure ends complete or aborted, and replaced data is quarantined and never serves again. |
 //! | I55 | `run` | A major upgrade keeps all WAL, and the number of synchronous standbys. |
 //! | I56 | `run` | A short disturbance of the whole cluster changes neither the epoch nor the postmaster. |
+//! | I57 | `site_change` | `promote-cluster` and `demote-cluster` tell the truth about what they lose. |
 
 pub(crate) mod adjusted_lease;
 pub(crate) mod crash_failover;
@@ -65,6 +66,7 @@ pub mod quiescence;
 pub mod quorum_intersection;
 mod readable_wal;
 pub mod single_writer;
+pub(crate) mod site_change;
 pub mod standby_cluster;
 pub(crate) mod steady;
 pub mod succession;

@@ -6,7 +6,8 @@ use crate::world::World;
 use crate::world::event::{HostId, Site};
 use crate::world::postgres::{Data, Timeline};
 use primacy_core::policy::procedure::{
-    Facts, Goal, NewDirectory, Procedure, Report, Stage, Step, next, switch,
+    Facts, Goal, LinkedDirectory, NewDirectory, Procedure, Report, Stage, Step, may_delete_upgrade, next,
+    switch,
 };
 use primacy_core::policy::restore::highest_used;
 use primacy_core::store::Txn;
@@ -142,6 +143,22 @@ impl Simulated {
             runner.seen = Some((stored.clone(), running));
         }
         self.runners[at].seen.as_ref().is_some_and(|(seen, _)| seen.holds(world.setup.name(host)))
+    }
+
+    /// Lets the agent of `host` delete the directory that it has linked for an upgrade, if the core permits that. Returns whether
+    /// it has deleted one that it has yet to install.
+    pub fn discard_leftovers(&mut self, world: &World, host: HostId) -> bool {
+        let at = usize::from(host);
+        let Some(node) = world.hosts[at].running().filter(|_| self.linked.contains(&host)) else {
+            return false;
+        };
+        let Some((seen, _)) = &self.runners[at].seen else { return false };
+        let system = self.copy.as_ref().expect("a linked directory has the result of pg_upgrade").system;
+        if !may_delete_upgrade(node, Some(seen), Some(LinkedDirectory::new(seen.id, system))) {
+            return false;
+        }
+        self.linked.remove(&host);
+        self.has_switched && own_data(world, host).is_none_or(|data| data.system != system)
     }
 
     /// Takes the agent's next decision. Returns whether it begins to restart its server.

@@ -5,7 +5,8 @@
 //! the switch, the old data is never writable and never rewound, and every member keeps it in quarantine.
 //!
 //! I55: the switch of an upgrade loses no WAL of an elected primary, and lists as many synchronous standbys as commits needed before.
-//! No member installs a directory that lacks files or checksums. An abort without a fault keeps the primary. A cleanup deletes nothing
+//! No member installs a directory that lacks files or checksums, or deletes one before it has the new data.
+//! An abort without a fault keeps the primary. A cleanup deletes nothing
 //! while any member's data is damaged, and is complete only if all members have deleted their directories.
 
 use super::procedure::{Runner, Simulated, Write};
@@ -74,6 +75,12 @@ impl Run {
             let holds = this.watch(&self.world, host);
             if self.world.hosts[usize::from(host)].running().is_some_and(|node| node.is_held() != holds) {
                 self.send_message(host, Message::Hold(holds));
+            }
+            if this.discard_leftovers(&self.world, host) {
+                let what =
+                    format!("major upgrade: {} deletes its new directory after the switch", name(host));
+                self.record_violation(Violation { id: "I55", what });
+                return None;
             }
             if this.decide(&self.world, host) {
                 self.step(&Event::Operate(host, Command::Restart));

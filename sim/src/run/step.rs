@@ -4,7 +4,7 @@ use super::labels::{event_code, event_label, reply_text};
 use super::state::{Phase, Run, probe_offset};
 use crate::invariants::protocol::Grant;
 use crate::invariants::steady::{self, Scope};
-use crate::invariants::{Violation, failover_settings, first_violation, quiescence};
+use crate::invariants::{Violation, failover_settings, first_violation, quiescence, site_change};
 use crate::plan::name;
 use crate::recording;
 use crate::world::event::{Event, Fault, HostId, Site};
@@ -203,6 +203,11 @@ impl Run {
         }
         if let Err(description) = legality {
             self.record_violation(Violation { id: "I46", what: format!("protocol: {description}") });
+        }
+        if scope == Scope::World
+            && let Some(description) = site_change::check(&self.world)
+        {
+            self.record_violation(Violation { id: "I57", what: format!("site change: {description}") });
         }
         self.check_restores();
         self.check_left_out();

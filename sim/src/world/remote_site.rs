@@ -166,7 +166,7 @@ impl World {
     }
 
     /// Whether the agent finds that `host` cannot follow `source`.
-    pub(super) fn has_diverged(&self, host: HostId, source: HostId) -> bool {
+    pub(crate) fn has_diverged(&self, host: HostId, source: HostId) -> bool {
         self.verdict(host, source).is_some_and(Verdict::needs_repair)
     }
 

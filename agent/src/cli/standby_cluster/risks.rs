@@ -1,259 +1,148 @@
-//! Decides from the answers of the other site's servers whether a promotion or a demotion needs the operator's consent.
+//! Collects the facts from which the [core](primacy_core::policy::site_change) judges a promotion or a
+//! demotion.
 
-use crate::config::Address;
-use crate::instance::other_site::Server;
+use crate::cli::cluster::read_cluster;
+use crate::cli::failure::Failure;
+use crate::cli::terminal::{notify, printable};
+use crate::config::{Address, Settings, StandbyCluster};
+use crate::instance::other_site::{OtherSite, Server};
 use crate::peer::contact::Contacts;
+use crate::store::member_key::field;
+use crate::store::snapshot::Snapshot;
 use primacy_core::instance::Data;
-use primacy_core::policy::standby_cluster::{divergence, is_promotion};
-use primacy_core::{Lsn, Position, SystemId};
+use primacy_core::policy::site_change::{self, Demotion, Promotion, Risk, Upstream};
+use primacy_core::policy::standby_cluster::has_written;
+use primacy_core::store::View;
+use primacy_core::{Name, Position, lineage};
+use std::collections::BTreeMap;
+use std::sync::Arc;
+use std::time::Duration;
+use tokio::time::{Instant, sleep};
 
-/// The servers of the other site, with their answers.
-pub type Servers = [(Address, Server)];
+/// How long a promotion waits for the upstream's last WAL before it refuses.
+const WAL_TIMEOUT: Duration = Duration::from_secs(15);
 
-/// The result of checking a command's preconditions.
-#[derive(Debug, PartialEq, Eq)]
-pub enum Risk {
-    /// They hold. The text says what the command loses.
-    None(String),
-    /// They do not hold yet, but will once WAL has arrived.
-    Pending(String),
-    /// They do not hold, or cannot be verified.
-    Loss(String),
-    /// The command cannot work.
-    Refused(String),
-}
+const POLL_INTERVAL: Duration = Duration::from_millis(400);
 
-/// One line about a server.
-pub fn describe((address, server): &(Address, Server)) -> String {
-    match server {
-        Server::Primary(wal) => format!("{address} is a writable primary; its WAL ends at {}", wal.position),
-        Server::Standby(wal) => format!("{address} is a standby; its WAL ends at {}", wal.position),
-        Server::Stopped => format!("{address} refuses connections, so PostgreSQL is not running there"),
-        Server::Unknown(why) => format!("{address} was not reached: {why}"),
-    }
-}
-
-fn answers(servers: &Servers) -> impl Iterator<Item = (&Address, &Data, bool)> {
-    servers.iter().filter_map(|(address, server)| match server {
-        Server::Primary(wal) => Some((address, wal, true)),
-        Server::Standby(wal) => Some((address, wal, false)),
-        Server::Stopped | Server::Unknown(_) => None,
-    })
-}
-
-fn other_system(servers: &Servers, system: SystemId) -> Option<String> {
-    let (address, wal, _) = answers(servers).find(|(_, wal, _)| wal.system != system)?;
-    Some(format!(
-        "{address} belongs to another database system: its system identifier is {}, and this cluster's is {system}",
-        wal.system
-    ))
-}
-
-/// What is known about the WAL of a standby cluster.
-#[derive(Clone, Copy, Debug)]
-pub struct Received {
-    /// Where it ends.
-    pub end: Lsn,
-    /// Its last record is a shutdown checkpoint.
-    pub has_shutdown: bool,
-    /// It ends on a timeline that this cluster has written before its demotion.
-    pub is_own: bool,
-    /// The standby leader has found that the upstream does not continue it.
-    pub has_diverged: bool,
-}
-
-/// Judges the promotion of a standby cluster. `own` is the standby leader's WAL, if that has answered.
-pub fn of_promotion(servers: &Servers, system: SystemId, own: Option<&Data>, received: Received) -> Risk {
-    let Received { end, has_shutdown, is_own, has_diverged } = received;
-    if let Some(why) = other_system(servers, system) {
-        return Risk::Loss(format!(
-            "{why}. The real upstream may still accept writes, which this cluster would never get"
-        ));
-    }
-    if let Some((address, ..)) = answers(servers).find(|(.., is_primary)| *is_primary) {
-        return Risk::Loss(format!(
-            "The upstream {address} is still a writable primary. Both sites would accept writes, and the commits of one would be \
-             lost; run `primacy demote-cluster` there first"
-        ));
-    }
-    let has_other_history = |wal: &Data| {
-        own.is_some_and(|own| wal.position.epoch > own.position.epoch && divergence(own, wal).is_some())
+/// Examines the upstream, repeatedly while its last WAL may still arrive.
+pub(super) async fn of_promotion(
+    settings: &Settings,
+    upstream: &StandbyCluster,
+    members: &Contacts,
+) -> Result<Risk, Failure> {
+    let site = match OtherSite::new(settings).await {
+        Ok(site) => site,
+        Err(error) => return Ok(unchecked(&error)),
     };
-    if has_diverged || answers(servers).any(|(_, wal, _)| has_other_history(wal)) {
-        return Risk::Loss(
-            "This cluster has diverged from the upstream, and lacks all of its commits since then. If the upstream is running, \
-             `primacy reinit --accept-loss` here gets them, and gives up those that only this cluster has"
-                .into(),
-        );
-    }
-    if let Some((address, wal, _)) = answers(servers).find(|(_, wal, _)| wal.position.lsn > end) {
-        return Risk::Pending(format!(
-            "The upstream {address} has {} bytes of WAL after {end} that have not arrived, and their commits would be lost; see \
-             the standby leader's log",
-            wal.position.lsn.0 - end.0
-        ));
-    }
-    if !servers.is_empty() && answers(servers).next().is_none() {
-        return without_answer(servers, received);
-    }
-    // An archive cannot show that the other site has no more WAL, unless this cluster has followed it to a shutdown.
-    if has_shutdown && !(is_own && servers.is_empty()) {
-        Risk::None(format!("this cluster has the upstream's WAL up to its shutdown at {end}"))
-    } else {
-        Risk::Pending(format!(
-            "The WAL of this cluster ends at {end}, and not with a shutdown of the upstream. The other site may still accept \
-             writes, or have commits that would be lost"
-        ))
+    let deadline = Instant::now() + WAL_TIMEOUT;
+    loop {
+        let servers = site.servers(&upstream.hosts).await;
+        let mut facts = standby_leader(settings, &site).await?;
+        facts.upstreams = upstreams(&servers);
+        facts.members = rewindable(members);
+        // Reading the archive can take long, so it is left out if it cannot change the result.
+        if facts.risk().is_permitted()
+            && let Some(command) = &upstream.restore_command
+        {
+            facts.later_timeline = site.later_timeline(command, facts.timeline()).await;
+        }
+        let risk = facts.risk();
+        if !risk.is_transient || Instant::now() >= deadline {
+            report(&servers);
+            return Ok(risk);
+        }
+        sleep(POLL_INTERVAL).await;
     }
 }
 
-/// Refuses a promotion at `end` that would rewind a running member. One that waits for an operator keeps its data.
-pub fn of_member_ahead(members: &Contacts, end: Position) -> Option<Risk> {
-    let rewindable =
-        members.0.iter().filter(|member| member.report().is_some_and(|it| it.needs_operator.is_none()));
-    let positions = rewindable.filter_map(|member| Some((member.position()?, &member.name)));
-    let (position, name) = positions.filter(|(at, _)| at.epoch >= end.epoch && at.lsn > end.lsn).max()?;
-    Some(Risk::Refused(format!(
-        "{name} has {} bytes of WAL that the standby leader lacks, and the promotion would discard them. To keep them, stop the \
-         standby leader's agent, and run `primacy failover --candidate {name}` unless {name} takes over by itself. To give them \
-         up, stop the agent of {name}",
-        position.lsn.0 - end.lsn.0
-    )))
+/// The facts about the standby leader's WAL.
+async fn standby_leader(settings: &Settings, site: &OtherSite) -> Result<Promotion, Failure> {
+    let Snapshot { view, contents, .. } = read_cluster(settings).await?;
+    let system = view.initialize.as_ref().and_then(|initialize| initialize.system).ok_or_else(no_history)?;
+    let heartbeat = view.beat.as_ref().ok_or_else(no_history)?;
+    let leader = contents.leader_name().and_then(|name| contents.members.get(name)).ok_or_else(no_history)?;
+    let mut facts = Promotion::new(system, heartbeat.end);
+    facts.has_diverged = leader.is_set(field::DIVERGED);
+    if let Some((_, Server::Standby(own))) = site.servers(leader.address().as_slice()).await.pop() {
+        facts.end = facts.end.max(own.position.lsn);
+        facts.is_own_timeline = has_written(&view, &own);
+        facts.own = Some(own);
+    }
+    facts.has_shutdown = site.has_shutdown_at(facts.end).await;
+    Ok(facts)
 }
 
-/// Judges a promotion for which no server of the upstream has answered.
-fn without_answer(servers: &Servers, Received { end, has_shutdown, is_own, .. }: Received) -> Risk {
-    if !servers.iter().all(|(_, server)| matches!(server, Server::Stopped)) {
-        Risk::Loss(format!(
-            "The upstream was not reached, so it may still accept writes. Any commit after {end} would be lost; make sure that \
-             the other site is down"
-        ))
-    } else if is_own {
-        Risk::Loss(format!(
-            "No WAL of the upstream's own timeline has arrived since the demotion of this cluster. If it was promoted, its commits \
-             after {end} would be lost; start it, and let this cluster catch up"
-        ))
-    } else if has_shutdown {
-        Risk::Loss(format!(
-            "The upstream was shut down at {end}, and may have handed over to another member, whose commits would be lost. Start \
-             it, and run `primacy demote-cluster` there first"
-        ))
-    } else {
-        Risk::None(format!(
-            "warning: all servers in standby_cluster.host are stopped, and any commit after {end} is lost. If the other site has \
-             further members, make sure that they are stopped too"
-        ))
-    }
-}
-
-/// Judges the demotion of a cluster with the WAL `own`. One that `is_stopped` cannot show whether it is still in use, so the other
-/// site must have been promoted.
-pub fn of_demotion(servers: &Servers, own: &Data, is_stopped: bool) -> Risk {
-    if let Some(why) = other_system(servers, own.system) {
-        return Risk::Refused(format!("{why}; correct --host and --port"));
-    }
-    let Some((address, wal, is_primary)) = answers(servers).max_by_key(|(.., is_primary)| *is_primary) else {
-        return Risk::Loss(
-            "The upstream was not reached, so no site may accept writes afterwards; check --host, --port and its pg_hba.conf".into(),
-        );
-    };
-    let promoted = own.forks.iter().rfind(|(timeline, fork)| is_promotion(fork.epoch, **timeline));
-    if let Some((timeline, _)) = promoted.filter(|(timeline, _)| wal.position.epoch < **timeline) {
-        return Risk::Loss(format!(
-            "This cluster was promoted to timeline {timeline} in place of {address}, which lacks all commits since then; run the \
-             command at that site instead, and let it catch up"
-        ));
-    }
-    match divergence(own, wal) {
-        _ if !is_primary && is_stopped => Risk::Loss(format!(
-            "{address} is not promoted, so this cluster may still be in use; run `primacy promote-cluster` there first"
-        )),
-        Some(point) if !is_primary => Risk::Loss(format!(
-            "{address} has diverged from this cluster at {point}, and cannot receive its commits; re-clone that site first"
-        )),
-        Some(point) => Risk::None(format!(
-            "the upstream lacks this cluster's WAL after {point}; commits in it stay readable here until `primacy reinit`"
-        )),
-        None if is_primary => Risk::None(
-            "the upstream accepts writes already; commits that it lacks stay readable here until `primacy reinit`".into(),
-        ),
-        None => Risk::None("no commit is lost; no site accepts writes until the other one is promoted".into()),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use primacy_core::Epoch;
-    use std::sync::Arc;
-
-    /// WAL of system 1 that ends at `end` on `timeline`, which begins at 50 unless it is the first.
-    fn wal(timeline: u32, end: u64) -> Data {
-        let at = |epoch, lsn| Position { epoch: Epoch(epoch), lsn: Lsn(lsn) };
-        let forks = [(Epoch(timeline), at(1, 50)), (Epoch(1), at(0, 0))].into_iter().collect();
-        Data { system: SystemId(1), position: at(timeline, end), forks: Arc::new(forks) }
-    }
-
-    fn site(servers: impl IntoIterator<Item = Server>) -> Vec<(Address, Server)> {
-        servers.into_iter().map(|server| (Address { host: "east".into(), port: 5432 }, server)).collect()
-    }
-
-    const COMPLETE: Received =
-        Received { end: Lsn(90), has_shutdown: true, is_own: false, has_diverged: false };
-
-    fn unknown() -> Server {
-        Server::Unknown("timeout".into())
-    }
-
-    #[test]
-    fn promotion_needs_an_upstream_that_has_stopped_writing() {
-        let foreign = Server::Standby(Data { system: SystemId(2), ..wal(1, 90) });
-        for (servers, has_shutdown, is_safe) in [
-            (vec![Server::Standby(wal(1, 90)), unknown()], true, true),
-            (vec![Server::Stopped, Server::Stopped], false, true),
-            (vec![Server::Stopped, Server::Stopped], true, false),
-            (vec![], true, true),
-            (vec![], false, false),
-            (vec![Server::Stopped, Server::Primary(wal(1, 90))], true, false),
-            (vec![Server::Standby(wal(1, 91))], true, false),
-            (vec![Server::Standby(wal(1, 90))], false, false),
-            (vec![Server::Stopped, unknown()], true, false),
-            (vec![foreign], true, false),
-        ] {
-            let received = Received { has_shutdown, ..COMPLETE };
-            let risk = of_promotion(&site(servers.clone()), SystemId(1), Some(&wal(1, 90)), received);
-            assert_eq!(matches!(risk, Risk::None(_)), is_safe, "{servers:?}: {risk:?}");
+/// The ends of the WAL of the members that a promotion could rewind.
+fn rewindable(members: &Contacts) -> BTreeMap<Name, Position> {
+    let mut positions = BTreeMap::new();
+    for member in &members.0 {
+        let follows = member.report().is_some_and(|report| report.needs_operator.is_none());
+        if follows && let Some(position) = member.position() {
+            positions.insert(Name::from(member.name.as_str()), position);
         }
     }
+    positions
+}
 
-    #[test]
-    fn own_shutdown_does_not_count_as_the_upstreams() {
-        let is_safe = |servers: Vec<Server>, received| {
-            let risk = of_promotion(&site(servers), SystemId(1), Some(&wal(1, 90)), received);
-            matches!(risk, Risk::None(_))
+/// Adds the answers of the `upstream`'s servers to the `facts`, and judges them.
+pub(super) async fn of_demotion(settings: &Settings, upstream: &StandbyCluster, mut facts: Demotion) -> Risk {
+    if !upstream.hosts.is_empty() {
+        let servers = match OtherSite::new(settings).await {
+            Ok(site) => site.servers(&upstream.hosts).await,
+            Err(error) => return unchecked(&error),
         };
-        let demoted = Received { is_own: true, ..COMPLETE };
-        assert!(is_safe(vec![Server::Standby(wal(1, 90))], demoted), "the demotion is cancelled");
-        assert!(!is_safe(vec![Server::Standby(wal(150, 60))], demoted), "less WAL, but on another timeline");
-        assert!(!is_safe(vec![Server::Standby(wal(1, 90))], Received { has_diverged: true, ..demoted }));
-        assert!(!is_safe(vec![Server::Stopped], Received { has_shutdown: false, ..demoted }));
-        assert!(!is_safe(vec![], demoted), "nothing has arrived from the archive");
+        report(&servers);
+        facts.upstreams = upstreams(&servers);
     }
+    facts.risk()
+}
 
-    #[test]
-    fn demotion_needs_the_right_upstream() {
-        let judge = |server, own: Data, is_stopped| of_demotion(&site([server]), &own, is_stopped);
-        let foreign = Server::Primary(Data { system: SystemId(2), ..wal(1, 90) });
-        assert!(matches!(judge(foreign, wal(1, 90), false), Risk::Refused(_)));
-        assert!(matches!(judge(unknown(), wal(1, 90), false), Risk::Loss(_)));
-        assert!(matches!(judge(Server::Standby(wal(1, 90)), wal(1, 90), false), Risk::None(_)));
-        assert!(matches!(judge(Server::Standby(wal(1, 90)), wal(1, 90), true), Risk::Loss(_)));
-        assert!(matches!(judge(Server::Primary(wal(150, 90)), wal(2, 60), true), Risk::None(_)));
-        assert!(
-            matches!(judge(Server::Primary(wal(2, 60)), wal(150, 90), false), Risk::Loss(_)),
-            "the wrong site"
-        );
-        assert!(matches!(judge(Server::Standby(wal(2, 60)), wal(150, 90), false), Risk::Loss(_)));
-        assert!(matches!(judge(Server::Standby(wal(3, 60)), wal(2, 90), false), Risk::Loss(_)));
+/// The WAL of the last active leader, as the store describes it.
+pub(super) fn elected_wal(view: &View) -> Option<Data> {
+    let system = view.initialize.as_ref()?.system?;
+    let position = Position { epoch: view.rule.as_ref()?.epoch, lsn: view.beat.as_ref()?.end };
+    let mut forks = BTreeMap::new();
+    for (epoch, _) in lineage::path(view, position.epoch)? {
+        forks.insert(epoch, view.epochs.get(&epoch)?.fork?);
     }
+    Some(Data { system, position, forks: Arc::new(forks) })
+}
+
+fn upstreams(servers: &[(Address, Server)]) -> Vec<Upstream> {
+    let mut upstreams = Vec::new();
+    for (address, server) in servers {
+        let server = match server {
+            Server::Primary(wal) => site_change::Server::Primary(wal.clone()),
+            Server::Standby(wal) => site_change::Server::Standby(wal.clone()),
+            Server::Stopped => site_change::Server::Stopped,
+            Server::Unknown(_) => site_change::Server::Unreached,
+        };
+        upstreams.push(Upstream::new(address.to_string(), server));
+    }
+    upstreams
+}
+
+/// Prints one line about each server.
+fn report(servers: &[(Address, Server)]) {
+    for (address, server) in servers {
+        let state = match server {
+            Server::Primary(wal) => format!("is a writable primary; its WAL ends at {}", wal.position),
+            Server::Standby(wal) => format!("is a standby; its WAL ends at {}", wal.position),
+            Server::Stopped => "refuses connections, so PostgreSQL is not running there".to_owned(),
+            Server::Unknown(why) => format!("was not reached: {why}"),
+        };
+        notify(&printable(&format!("upstream: {address} {state}")));
+    }
+}
+
+fn no_history() -> Failure {
+    Failure::not_done(
+        "the store does not describe this cluster's WAL; see `primacy list` and the members' logs",
+    )
+}
+
+fn unchecked(error: &anyhow::Error) -> Risk {
+    Risk::unverified(format!(
+        "The other site cannot be checked from here: {error:#}. Run the command on a member"
+    ))
 }

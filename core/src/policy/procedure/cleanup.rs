@@ -1,7 +1,8 @@
 //! The stages in which the members delete the data directories that a major upgrade has replaced.
 //!
-//! One member's old directory can be the only intact copy of a table that another one has lost. None is therefore deleted before all
-//! members have checked their new data. That has no time limit, because the primary reads the whole backup.
+//! One member's old directory can be the only intact copy of a table that another one has lost. None is
+//! therefore deleted before all members have checked their new data. That has no time limit, because the
+//! primary reads the whole backup.
 
 use super::record::{Cleanup, Procedure, Report, Stage};
 use super::stages::CleanupStage;

@@ -1,10 +1,12 @@
-//! Operations on the whole cluster that take several steps: a rolling restart, a rotation, a restore, a major upgrade and its cleanup.
+//! Operations on the whole cluster that take several steps: a rolling restart, a rotation, a restore, a major
+//! upgrade and its cleanup.
 //!
-//! A cluster has one [`Procedure`] record. A command writes its goal, and every agent then calls [`next`] until it has ended. No agent
-//! coordinates the others: the record says whose work is due, and any member can store the next stage. A member that has not reported
-//! is unknown, not finished.
+//! A cluster has one [`Procedure`] record. A command writes its goal, and every agent then calls [`next`]
+//! until it has ended. No agent coordinates the others: the record says whose work is due, and any member can
+//! store the next stage. A member that has not reported is unknown, not finished.
 
 mod cleanup;
+mod leftovers;
 mod new_directory;
 mod record;
 mod restart;
@@ -13,6 +15,7 @@ mod stages;
 mod step;
 mod upgrade;
 
+pub use leftovers::{LinkedDirectory, may_delete_upgrade};
 pub use new_directory::{Defect, NewDirectory};
 pub use record::{Cleanup, Goal, Procedure, Report, Restart, Restore, Selection, Stage, Upgrade};
 pub use restore::check_copy;
@@ -56,8 +59,8 @@ fn stage_after_failure(procedure: &Procedure) -> Option<Stage> {
     None
 }
 
-/// The switch to the restored or upgraded `copy`, which has the ID `data_dir` on the `source`. The transaction and the changed
-/// `procedure` must be one write.
+/// The switch to the restored or upgraded `copy`, which has the ID `data_dir` on the `source`. The
+/// transaction and the changed `procedure` must be one write.
 ///
 /// # Errors
 /// The reason and the remedy, if the copy cannot become the cluster's data. The procedure is unchanged then.

@@ -14,7 +14,8 @@ pub struct NewDirectory {
     pub needs_checksums: bool,
 }
 
-/// Why a member must not install its new data directory. A standby is cloned instead, and on the primary the upgrade is aborted.
+/// Why a member must not install its new data directory. A standby is cloned instead, and on the primary the
+/// upgrade is aborted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Defect {

@@ -41,7 +41,8 @@ pub struct Procedure {
 pub enum Goal {
     /// Restart the members one at a time.
     Restart(Restart),
-    /// Replace keys or passwords. Only the command has the new secrets, so it does the work, and the record only excludes others.
+    /// Replace keys or passwords. Only the command has the new secrets, so it does the work, and the record
+    /// only excludes others.
     Rotation,
     /// Make a restored copy the cluster's data.
     Restore(Restore),
@@ -65,9 +66,11 @@ pub struct Restart {
     pub timeout: u32,
     /// No operator has asked for it. It ends in maintenance mode, and gives way to other procedures.
     pub is_automatic: bool,
-    /// Each member's postmaster start time when it was first seen. A member that disappears later counts as down.
+    /// Each member's postmaster start time when it was first seen. A member that disappears later counts as
+    /// down.
     pub first_seen: BTreeMap<String, Option<String>>,
-    /// For each member, the reasons for which it was last restarted. Having the same reasons again ends the procedure.
+    /// For each member, the reasons for which it was last restarted. Having the same reasons again ends the
+    /// procedure.
     pub attempts: BTreeMap<String, String>,
     /// A switchover has been requested, or would lose data.
     pub keeps_primary: bool,
@@ -157,8 +160,8 @@ impl Upgrade {
         }
     }
 
-    /// Whether the checks have found that `member` cannot use its own files. All members get the source's control file, which would
-    /// claim checksums that its pages lack.
+    /// Whether the checks have found that `member` cannot use its own files. All members get the source's
+    /// control file, which would claim checksums that its pages lack.
     pub fn lacks_checksums(&self, member: &Name) -> bool {
         self.checksums.get(&self.source) == Some(&true) && self.checksums.get(member) == Some(&false)
     }
@@ -190,7 +193,8 @@ pub struct Cleanup {
 pub enum Stage {
     /// The leader waits until [`rolling_restart::next`](crate::policy::rolling_restart::next) permits a step.
     Choose,
-    /// The `member` restarts its server, if that is still the one that was `started` at this time, and `is_leader` still holds.
+    /// The `member` restarts its server, if that is still the one that was `started` at this time, and
+    /// `is_leader` still holds.
     Restart { member: Name, started: Option<String>, is_leader: bool },
     /// The `leader` switches over to the `candidate`, if it still leads.
     Switchover { leader: Name, candidate: Name },
@@ -200,10 +204,11 @@ pub enum Stage {
     Check,
     /// The source shuts the copy down, or creates the new version's data directory. The cluster still serves.
     Prepare,
-    /// All members are [held](crate::Message::Hold), the source of an upgrade last. In a restore the stage ends with the switch, which is the point of no return.
+    /// All members are [held](crate::Message::Hold), the source of an upgrade last. In a restore the stage
+    /// ends with the switch, which is the point of no return.
     Stop,
-    /// The source runs `pg_upgrade` on the data whose WAL has this `end`. It has released its lease at the revision `lease`.
-    /// The standbys write a restartpoint meanwhile.
+    /// The source runs `pg_upgrade` on the data whose WAL has this `end`. It has released its lease at the
+    /// revision `lease`. The standbys write a restartpoint meanwhile.
     Convert { lease: Revision, end: Position },
     /// Each member links its own files into a new data directory. The stage ends with the switch.
     Link { lease: Revision, end: Position },
@@ -219,7 +224,8 @@ pub enum Stage {
     Complete,
     /// The procedure has ended for this `reason`. Its last step may still take effect if that `is_uncertain`.
     Aborted { reason: String, is_uncertain: bool },
-    /// The upgrade has failed for this `reason` after the primary was told to stop. The source leads again, on the old version.
+    /// The upgrade has failed for this `reason` after the primary was told to stop. The source leads again,
+    /// on the old version.
     Resume { reason: String } = 16,
     /// Each member deletes the old version's data directory.
     Delete,
@@ -243,7 +249,8 @@ pub enum Report {
     Done,
     /// It has failed for this `reason`, or its outcome `is_uncertain`.
     Failed { reason: String, is_uncertain: bool },
-    /// The member has seen the end of the lease that was last written at the revision `lease`. Its WAL has this `end`.
+    /// The member has seen the end of the lease that was last written at the revision `lease`. Its WAL has
+    /// this `end`.
     StoodDown { lease: Revision, end: Option<Position> },
     /// The member has a complete data directory of the new version, with the ID `copy`.
     Linked { copy: DataDirId },

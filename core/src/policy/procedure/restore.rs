@@ -1,5 +1,6 @@
-//! The stages of a restore. Before the switch, any failure aborts it, and the old data serves again. Afterwards each node follows
-//! [the records](crate::policy::restore) that the switch has written, with or without this procedure.
+//! The stages of a restore. Before the switch, any failure aborts it, and the old data serves again.
+//! Afterwards each node follows [the records](crate::policy::restore) that the switch has written, with or
+//! without this procedure.
 
 use super::record::{Procedure, Report, Restore, Stage};
 use super::stages::RestoreStage;
@@ -50,7 +51,8 @@ fn check(procedure: &Procedure, facts: &Facts<'_>) -> Step {
     own_work(procedure, facts)
 }
 
-/// Each member reports when it has seen the last lease end. The source then switches, once no primary can be left.
+/// Each member reports when it has seen the last lease end. The source then switches, once no primary can be
+/// left.
 fn stop(procedure: &Procedure, goal: &Restore, facts: &Facts<'_>) -> Step {
     let node = facts.node;
     let lease = lease_revision(node.view());
@@ -105,11 +107,13 @@ fn start(procedure: &Procedure, facts: &Facts<'_>) -> Step {
     if !procedure.reports.is_empty() {
         return Step::Enter(Stage::Complete);
     }
-    // A member that has not seen the switch yet does not lead, because the switch follows the end of every lease.
+    // A member that has not seen the switch yet does not lead, because the switch follows the end of every
+    // lease.
     if facts.node.is_primary(facts.now) { Step::Work } else { Step::Wait }
 }
 
-/// The holder of an expired lease, if the members that have not `stood_down` could still keep it in failsafe mode.
+/// The holder of an expired lease, if the members that have not `stood_down` could still keep it in failsafe
+/// mode.
 fn possible_writer(view: &View, stood_down: impl Fn(&Name) -> bool) -> Option<&Name> {
     let lease = view.reign.as_ref().filter(|lease| lease.released.is_none() && !stood_down(&lease.holder))?;
     let quorum = &view.rule.as_ref().filter(|record| record.epoch == lease.epoch)?.quorum;
@@ -124,12 +128,17 @@ fn possible_writer(view: &View, stood_down: impl Fn(&Name) -> bool) -> Option<&N
 pub fn check_copy(view: &View, copy: &Data) -> Result<(), String> {
     let used = restore::highest_used(view);
     if standby_cluster::is_standby_cluster(view) {
-        Err("a standby cluster has the data of its upstream; restore that, or run `primacy promote-cluster` first".into())
+        Err("a standby cluster has the data of its upstream; restore that, or run `primacy promote-cluster` \
+             first"
+            .into())
     } else if view.rule.is_none() || view.initialize.as_ref().and_then(|it| it.system) != Some(copy.system) {
-        Err("the copy is not of this cluster's database system; create a new cluster with `primacy init --from-backup`".into())
+        Err("the copy is not of this cluster's database system; create a new cluster with `primacy init \
+             --from-backup`"
+            .into())
     } else if copy.position.epoch <= used {
         Err(format!(
-            "the copy is on timeline {}, but the cluster has reached {used} since it was made; restore another copy",
+            "the copy is on timeline {}, but the cluster has reached {used} since it was made; restore \
+             another copy",
             copy.position.epoch
         ))
     } else {
@@ -151,7 +160,8 @@ pub(super) fn switch(
         Report::StoodDown { end, .. } => Some(((*end)?, name.clone())),
         _ => None,
     });
-    // The WAL of an older timeline may have been abandoned by a failover, and that of an unknown one comes from a manual promotion.
+    // The WAL of an older timeline may have been abandoned by a failover, and that of an unknown one comes
+    // from a manual promotion.
     let is_elected = |timeline| {
         view.epochs.contains_key(&timeline) && view.rule.as_ref().is_some_and(|it| it.epoch <= timeline)
     };

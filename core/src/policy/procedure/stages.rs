@@ -1,7 +1,8 @@
 //! The stages of each goal. The record has one [`Stage`] type for all goals, which is part of its format.
 //!
-//! Each conversion returns `None` once the procedure has ended, and for a stage of another goal or of a later release. They list every
-//! variant, so that a new stage does not compile until each goal has decided about it.
+//! Each conversion returns `None` once the procedure has ended, and for a stage of another goal or of a later
+//! release. They list every variant, so that a new stage does not compile until each goal has decided about
+//! it.
 
 use super::record::Stage;
 use crate::types::{Epoch, Name, Position, Revision};

@@ -1,7 +1,8 @@
 //! The stages of a major upgrade.
 //!
-//! The upgraded data continues the cluster's history on a new timeline, and replaces the old data as a [restored copy](super::restore)
-//! does. Unlike that, it must have every commit: the switch requires that nobody has taken the lease since the source has released it.
+//! The upgraded data continues the cluster's history on a new timeline, and replaces the old data as a
+//! [restored copy](super::restore) does. Unlike that, it must have every commit: the switch requires that
+//! nobody has taken the lease since the source has released it.
 
 use super::record::{Procedure, Report, Stage, Upgrade};
 use super::stages::UpgradeStage;
@@ -74,7 +75,8 @@ fn check(procedure: &Procedure, goal: &Upgrade, facts: &Facts<'_>) -> Step {
     Step::Wait
 }
 
-/// The standbys report that they are held. The source is held after them, or once it has reported that it waits no longer.
+/// The standbys report that they are held. The source is held after them, or once it has reported that it
+/// waits no longer.
 fn stop(procedure: &Procedure, source: &Name, facts: &Facts<'_>) -> Step {
     let node = facts.node;
     if facts.age > STAGE_TIMEOUT {
@@ -90,7 +92,8 @@ fn stop(procedure: &Procedure, source: &Name, facts: &Facts<'_>) -> Step {
     if node.has_stood_down(facts.now) { stopped(procedure, node) } else { Step::Wait }
 }
 
-/// Each member builds its new directory, and reports [`Report::Linked`] if it can use that. The source then switches.
+/// Each member builds its new directory, and reports [`Report::Linked`] if it can use that. The source then
+/// switches.
 fn link(procedure: &Procedure, source: &Name, facts: &Facts<'_>) -> Step {
     if !procedure.has_reported(facts.me()) {
         return Step::Work;
@@ -110,7 +113,8 @@ fn link(procedure: &Procedure, source: &Name, facts: &Facts<'_>) -> Step {
     }
 }
 
-/// A new primary waits only briefly for its synchronous standbys, so they must be running before the election.
+/// A new primary waits only briefly for its synchronous standbys, so they must be running before the
+/// election.
 fn install(procedure: &Procedure, members: &BTreeSet<Name>, timeline: Epoch, facts: &Facts<'_>) -> Step {
     let have_all_started = members.intersection(facts.running).all(|name| procedure.has_reported(name));
     if have_all_started || facts.age > ANSWER_TIMEOUT {
@@ -164,8 +168,8 @@ fn missing_checksums(goal: &Upgrade, view: &View) -> Option<String> {
     let (lacking, others): (Vec<&Name>, Vec<&Name>) = standbys.partition(|name| goal.lacks_checksums(name));
     let name = lacking.first().filter(|_| others.len() < required_acks(view))?;
     Some(format!(
-        "{name} lacks the primary's data checksums and would have to be cloned, but commits need it as a synchronous standby; run \
-         `primacy reinit {name}`, or enable them there with pg_checksums"
+        "{name} lacks the primary's data checksums and would have to be cloned, but commits need it as a \
+         synchronous standby; run `primacy reinit {name}`, or enable them there with pg_checksums"
     ))
 }
 
@@ -217,7 +221,8 @@ fn stopped(procedure: &Procedure, node: &Node) -> Step {
     }
 }
 
-/// The standbys that have linked their files, as the quorum of the new version. It must give the guarantee of the present one.
+/// The standbys that have linked their files, as the quorum of the new version. It must give the guarantee of
+/// the present one.
 fn linked_quorum(procedure: &Procedure, source: &Node) -> Result<Quorum, String> {
     let view = source.view();
     let acks = required_acks(view);
@@ -229,7 +234,8 @@ fn linked_quorum(procedure: &Procedure, source: &Node) -> Result<Quorum, String>
     let members: BTreeMap<_, _> = linked.collect();
     if members.len() < acks {
         return Err(format!(
-            "{} of the {acks} synchronous standbys that commits need could be upgraded; repeat the command when all standbys are intact and stream without lag",
+            "{} of the {acks} synchronous standbys that commits need could be upgraded; repeat the command \
+             when all standbys are intact and stream without lag",
             members.len()
         ));
     }

@@ -9,7 +9,9 @@ use crate::host::{majors, random};
 use crate::instance::{archive, convert, environment};
 use anyhow::{Context as _, anyhow, bail};
 use primacy_core::instance::Data;
-use primacy_core::policy::procedure::{Procedure, Report, Stage, Upgrade};
+use primacy_core::policy::procedure::{
+    LinkedDirectory, Procedure, Report, Stage, Upgrade, may_delete_upgrade,
+};
 use primacy_core::policy::restore::highest_used;
 use primacy_core::{DataDirId, Name, Position, SystemId};
 use primacy_postgres::{Bytes, Instant, Linking, MajorUpgrade, Postgres, Version};
@@ -196,21 +198,18 @@ pub(in crate::procedure) async fn inspect(
     Ok((convert::data(found.system_id, found.position, &found.forks), DataDirId(data_dir)))
 }
 
-/// Deletes the files of an upgrade, unless this member has yet to install them. The `last` procedure must have ended.
+/// Deletes the files of an upgrade, unless this member has yet to install them.
 pub(in crate::procedure) async fn discard_leftovers(
     agent: &Handles,
     postgres: &Postgres,
     last: Option<&Procedure>,
 ) {
-    let Some(node) = agent.status.node().filter(|node| !node.is_store_stale()) else { return };
-    let is_awaited = postgres.upgraded_copy().is_some_and(|(_, copy)| {
-        let system = Some(SystemId(copy.system));
-        // The node may not have seen the switch yet.
-        let has_switched = node.view().initialize.as_ref().and_then(|it| it.system) == system
-            || last.is_some_and(|last| last.id == copy.procedure && last.stage == Stage::Complete);
-        has_switched && node.instance().data().map(|data| data.system) != system
-    });
-    if !is_awaited && let Err(error) = postgres.discard_upgrade().await {
+    let Some(node) = agent.status.node() else { return };
+    let linked =
+        postgres.upgraded_copy().map(|(_, copy)| LinkedDirectory::new(copy.procedure, SystemId(copy.system)));
+    if may_delete_upgrade(&node, last, linked)
+        && let Err(error) = postgres.discard_upgrade().await
+    {
         tracing::warn!(standing = "upgrade files", %error, "could not delete the files of an upgrade");
     }
 }
