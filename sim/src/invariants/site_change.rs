@@ -39,7 +39,7 @@ pub fn check(world: &World) -> Option<String> {
     let leader = world.setup.host(&record.leader)?;
     let data = |host: HostId| world.hosts[usize::from(host)].postgres.data.as_ref();
     let sites = Sites { remote, leader, ours: data(leader)?, theirs: data(remote)? };
-    if world.is_standby_cluster() { check_promotion(world, &sites) } else { check_demotion(&sites) }
+    if world.is_standby_cluster() { check_promotion(world, &sites) } else { check_demotion(world, &sites) }
 }
 
 fn check_promotion(world: &World, sites: &Sites<'_>) -> Option<String> {
@@ -74,13 +74,13 @@ fn check_promotion(world: &World, sites: &Sites<'_>) -> Option<String> {
     None
 }
 
-fn check_demotion(sites: &Sites<'_>) -> Option<String> {
+fn check_demotion(world: &World, sites: &Sites<'_>) -> Option<String> {
     let mut facts = Demotion::default();
     facts.own = Some(described(sites.ours));
     for found in [Found::Writable, Found::Demoted, Found::Stopped, Found::Unreached] {
         facts.upstreams = upstreams(found, sites.theirs);
         let risk = facts.risk();
-        if risk.is_permitted() && has_replaced(sites) {
+        if risk.is_permitted() && has_replaced(world, sites) {
             return Some(format!(
                 "a demotion follows the site that this cluster has replaced: {}",
                 risk.text
@@ -97,13 +97,17 @@ fn check_demotion(sites: &Sites<'_>) -> Option<String> {
     None
 }
 
-/// Whether this cluster was promoted from WAL of the other site, which has got nothing from it since.
-fn has_replaced(sites: &Sites<'_>) -> bool {
+/// Whether this cluster was promoted as a standby cluster of the other site, which has got nothing from it
+/// since. A cluster that was bootstrapped from a clone, and never was a standby cluster, continues the
+/// clone's timeline instead.
+fn has_replaced(world: &World, sites: &Sites<'_>) -> bool {
     let timelines = &sites.ours.timelines;
     let Some(last_received) = timelines.iter().rposition(|timeline| timeline.by == sites.remote) else {
         return false;
     };
-    timelines.get(last_received + 1).is_some_and(|promotion| !sites.theirs.timelines.contains(promotion))
+    let Some(first_own) = timelines.get(last_received + 1) else { return false };
+    let was_bootstrapped = world.record.promotions.contains_key(&timelines[last_received].epoch);
+    !was_bootstrapped && !sites.theirs.timelines.contains(first_own)
 }
 
 /// Whether `data` has all WAL of `part`.
