@@ -6,7 +6,7 @@
 //! | Modules | Responsibility |
 //! |---|---|
 //! | [`setup`], [`member`], [`protocol`] | both ends of `POST /backup` |
-//! | `worker` | the agent's thread, which runs the jobs that `schedule` finds due |
+//! | `worker` | the agent's thread: one loop, which starts the jobs that `schedule` finds due |
 //! | [`accept`] | the checks and preparations before a copy replaces the cluster's data |
 //! | [`restore`], [`copy`], `origin`, `restore_points` | a temporary server at a recovery target |
 //! | [`plan`], [`target`], `fallback` | the choice of a backup and a timeline |

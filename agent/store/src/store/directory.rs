@@ -44,6 +44,8 @@ pub(super) struct LeaderChange {
 #[derive(Clone, Debug, Default)]
 pub struct Directory {
     contents: Shared<Contents>,
+    /// Notified after each update of the contents.
+    updated: watch::Sender<()>,
     /// Notified when the dynamic configuration has changed, or is first known to be absent.
     pub dynamic_changed: watch::Sender<()>,
     /// Notified when a member key has changed.
@@ -176,11 +178,17 @@ impl Directory {
         self.contents.get()
     }
 
+    /// A receiver that is notified after each update of the contents.
+    pub fn subscribe(&self) -> watch::Receiver<()> {
+        self.updated.subscribe()
+    }
+
     /// Changes the contents, and then notifies those who wait for the change. Only tasks on the event loop's thread call this.
     pub fn update(&self, change: impl FnOnce(&mut Contents)) {
         let before = self.get();
         self.contents.update(change);
         let after = self.get();
+        self.updated.send_replace(());
         if before.dynamic != after.dynamic || before.is_loaded != after.is_loaded {
             self.dynamic_changed.send_replace(());
         }

@@ -1,185 +1,162 @@
-//! The work that shows whether the cluster can be recovered.
+//! The jobs that show whether the cluster can be recovered.
 
-use super::{POLL_INTERVAL, REFRESH_INTERVAL, RETRY_DELAY, Worker, seconds};
+use super::context::Context;
+use super::state::Event;
+use super::{REFRESH_INTERVAL, RETRY_DELAY, seconds};
+use crate::backup::catalog::BackupSet;
 use crate::backup::coverage::{self, Coverage, Expected};
 use crate::backup::manifest::Unreadable;
 use crate::backup::restore::Site;
 use crate::backup::schedule;
-use crate::store::jobs::{Claim, Queue, Record};
+use crate::store::jobs::{Queue, Record};
 use crate::store::member_key::field;
+use crate::telemetry::rate_limit;
 use anyhow::Context as _;
 use primacy_core::archive::Segments;
 use std::time::Duration;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, timeout};
 
-/// The pause after a listing of the archive is at least this many times its duration, because the archive can have millions of files.
+/// The pause after a listing of the archive is at least this many times its duration, because the archive can
+/// have millions of files.
 const LISTING_PAUSE_FACTOR: u32 = 20;
 
 /// The time limit for one listing.
 const LISTING_TIMEOUT: Duration = Duration::from_secs(3_600);
 
-impl Worker<'_> {
-    pub(super) async fn run_checks(&self) {
-        tokio::join!(self.watch_coverage(), self.verify(), self.check_checksums());
-    }
+/// The state of the primary for which the archive is listed.
+#[derive(PartialEq)]
+pub(super) struct Listed {
+    pub timeline: u32,
+    /// The label of the newest backup.
+    pub label: String,
+}
 
-    /// On the primary, compares the repository with the archived WAL: at intervals, after each backup and after a promotion.
-    async fn watch_coverage(&self) {
-        let mut readable = None;
-        loop {
-            sleep(POLL_INTERVAL).await;
-            let version =
-                || (self.term(), self.state.borrow().taken.last().map(|backup| backup.label.clone()));
-            let before = version();
-            let (Some(timeline), Some(_)) = &before else {
-                self.record_coverage(Coverage::default(), 0);
-                continue;
-            };
-            let began = Instant::now();
-            let found = seconds();
-            let pause = match timeout(LISTING_TIMEOUT, self.assess(*timeline, &mut readable)).await {
-                _ if version() != before => continue,
-                Ok(Ok(Some(coverage))) => {
-                    self.record_coverage(coverage, found);
-                    REFRESH_INTERVAL
-                }
-                Ok(Err(error)) => {
-                    if crate::telemetry::rate_limit::is_due("backup coverage") {
-                        tracing::warn!(
-                            error = format!("{error:#}"),
-                            "could not check the backup repository for gaps"
-                        );
-                    }
-                    self.state.borrow_mut().report.listing_error = Some(format!("{error:#}"));
-                    RETRY_DELAY
-                }
-                Err(_) => {
-                    self.state.borrow_mut().report.listing_error =
-                        Some("it has not ended in time".to_owned());
-                    RETRY_DELAY
-                }
-                Ok(Ok(None)) => RETRY_DELAY,
-            };
-            let until = Instant::now() + pause.max(LISTING_PAUSE_FACTOR * began.elapsed());
-            while Instant::now() < until && version() == before {
-                sleep(POLL_INTERVAL).await;
+/// What the archive must have; `None` until this primary has examined its WAL files.
+pub(super) fn expected(context: &Context, timeline: u32) -> Option<Expected> {
+    let own = context.agent.status.overview().archive.clone()?;
+    if own.ledger.timeline.0 != timeline {
+        return None;
+    }
+    let contents = context.agent.directory.get();
+    let others = contents.members.values().filter_map(|key| key.get(field::ARCHIVE).known());
+    let mut pending = Segments::default();
+    for status in others.chain([own.clone()]) {
+        for range in status.held.ranges() {
+            pending.insert(range);
+        }
+    }
+    Some(Expected { timeline, ledger: own.ledger, pending, now: seconds() })
+}
+
+/// Compares the repository with the `expected` WAL, and returns the pause before the next listing. `readable`
+/// is the label of the last backup whose manifest has been read.
+pub(super) async fn list(context: Context, expected: Expected, mut readable: Option<String>) -> Duration {
+    let began = Instant::now();
+    let assessed = timeout(LISTING_TIMEOUT, assess(&context, &expected, &mut readable)).await;
+    let mut pause = RETRY_DELAY;
+    match assessed.context("it has not ended in time").flatten() {
+        Ok(Some(coverage)) => {
+            context.send(Event::Listed { coverage, found: expected.now, readable });
+            pause = REFRESH_INTERVAL;
+        }
+        Ok(None) => {}
+        Err(error) => {
+            let error = format!("{error:#}");
+            if rate_limit::is_due("backup coverage") {
+                tracing::warn!(error, "could not check the backup repository for gaps");
             }
+            context.send(Event::ListingFailed(error));
+        }
+    }
+    pause.max(LISTING_PAUSE_FACTOR * began.elapsed())
+}
+
+async fn assess(
+    context: &Context,
+    expected: &Expected,
+    readable: &mut Option<String>,
+) -> anyhow::Result<Option<Coverage>> {
+    let tool = context.tool();
+    let stanza = tool.stanza().await?.context("the stanza is missing")?;
+    let archive = tool.archive(&stanza).await?;
+    let Some(mut coverage) = coverage::assess(&archive, &stanza.backups, expected) else { return Ok(None) };
+    let newest = stanza.backups.iter().rfind(|backup| backup.timeline <= expected.timeline);
+    if let Some(newest) = newest.filter(|newest| Some(&newest.label) != readable.as_ref()) {
+        match tool.load_manifest(&newest.label).await {
+            Ok(_) => *readable = Some(newest.label.clone()),
+            Err(error) if error.is::<Unreadable>() => coverage.gap = Some(error.to_string()),
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(Some(coverage))
+}
+
+/// A scheduled job that reads as much as a restore.
+#[derive(Clone, Copy)]
+pub(super) enum Check {
+    /// A verification: restores the newest backup, and runs `pg_amcheck` on it.
+    Restore,
+    /// Compares all files of the repository with their checksums.
+    Checksums,
+}
+
+impl Check {
+    fn queue(self) -> Queue {
+        match self {
+            Check::Restore => Queue::Verifications,
+            Check::Checksums => Queue::Checks,
         }
     }
 
-    /// `readable` is the label of the last backup whose manifest has been read.
-    async fn assess(&self, timeline: u32, readable: &mut Option<String>) -> anyhow::Result<Option<Coverage>> {
-        let Some(expected) = self.expected(timeline) else { return Ok(None) };
-        let tool = self.tool();
-        let stanza = tool.stanza().await?.context("the stanza is missing")?;
-        let archive = tool.archive(&stanza).await?;
-        let Some(mut coverage) = coverage::assess(&archive, &stanza.backups, &expected) else {
-            return Ok(None);
-        };
-        let newest = stanza.backups.iter().rfind(|backup| backup.timeline <= timeline);
-        if let Some(newest) = newest.filter(|it| Some(&it.label) != readable.as_ref()) {
-            match tool.load_manifest(&newest.label).await {
-                Ok(_) => *readable = Some(newest.label.clone()),
-                Err(error) if error.is::<Unreadable>() => coverage.gap = Some(error.to_string()),
-                Err(error) => return Err(error),
-            }
-        }
-        Ok(Some(coverage))
+    /// Whether this member should claim the job now.
+    pub fn is_due(self, context: &Context, taken: &[BackupSet]) -> bool {
+        let is_possible = context.settings.standby_cluster.is_none() && !taken.is_empty();
+        is_possible
+            && is_suitable(context)
+            && self.scheduled(context, taken, &context.record(self.queue())).is_some()
     }
 
-    /// `None` until this primary has examined its WAL files.
-    fn expected(&self, timeline: u32) -> Option<Expected> {
-        let own = self.agent.status.overview().archive.clone()?;
-        let contents = self.agent.directory.get();
-        let others = contents.members.values().filter_map(|key| key.get(field::ARCHIVE).known());
-        let mut pending = Segments::default();
-        for status in others.chain([own.clone()]) {
-            status.held.ranges().for_each(|range| pending.insert(range));
-        }
-        (own.ledger.timeline.0 == timeline).then_some(Expected {
-            timeline,
-            ledger: own.ledger,
-            pending,
-            now: seconds(),
-        })
-    }
-
-    /// `found` is when the repository was read.
-    fn record_coverage(&self, coverage: Coverage, found: i64) {
-        let mut state = self.state.borrow_mut();
-        if coverage.gap != state.report.gap {
-            state.gap_found = coverage.gap.as_ref().map(|_| found);
-            if let Some(gap) = &coverage.gap {
-                tracing::warn!(
-                    gap,
-                    "the newest commits cannot be recovered from the backups; taking a backup"
-                );
-            }
-        }
-        if let Some(evidence) = coverage.other_writer.as_ref().filter(|_| state.report.other_writer.is_none())
+    /// The time for which the job was scheduled, if it is due and no other running member has claimed it.
+    fn scheduled(self, context: &Context, taken: &[BackupSet], record: &Record) -> Option<i64> {
+        if let Some(claim) = &record.claim
+            && claim.member != context.settings.name.as_str()
+            && context.agent.directory.get().members.contains_key(&claim.member)
         {
-            tracing::warn!(evidence, "another cluster writes to this cluster's stanza; see `primacy doctor`");
+            return None;
         }
-        state.report.other_writer = coverage.other_writer;
-        state.report.listing_error = None;
-        state.report.gap = coverage.gap;
-        state.report.recoverable = coverage.periods;
-    }
-
-    /// Waits until this member has claimed a job of `queue`. A standby is preferred, because such a job reads as much as a restore.
-    async fn claim(&self, queue: Queue, scheduled: impl Fn(&Record) -> Option<i64>) -> Claim {
-        loop {
-            sleep(4 * POLL_INTERVAL).await;
-            let (settings, contents) = (self.agent.settings.get(), self.agent.directory.get());
-            let me = settings.name.as_str();
-            let is_ready =
-                |name: &str| contents.members.get(name).is_some_and(|member| member.state == "running");
-            let has_standby = contents.members.keys().any(|name| name != me && is_ready(name));
-            let is_suitable =
-                is_ready(me) && contents.leader_name().is_some_and(|leader| leader != me || !has_standby);
-            let due = |record: &Record| {
-                let is_free = record
-                    .claim
-                    .as_ref()
-                    .is_none_or(|it| it.member == me || !contents.members.contains_key(&it.member));
-                scheduled(record).filter(|_| is_free)
-            };
-            let is_possible =
-                is_suitable && settings.standby_cluster.is_none() && !self.state.borrow().taken.is_empty();
-            if !is_possible || due(&self.record(queue)).is_none() {
-                continue;
-            }
-            let claim = |record: &mut Record| {
-                due(record).and_then(|scheduled| schedule::claim(record, me, 0, scheduled))
-            };
-            if let Ok(Some(claim)) = queue.update(&self.agent.client, claim).await {
-                return claim;
-            }
+        match self {
+            Check::Restore => schedule::due_verification(&context.backup, record, seconds()),
+            Check::Checksums => schedule::due_check(&context.backup, taken, record, seconds()),
         }
     }
 
-    /// Runs the scheduled verifications.
-    async fn verify(&self) {
-        loop {
-            let due = |record: &Record| schedule::due_verification(&self.backup.borrow(), record, seconds());
-            let claim = self.claim(Queue::Verifications, due).await;
-            let (settings, contents) = (self.agent.settings.get(), self.agent.directory.get());
-            let (progress, backup) = (|_: &str| {}, self.backup.borrow().clone());
-            let result = async { Site::new(&settings, backup, &contents, &progress)?.verify().await }.await;
-            self.finish(Queue::Verifications, &claim, result.with_context(|| format!("on {}", claim.member)))
-                .await;
-        }
+    /// Claims the job, runs it, and stores its result. It does nothing if another member was faster.
+    pub async fn run(self, context: Context, taken: Vec<BackupSet>) {
+        let me = context.settings.name.as_str();
+        let claim = |record: &mut Record| {
+            let scheduled = self.scheduled(&context, &taken, record)?;
+            schedule::claim(record, me, 0, scheduled)
+        };
+        let Ok(Some(claim)) = self.queue().update(&context.agent.client, claim).await else { return };
+        let result = match self {
+            Check::Restore => verify(&context).await.with_context(|| format!("on {me}")),
+            Check::Checksums => context.tool().verify_checksums().await,
+        };
+        context.finish(self.queue(), &claim, result).await;
     }
+}
 
-    /// Runs the scheduled checks of the checksums.
-    async fn check_checksums(&self) {
-        loop {
-            let due = |record: &Record| {
-                schedule::due_check(&self.backup.borrow(), &self.state.borrow().taken, record, seconds())
-            };
-            let claim = self.claim(Queue::Checks, due).await;
-            let result = self.tool().verify_checksums().await;
-            self.finish(Queue::Checks, &claim, result).await;
-        }
-    }
+/// Whether this member is a running standby, or a primary without one.
+fn is_suitable(context: &Context) -> bool {
+    let me = context.settings.name.as_str();
+    let contents = context.agent.directory.get();
+    let is_running = |name: &str| contents.members.get(name).is_some_and(|key| key.state == "running");
+    let has_standby = contents.members.keys().any(|name| name != me && is_running(name));
+    is_running(me) && contents.leader_name().is_some_and(|leader| leader != me || !has_standby)
+}
+
+async fn verify(context: &Context) -> anyhow::Result<String> {
+    let contents = context.agent.directory.get();
+    let ignore_progress = |_: &str| {};
+    Site::new(&context.settings, context.backup.clone(), &contents, &ignore_progress)?.verify().await
 }
