@@ -27,15 +27,19 @@ pub async fn run(args: &ProcedureArgs) -> Result<(), Failure> {
         stored = follow(&store_client(&settings)?, &stored, |line| drop(print_line(line))).await?;
         result(&stored.stage)?;
     } else {
-        stored.log.iter().try_for_each(|line| print_line(line))?;
+        for line in &stored.log {
+            print_line(line)?;
+        }
     }
     print_line(&format!("{}: {}", title(&stored.goal), describe(&stored)))
 }
 
 /// The line of `primacy list` about a procedure in progress.
 pub(super) fn footer(contents: &Contents) -> String {
-    let stored = find(contents).filter(|it| !it.has_ended());
-    stored
-        .map(|it| format!("\n The {} is in progress: {}", title(&it.goal), describe(&it)))
-        .unwrap_or_default()
+    match find(contents) {
+        Some(procedure) if !procedure.has_ended() => {
+            format!("\n The {} is in progress: {}", title(&procedure.goal), describe(&procedure))
+        }
+        Some(_) | None => String::new(),
+    }
 }

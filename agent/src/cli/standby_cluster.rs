@@ -38,7 +38,7 @@ pub async fn promote(args: &PromoteArgs) -> Result<(), Failure> {
         confirm(args, risk, "Make this cluster writable? Primacy cannot fence the other site.")?;
     }
     store(args, &settings, Value::Null).await?;
-    let (leader, end) = wait_for_leader(&settings, false, args).await?;
+    let NewLeader { name: leader, end } = wait_for_leader(&settings, false, args).await?;
     let deadline = Instant::now() + ARCHIVER_TIMEOUT;
     let is_held =
         |snapshot: Snapshot| snapshot.contents.members.get(&leader).is_some_and(Member::awaits_archiver);
@@ -54,13 +54,17 @@ pub async fn promote(args: &PromoteArgs) -> Result<(), Failure> {
 pub async fn demote(args: &DemoteArgs) -> Result<(), Failure> {
     // Other tools expect a single port to be a number.
     let port = args.port.as_ref().map(|text| text.parse::<u16>().map_or_else(|_| json!(text), Value::from));
-    let section = json!({ "host": args.host, "port": port, "restore_command": args.restore_command,
+    let section = json!({
+        "host": args.host,
+        "port": port,
+        "restore_command": args.restore_command,
         "primary_slot_name": args.primary_slot_name,
     });
     let upstream = StandbyCluster::parse(&section).map_err(Failure::not_done)?;
     let upstream =
         upstream.ok_or_else(|| Failure::not_done("--host or --restore-command must not be empty"))?;
-    let (args, settings) = (&args.common, settings(&args.common.cluster)?);
+    let args = &args.common;
+    let settings = settings(&args.cluster)?;
     match read_cluster(&settings).await {
         Ok(snapshot) => demote_in_store(args, &settings, &snapshot, section, &upstream).await?,
         Err(Failure(Code::Unreachable, why)) if !settings.client_only && !settings.witness => {
@@ -87,7 +91,8 @@ async fn demote_in_store(
     let mut members = snapshot.contents.members.iter();
     if let Some((name, _)) = members.find(|(_, member)| member.address().is_some_and(is_upstream)) {
         return Err(Failure::not_done(format!(
-            "--host names {name}, a member of this cluster; run the command at the site that is to become the standby"
+            "--host names {name}, a member of this cluster; run the command at the site that is to become \
+             the standby"
         )));
     }
     let mut facts = Demotion::default();
@@ -99,7 +104,7 @@ async fn demote_in_store(
     if !is_running && loses_leader(args, settings, snapshot).await {
         return print_line("the cluster is demoted; start its agents, and no member will become writable");
     }
-    let (leader, end) = wait_for_leader(settings, true, args).await?;
+    let NewLeader { name: leader, end } = wait_for_leader(settings, true, args).await?;
     print_line(&format!("the cluster is demoted: {leader} is the standby leader{end}"))
 }
 
@@ -118,7 +123,8 @@ async fn loses_leader(args: &PromoteArgs, settings: &Settings, snapshot: &Snapsh
     false
 }
 
-/// Leaves the demotion for the agent of this stopped member, because the store is unreachable for the reason `why`.
+/// Leaves the demotion for the agent of this stopped member, because the store is unreachable for the reason
+/// `why`.
 async fn demote_member(
     args: &PromoteArgs,
     settings: &Settings,
@@ -132,7 +138,8 @@ async fn demote_member(
             format!("{why}; without the store, only a stopped member can be demoted: {error:#}"),
         )
     })?;
-    let (name, own) = (&settings.name, &instance.data);
+    let name = &settings.name;
+    let own = &instance.data;
     report(&format!("the store was not reached; {name} is stopped, and its WAL ends at {}", own.position));
     let others = contact_members(settings, &Snapshot::default(), Some(name.as_str())).await;
     let mut facts = Demotion::default();
@@ -159,7 +166,8 @@ async fn demote_member(
         stopped_demotion::path(&run_dir).display()
     ))?;
     print_line(
-        "run this command on every other member before you start any agent, or that member may become writable",
+        "run this command on every other member before you start any agent, or that member may become \
+         writable",
     )
 }
 
@@ -211,7 +219,8 @@ fn check_state(snapshot: &Snapshot, standby: bool) -> Result<(), Failure> {
     Err(Failure::not_done(refusal))
 }
 
-/// Fails while a procedure is in progress. An automatic restart gives way to an operator, as it does for other procedures.
+/// Fails while a procedure is in progress. An automatic restart gives way to an operator, as it does for
+/// other procedures.
 fn require_no_procedure(contents: &Contents) -> Result<(), Failure> {
     match find(contents).map(|procedure| procedure.goal) {
         Some(Goal::Restart(restart)) if restart.is_automatic => Ok(()),
@@ -219,30 +228,40 @@ fn require_no_procedure(contents: &Contents) -> Result<(), Failure> {
     }
 }
 
+/// The leader after a promotion or a demotion.
+struct NewLeader {
+    name: String,
+    /// A clause about the end of its WAL, or nothing.
+    end: String,
+}
+
 async fn wait_for_leader(
     settings: &Settings,
     standby: bool,
     args: &PromoteArgs,
-) -> Result<(String, String), Failure> {
+) -> Result<NewLeader, Failure> {
     let limit = Duration::from_secs(args.timeout.into());
-    let (deadline, role) = (Instant::now() + limit, if standby { "standby_leader" } else { "primary" });
+    let deadline = Instant::now() + limit;
+    let role = if standby { "standby_leader" } else { "primary" };
     while Instant::now() < deadline {
         // The change is stored, so an etcd outage now is no reason to report a failure.
         if let Ok(Snapshot { contents, view, .. }) = read_cluster(settings).await
             && let Some(lease) = view.reign.as_ref().filter(|_| is_standby_cluster(&view) == standby)
             && let Some(leader) = contents.members.get(lease.holder.as_str())
-            && (leader.role.as_str(), leader.state.as_str()) == (role, "running")
+            && leader.role == role
+            && leader.state == "running"
         {
             let end = match view.epochs.get(&lease.epoch).and_then(|record| record.fork) {
                 Some(fork) if !standby => Some(format!("; timeline {} branched at {fork}", lease.epoch)),
                 _ => view.beat.as_ref().map(|heartbeat| format!("; its WAL ends at {}", heartbeat.end)),
             };
-            return Ok((lease.holder.to_string(), end.unwrap_or_default()));
+            return Ok(NewLeader { name: lease.holder.to_string(), end: end.unwrap_or_default() });
         }
         sleep(POLL_INTERVAL).await;
     }
     let message = format!(
-        "the configuration is changed, but no member has the role {role} yet; see `primacy list` and the leader's log"
+        "the configuration is changed, but no member has the role {role} yet; see `primacy list` and the \
+         leader's log"
     );
     Err(Failure(Code::Unknown, message))
 }

@@ -17,47 +17,36 @@ use primacy_core::policy::procedure::{Cleanup, Goal, Procedure, Upgrade};
 use primacy_postgres::Version;
 use std::collections::BTreeSet;
 
-const CONSEQUENCES: &str = "Writes pause while pg_upgrade runs, and all sessions end, except those through PgBouncer in transaction mode.
-A failure before the switch returns to the old version with every commit. After the switch, the old data directories cannot be \
-started, and the only way back is to restore a backup, which loses all later commits.";
+const CONSEQUENCES: [&str; 2] = [
+    "Writes pause while pg_upgrade runs, and all sessions end, except those through PgBouncer in transaction \
+     mode.",
+    "A failure before the switch returns to the old version with every commit. After the switch, the old \
+     data directories cannot be started, and the only way back is to restore a backup, which loses all later \
+     commits.",
+];
 
 pub async fn run(args: &UpgradePostgresArgs) -> Result<(), Failure> {
     let settings = settings(&args.cluster)?;
     let Some(to) = &args.to else { return delete_old(&settings, args).await };
     let to = Version::parse(to).map_err(|error| Failure::not_done(format!("--to: {error}")))?;
-    let (contents, store) = (read_cluster(&settings).await?.contents, store_client(&settings)?);
-    let is_same = |goal: &Goal| matches!(goal, Goal::Upgrade(it) if !it.is_check && !args.check && it.to == to.to_string());
-    let begun = match find(&contents).filter(|it| !it.has_ended() && is_same(&it.goal)) {
+    let contents = read_cluster(&settings).await?.contents;
+    let store = store_client(&settings)?;
+    if args.check {
+        let checked = check(&store, &contents, args, to).await?;
+        return print(&result_of_check(&checked));
+    }
+    let is_same = |goal: &Goal| is_upgrade_to(goal, to, false);
+    let begun = match find(&contents).filter(|procedure| !procedure.has_ended() && is_same(&procedure.goal)) {
         Some(begun) => begun,
         None => {
-            let mut goal = check(&store, &contents, args, to).await?;
-            let losses = goal.losses.iter().fold(String::new(), |text, loss| format!("{text}\n  - {loss}"));
-            if args.check {
-                let losses = (!losses.is_empty()).then(|| {
-                    format!(
-                        ". It needs --accept-loss or your confirmation, because it does not keep:{losses}"
-                    )
-                });
-                return print(&format!(
-                    "the cluster can be upgraded to PostgreSQL {to}{}",
-                    losses.unwrap_or_default()
-                ));
-            }
-            let question = format!("Upgrade the cluster to PostgreSQL {to}?");
-            CONSEQUENCES.lines().for_each(notify);
-            if losses.is_empty() {
-                confirm(args.force || args.accept_loss, &question)?;
-            } else {
-                confirm_loss(args.accept_loss, &format!("The upgrade does not keep:{losses}"), &question)?;
-            }
-            (goal.is_check, goal.rehearses, goal.accepts_loss) =
-                (false, false, args.accept_loss || !losses.is_empty());
-            goal.unregisters = true;
+            let checked = check(&store, &contents, args, to).await?;
+            let goal = confirmed_goal(args, checked)?;
             begin(&store, &Goal::Upgrade(goal), is_same).await?
         }
     };
     notify(
-        "The agents continue without this command. Before the switch, `primacy procedure --abort` returns to the old version.",
+        "The agents continue without this command. Before the switch, `primacy procedure --abort` returns to \
+         the old version.",
     );
     let ended = tokio::select! {
         ended = follow(&store, &begun, notify) => ended?,
@@ -69,15 +58,54 @@ pub async fn run(args: &UpgradePostgresArgs) -> Result<(), Failure> {
     print(&old_paths(&settings).await)
 }
 
-/// Tells the operator exactly what may be deleted on each member. The upgrade is complete, so this does not fail.
+fn is_upgrade_to(goal: &Goal, to: Version, is_check: bool) -> bool {
+    matches!(goal, Goal::Upgrade(upgrade) if upgrade.is_check == is_check && upgrade.to == to.to_string())
+}
+
+/// One line for each thing that the upgrade does not keep.
+fn list_of_losses(checked: &Upgrade) -> String {
+    checked.losses.iter().map(|loss| format!("\n  - {loss}")).collect()
+}
+
+fn result_of_check(checked: &Upgrade) -> String {
+    let possible = format!("the cluster can be upgraded to PostgreSQL {}", checked.to);
+    if checked.losses.is_empty() {
+        return possible;
+    }
+    let losses = list_of_losses(checked);
+    format!("{possible}. It needs --accept-loss or your confirmation, because it does not keep:{losses}")
+}
+
+/// Asks the operator, and turns the goal of the check into that of the upgrade.
+fn confirmed_goal(args: &UpgradePostgresArgs, mut goal: Upgrade) -> Result<Upgrade, Failure> {
+    for line in CONSEQUENCES {
+        notify(line);
+    }
+    let question = format!("Upgrade the cluster to PostgreSQL {}?", goal.to);
+    if goal.losses.is_empty() {
+        confirm(args.force || args.accept_loss, &question)?;
+    } else {
+        let warning = format!("The upgrade does not keep:{}", list_of_losses(&goal));
+        confirm_loss(args.accept_loss, &warning, &question)?;
+    }
+    goal.is_check = false;
+    goal.rehearses = false;
+    goal.accepts_loss = args.accept_loss || !goal.losses.is_empty();
+    goal.unregisters = true;
+    Ok(goal)
+}
+
+/// Tells the operator exactly what may be deleted on each member. The upgrade is complete, so this does not
+/// fail.
 async fn old_paths(settings: &Settings) -> String {
     let see_manual = "see \"Deleting the old directories\" in docs/operations/upgrades.md";
     let Ok(snapshot) = read_cluster(settings).await else {
         return format!("The members could not be asked for the old version's directories; {see_manual}.");
     };
-    let mut text = "Once the new version has a backup, `primacy upgrade-postgres --delete-old` deletes these paths of the old one. Other \
-                    directories named *.aside-* can hold the only copy of some commits.\n"
-        .to_owned();
+    let mut text =
+        "Once the new version has a backup, `primacy upgrade-postgres --delete-old` deletes these paths of \
+         the old one. Other directories named *.aside-* can hold the only copy of some commits.\n"
+            .to_owned();
     let mut names: BTreeSet<&str> = snapshot.view.members.keys().map(|name| name.as_str()).collect();
     names.extend(snapshot.contents.members.keys().map(String::as_str));
     for name in names {
@@ -103,7 +131,7 @@ async fn check(
     to: Version,
 ) -> Result<Upgrade, Failure> {
     let refuse = |why: String| Failure::not_done(format!("{why}; nothing was done"));
-    let is_same = |goal: &Goal| matches!(goal, Goal::Upgrade(it) if it.is_check && it.to == to.to_string());
+    let is_same = |goal: &Goal| is_upgrade_to(goal, to, true);
     if !find(contents).is_some_and(|it| is_same(&it.goal)) {
         require_none(contents)?;
     }
@@ -117,20 +145,19 @@ async fn check(
         .and_then(|key| Version::parse(&key.get(field::POSTGRES_MAJOR).known()?).ok());
     if let Some(present) = present.filter(|present| *present >= to) {
         return Err(refuse(format!(
-            "--to: the cluster runs PostgreSQL {present}, and can be upgraded only to a later major version. For a minor release, install \
-             it and run `primacy restart --rolling`"
+            "--to: the cluster runs PostgreSQL {present}, and can be upgraded only to a later major version. \
+             For a minor release, install it and run `primacy restart --rolling`"
         )));
     }
     let mut goal = Upgrade::new(leader.into(), to.to_string());
-    let bin_dir = args
-        .bin_dir
-        .as_ref()
-        .map(std::path::absolute)
-        .transpose()
-        .map_err(|error| refuse(format!("--bin-dir: {error}")))?;
-    (goal.is_check, goal.rehearses, goal.bin_dir) =
-        (true, !args.no_rehearsal, bin_dir.map(|dir| dir.to_string_lossy().into_owned()));
-    let ended = follow(store, &begin(store, &Goal::Upgrade(goal.clone()), is_same).await?, notify).await?;
+    goal.is_check = true;
+    goal.rehearses = !args.no_rehearsal;
+    if let Some(dir) = &args.bin_dir {
+        let dir = std::path::absolute(dir).map_err(|error| refuse(format!("--bin-dir: {error}")))?;
+        goal.bin_dir = Some(dir.to_string_lossy().into_owned());
+    }
+    let begun = begin(store, &Goal::Upgrade(goal.clone()), is_same).await?;
+    let ended = follow(store, &begun, notify).await?;
     outcome(&ended, "Nothing was changed")?;
     if let Goal::Upgrade(checked) = ended.goal {
         warn_about_checksums(&checked);
@@ -140,12 +167,14 @@ async fn check(
 }
 
 fn require_recent_agents(contents: &Contents) -> Result<(), Failure> {
-    match too_old_for_upgrade(contents).join(", ") {
-        old if old.is_empty() => Ok(()),
-        old => Err(Failure::not_done(format!(
-            "the agent of {old} is of an earlier release, and would not verify its data; upgrade it. Nothing was done"
-        ))),
+    let old = too_old_for_upgrade(contents).join(", ");
+    if old.is_empty() {
+        return Ok(());
     }
+    Err(Failure::not_done(format!(
+        "the agent of {old} is of an earlier release, and would not verify its data; upgrade it. Nothing was \
+         done"
+    )))
 }
 
 /// All members get the primary's setting.
@@ -159,30 +188,37 @@ fn warn_about_checksums(checked: &Upgrade) {
     }
 }
 
-/// `--delete-old`: has the agents check their data and name the old directories, asks, and has them repeat the checks and delete.
+/// `--delete-old`: has the agents check their data and name the old directories, asks, and has them repeat
+/// the checks and delete.
 async fn delete_old(settings: &Settings, args: &UpgradePostgresArgs) -> Result<(), Failure> {
     let contents = read_cluster(settings).await?.contents;
     let store = store_client(settings)?;
     require_none(&contents)?;
     require_recent_agents(&contents)?;
-    let run = async |is_check: bool| {
-        let mut goal = Cleanup::default();
-        goal.is_check = is_check;
-        goal.waives_backup = args.without_backup;
-        let begun = begin(&store, &Goal::Cleanup(goal), |_| false).await?;
-        let ended = follow(&store, &begun, notify).await?;
-        outcome(&ended, "Nothing was deleted")?;
-        Ok::<_, Failure>(matches!(ended.goal, Goal::Cleanup(found) if !found.members.is_empty()))
-    };
-    if !run(true).await? {
+    let mut goal = Cleanup::default();
+    goal.waives_backup = args.without_backup;
+    goal.is_check = true;
+    if run_cleanup(&store, &goal).await?.members.is_empty() {
         return print_line("no member has a directory of an old version to delete");
     }
     if args.check {
         return print_line("these directories can be deleted");
     }
     confirm(args.force, "Delete these directories?")?;
-    run(false).await?;
+    goal.is_check = false;
+    run_cleanup(&store, &goal).await?;
     print_line("deleted the old version's directories")
+}
+
+/// Returns the `goal` with the members' findings.
+async fn run_cleanup(store: &StoreClient, goal: &Cleanup) -> Result<Cleanup, Failure> {
+    let begun = begin(store, &Goal::Cleanup(goal.clone()), |_| false).await?;
+    let ended = follow(store, &begun, notify).await?;
+    outcome(&ended, "Nothing was deleted")?;
+    match ended.goal {
+        Goal::Cleanup(found) => Ok(found),
+        _ => Err(Failure(Code::Unknown, "the record has another goal; see `primacy procedure`".to_owned())),
+    }
 }
 
 fn outcome(ended: &Procedure, consequence: &str) -> Result<(), Failure> {

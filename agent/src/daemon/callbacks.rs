@@ -54,8 +54,9 @@ pub struct Callbacks {
 }
 
 impl Callbacks {
-    /// Starts the task. `command_for` is called for each event, so that reloads take effect. `reloads` counts the
-    /// successful reloads. `reported` is the role for which an earlier program has already run the callbacks.
+    /// Starts the task. `command_for` is called for each event, so that reloads take effect. `reloads` counts
+    /// the successful reloads. `reported` is the role for which an earlier program has already run the
+    /// callbacks.
     pub fn start(
         command_for: impl Fn(&str) -> Option<Vec<String>> + Send + Sync + 'static,
         scope: &str,

@@ -1,5 +1,5 @@
-//! The one list of checks of a configuration against its host. A starting agent and `primacy validate` both run it, so
-//! whatever stops the agent also fails `validate`. No check changes anything.
+//! The one list of checks of a configuration against its host. A starting agent and `primacy validate` both
+//! run it, so whatever stops the agent also fails `validate`. No check changes anything.
 
 mod hba;
 mod ports;
@@ -73,7 +73,8 @@ pub(super) async fn before_start(settings: &Settings) -> anyhow::Result<()> {
     refuse(fatal.into_iter().map(|finding| finding.message))
 }
 
-/// Runs the checks in the order in which they are reported. A check is left out if it would only repeat a failure.
+/// Runs the checks in the order in which they are reported. A check is left out if it would only repeat a
+/// failure.
 async fn run(settings: &Settings, ignore_ports: bool, is_wanted: fn(AtStart) -> bool) -> Vec<Finding> {
     use AtStart::{Later, Logs, Stops};
     let postgres = &settings.postgres;
@@ -156,7 +157,8 @@ impl Checks {
 }
 
 async fn check_state_files(postgres: &Postgres) -> anyhow::Result<()> {
-    let (data_dir, run_dir) = (directories::resolve(&postgres.data_dir)?, postgres.run_dir());
+    let data_dir = directories::resolve(&postgres.data_dir)?;
+    let run_dir = postgres.run_dir();
     formats::check_files(&data_dir, &run_dir)?;
     Ok(state_file::load(&data_dir, &run_dir).map(drop)?)
 }

@@ -1,14 +1,15 @@
 //! Tells the node whether the dynamic configuration asks for a standby cluster.
 //!
-//! The answer comes from the `config` key itself rather than from the settings, which stay behind if a reload fails on this member.
-//! A member with outdated settings would otherwise reverse a promotion or a demotion.
+//! The answer comes from the `config` key itself rather than from the settings, which stay behind if a reload
+//! fails on this member. A member with outdated settings would otherwise reverse a promotion or a demotion.
 
 use crate::config::Settings;
 use crate::store::directory::Directory;
 use primacy_core::store::Key;
 use primacy_core::{Node, Options, Revision};
 
-/// The options for `node`. The directory receives each change of the store before the node, so it is at least as current.
+/// The options for `node`. The directory receives each change of the store before the node, so it is at least
+/// as current.
 pub(super) fn options(settings: &Settings, directory: &Directory, node: Option<&Node>) -> Options {
     let mut options = settings.options();
     let contents = directory.get();

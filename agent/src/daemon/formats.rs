@@ -11,7 +11,8 @@ use anyhow::Context as _;
 use primacy_postgres::format;
 use std::path::Path;
 
-/// Checks the files that an agent rewrites. The version of `primacy.json` covers the other files of its directory.
+/// Checks the files that an agent rewrites. The version of `primacy.json` covers the other files of its
+/// directory.
 ///
 /// # Errors
 /// Names the first file with a newer format version.

@@ -41,13 +41,34 @@ use tokio::sync::{Notify, oneshot, watch};
 
 const OPERATION_PUBLISH_INTERVAL: Duration = Duration::from_secs(2);
 
-/// Heartbeats alone rebuild the member key at this interval, which picks up the changes that other tasks have made.
+/// Heartbeats alone rebuild the member key at this interval, which picks up the changes that other tasks have
+/// made.
 const PUBLISHED_AGE: Span = Span::secs(1);
 
 type LeaderRevisions = Option<[Revision; 2]>;
 
-/// The receiver of a reply, and the options with which it has asked for a re-clone.
-type Caller = (oneshot::Sender<Reply>, Option<CloneOptions>);
+/// The receiver of a reply.
+struct Caller {
+    sender: oneshot::Sender<Reply>,
+    /// The options with which it has asked for a re-clone.
+    options: Option<CloneOptions>,
+}
+
+/// The node as it was last published in full.
+struct LastPublished {
+    at: Time,
+    status: Status,
+    revisions: LeaderRevisions,
+}
+
+/// The channels between the event loop and the agent's other tasks.
+pub(super) struct Channels {
+    pub commands: Commands,
+    pub config_changes: UnboundedReceiver<ConfigChange>,
+    pub clone_request: CloneRequest,
+    /// Leads to the task that writes the member key.
+    pub published: watch::Sender<Published>,
+}
 
 /// The agent's implementation of [`ExternalIo`].
 pub(super) struct AgentIo {
@@ -70,8 +91,7 @@ pub(super) struct AgentIo {
     applied: Cell<Option<oneshot::Sender<()>>>,
     journal: Option<Journal>,
     published: watch::Sender<Published>,
-    /// When the node was last published in full, with its status and [`leader_revisions`].
-    last_published: RefCell<Option<(Time, Status, LeaderRevisions)>>,
+    last_published: RefCell<Option<LastPublished>>,
     callbacks: Callbacks,
     elections: Elections,
     /// Limits the log lines of operations that are retried until they succeed.
@@ -82,9 +102,11 @@ pub(super) struct AgentIo {
     successor_log: LogRateLimiter,
     /// The log says that failsafe mode began, and not yet that it ended.
     failsafe_logged: Cell<bool>,
-    /// A new reason for manual intervention. It is logged with the next input unless an event reports it first.
+    /// A new reason for manual intervention. It is logged with the next input unless an event reports it
+    /// first.
     unreported: Cell<Option<NeedsOperator>>,
-    /// The node is finding its role after a live upgrade. Callbacks and the member key keep the previous state meanwhile.
+    /// The node is finding its role after a live upgrade. Callbacks and the member key keep the previous
+    /// state meanwhile.
     resuming: Cell<bool>,
     /// The configuration that was last passed to the node.
     last_config: RefCell<Arc<Config>>,
@@ -99,10 +121,11 @@ impl AgentIo {
         directory: Directory,
         settings: LiveSettings,
         peers: PeerClient,
-        (commands, config_changes, clone_request): (Commands, UnboundedReceiver<ConfigChange>, CloneRequest),
+        channels: Channels,
         journal: Option<Journal>,
-        (published, resumed): (watch::Sender<Published>, Option<ServiceRole>),
+        resumed: Option<ServiceRole>,
     ) -> AgentIo {
+        let Channels { commands, config_changes, clone_request, published } = channels;
         let live = settings.clone();
         let command_for = move |event: &str| live.get().callbacks.get(event).cloned();
         AgentIo {
@@ -150,7 +173,8 @@ impl AgentIo {
         }
     }
 
-    /// Keeps the member key current while the node gets no input: the progress of an operation, and the number of PgBouncer instances.
+    /// Keeps the member key current while the node gets no input: the progress of an operation, and the
+    /// number of PgBouncer instances.
     pub(super) async fn publish_between_inputs(&self) -> Infallible {
         let mut pgbouncers = self.status.pgbouncer.reports.subscribe();
         loop {
@@ -178,9 +202,10 @@ impl AgentIo {
     /// Whether everything that is derived from the node is recent, and would stay the same.
     fn is_published(&self, now: Time, node: &Node) -> bool {
         let last = self.last_published.borrow();
-        last.as_ref().is_some_and(|(at, status, revisions)| {
-            now < *at + PUBLISHED_AGE && *revisions == leader_revisions(node) && *status == node.status(now)
-        })
+        let Some(last) = last.as_ref() else { return false };
+        now < last.at + PUBLISHED_AGE
+            && last.revisions == leader_revisions(node)
+            && last.status == node.status(now)
     }
 
     /// The options that `node` should have now.
@@ -206,14 +231,10 @@ impl AgentIo {
         }
         let status = node.status(now);
         let is_settled = status.needs_operator.is_none() && !self.resuming.get();
-        self.last_published.replace(is_settled.then(|| (now, status.clone(), leader_revisions(node))));
-        // A view that is only partly read can lack the lease, as it does after a loss of etcd's data.
-        let verified = |node: &Node| node.needs_operator().filter(|_| !node.is_store_stale());
-        let known = previous.as_deref().and_then(verified);
-        if let Some(reason) = self.unreported.replace(verified(node).filter(|reason| known != Some(*reason)))
-        {
-            tracing::warn!("needs an operator: {}", STORE.name_in(&reason.to_string()));
-        }
+        let published =
+            || LastPublished { at: now, status: status.clone(), revisions: leader_revisions(node) };
+        self.last_published.replace(is_settled.then(published));
+        self.log_need_of_operator(previous.as_deref(), node);
         if !status.is_in_failsafe && self.failsafe_logged.take() && status.is_leader {
             tracing::info!("{STORE} confirmed a heartbeat again; failsafe mode ended");
         }
@@ -225,8 +246,21 @@ impl AgentIo {
         Published::new(member, node, notes).send(node, &self.published, &self.directory);
     }
 
+    /// Logs the reason that the previous input has brought up, unless an event has reported it since, and
+    /// keeps a new one for the next input.
+    fn log_need_of_operator(&self, previous: Option<&Node>, node: &Node) {
+        // A view that is only partly read can lack the lease, as it does after a loss of etcd's data.
+        let verified = |node: &Node| node.needs_operator().filter(|_| !node.is_store_stale());
+        let known = previous.and_then(verified);
+        let new = verified(node).filter(|reason| known != Some(*reason));
+        if let Some(reason) = self.unreported.replace(new) {
+            tracing::warn!("needs an operator: {}", STORE.name_in(&reason.to_string()));
+        }
+    }
+
     /// Passes the options of an accepted re-clone on, before its first operation begins, and sends the reply.
-    fn answer(&self, (sender, options): Caller, reply: Reply) {
+    fn answer(&self, caller: Caller, reply: Reply) {
+        let Caller { sender, options } = caller;
         if let Some(options) = options.filter(|_| reply == Reply::Reinitializes) {
             self.clone_request.accept(options);
         }
@@ -243,7 +277,8 @@ impl AgentIo {
         self.status.events.emit("role", &message, &json!({"role": role, "before": before}));
     }
 
-    /// Whether `event` repeats a recent log line. Failures of one-time operations, such as a promotion, are always logged.
+    /// Whether `event` repeats a recent log line. Failures of one-time operations, such as a promotion, are
+    /// always logged.
     fn is_repetition(&self, now: Time, event: &Event) -> bool {
         match event {
             Event::Failed { op, .. } if op.is_deferrable() || *op == Op::StartInPlace => {
@@ -258,7 +293,8 @@ impl AgentIo {
     pub(super) async fn close(self, postgres_stopped: bool) {
         self.status.events.close();
         self.flush_journal();
-        // Dropping the sender starts the last update of the member key, which then overlaps with the callback.
+        // Dropping the sender starts the last update of the member key, which then overlaps with the
+        // callback.
         drop(self.published);
         self.callbacks.finish(postgres_stopped).await;
     }
@@ -289,18 +325,19 @@ impl ExternalIo for AgentIo {
             node.options().standby_cluster && !matches!(node.instance(), Instance::Primary { .. })
         };
         let is_standby = self.status.node_is(is_standby);
-        let message = is_standby
-            .then(|| event.standby_cluster_message())
-            .flatten()
-            .unwrap_or_else(|| STORE.name_in(&event.to_string()));
+        let message = if is_standby && let Some(message) = event.standby_cluster_message() {
+            message
+        } else {
+            STORE.name_in(&event.to_string())
+        };
         if !self.is_repetition(now, event) {
             telemetry::log_event(event, &message);
             self.failsafe_logged.set(self.failsafe_logged.get() || *event == Event::LivesOnPromises);
         }
         if matches!(event, Event::Stands { right: Eligibility::Listed, .. }) && !is_standby {
             tracing::warn!(
-                "replication is asynchronous, so this failover loses any commit that had not reached this node; the old \
-                 primary reports them when it rejoins"
+                "replication is asynchronous, so this failover loses any commit that had not reached this \
+                 node; the old primary reports them when it rejoins"
             );
         }
         self.elections.observe(event, &self.status);
@@ -338,21 +375,21 @@ impl ExternalIo for AgentIo {
     }
 
     async fn next_command(&self) -> (RequestId, Command) {
-        let (command, caller) = loop {
-            match receive(&self.commands).await {
-                // The clone is waiting for space, and needs only the new options.
-                (_, sender, options @ Some(_)) if self.status.work.get().space_wait.is_some() => {
-                    self.answer((sender, options), Reply::Reinitializes)
-                }
-                (command, sender, options) => break (command, (sender, options)),
+        loop {
+            let (command, sender, options) = receive(&self.commands).await;
+            let caller = Caller { sender, options };
+            // The clone is waiting for space, and needs only the new options.
+            if caller.options.is_some() && self.status.work.get().space_wait.is_some() {
+                self.answer(caller, Reply::Reinitializes);
+                continue;
             }
-        };
-        let request = RequestId(self.last_request.get() + 1);
-        self.last_request.set(request.0);
-        if !caller.0.is_closed() || caller.1.is_some() {
-            self.pending_replies.borrow_mut().insert(request, caller);
+            let request = RequestId(self.last_request.get() + 1);
+            self.last_request.set(request.0);
+            if !caller.sender.is_closed() || caller.options.is_some() {
+                self.pending_replies.borrow_mut().insert(request, caller);
+            }
+            return (request, command);
         }
-        (request, command)
     }
 
     fn stepped(&self, now: Time, message: &Message, node: &Node) {

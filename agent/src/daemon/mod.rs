@@ -22,7 +22,8 @@ use crate::store::directory::Member;
 use crate::store::procedure::with_support;
 use primacy_core::Time;
 
-/// This member's key. The program announces its part in procedures, because it starts the task that carries them out.
+/// This member's key. The program announces its part in procedures, because it starts the task that carries
+/// them out.
 fn member_key(snapshot: &Overview, settings: &Settings, now: Time) -> Member {
     with_support(crate::patroni::member(snapshot, settings, now))
 }

@@ -1,7 +1,9 @@
-//! Notices at startup that this member's `name` has changed, and updates the store. See [`primacy_core::policy::rename`].
+//! Notices at startup that this member's `name` has changed, and updates the store. See
+//! [`primacy_core::policy::rename`].
 //!
-//! A clone of the whole machine also has the run directory, and may be started under a new name beside its original or
-//! with older data. It differs in its address and its boot, so one of these must be unchanged. Any other member joins as a copy.
+//! A clone of the whole machine also has the run directory, and may be started under a new name beside its
+//! original or with older data. It differs in its address and its boot, so one of these must be unchanged.
+//! Any other member joins as a copy.
 
 use super::unique_name;
 use super::upgrade::Held;
@@ -38,12 +40,14 @@ struct LastStart {
     machine: MachineId,
 }
 
-/// Gives the records of this member's former name, if it has one, to the present name. Call it before the node starts.
+/// Gives the records of this member's former name, if it has one, to the present name. Call it before the
+/// node starts.
 ///
 /// # Errors
 /// If the member was renamed, and the store is unreachable or has another member of that name.
 pub(super) async fn apply(client: &StoreClient, settings: &Settings, held: &Held) -> anyhow::Result<()> {
-    let (path, machine) = (held.run_dir.join(FILE_NAME), machine::id(&held.run_dir)?);
+    let path = held.run_dir.join(FILE_NAME);
+    let machine = machine::id(&held.run_dir)?;
     let this = LastStart { name: settings.name.clone(), address: settings.rest.connect.to_string(), machine };
     let last: Option<LastStart> = std::fs::read(&path).ok().and_then(|text| format::decode(&text).ok());
     let id = state_file::load(&held.data_dir, &held.run_dir)?.copy;
@@ -78,42 +82,55 @@ async fn leader_on(client: &StoreClient, machine: MachineId) -> Option<Name> {
 }
 
 async fn transfer(client: &StoreClient, old: &Name, new: &Name, id: DataDirId) -> anyhow::Result<()> {
-    let (store, deadline) = (client.strict(), Instant::now() + RENAME_TIMEOUT);
+    let store = client.strict();
+    let deadline = Instant::now() + RENAME_TIMEOUT;
     tracing::info!("this member was named {old}; renaming it to {new} in {STORE}");
     loop {
-        let error = match Snapshot::read(&store).await {
-            Ok(snapshot) => {
-                let owner = snapshot.view.members.get(new).filter(|member| member.copy != id);
-                if owner.is_some()
-                    && addresses::in_store(&snapshot.contents, &snapshot.view).contains_key(new.as_str())
-                {
-                    bail!(
-                        "the cluster has another member named {new}; if that is gone for good, run `primacy forget {new}`"
-                    );
-                }
-                let Ok(records) = rename::records(&snapshot.view, old, new, id) else {
-                    bail!("another member named {new} is the leader or can be elected; choose another name");
-                };
-                match snapshot.write_records(&store, &records).await {
-                    Ok(true) if snapshot.view.members.get(old).is_none_or(|member| member.copy != id) => {
-                        return Ok(());
-                    }
-                    // Without this mark, `doctor` would report the old name as a member that is down.
-                    Ok(true) => match hosts::mark_removed(&store, old.as_str()).await {
-                        Ok(()) => return Ok(()),
-                        Err(error) => error.to_string(),
-                    },
-                    Ok(false) => "its records keep changing".to_owned(),
-                    Err(error) => error.to_string(),
-                }
+        match try_transfer(&store, old, new, id).await {
+            Ok(()) => return Ok(()),
+            Err(NotRenamed::Refused(reason)) => bail!(reason),
+            Err(NotRenamed::Store(error)) if Instant::now() >= deadline => {
+                bail!("{STORE} is needed for that: {error}");
             }
-            Err(error) => error.to_string(),
-        };
-        if Instant::now() >= deadline {
-            bail!("{STORE} is needed for that: {error}");
+            Err(NotRenamed::Store(_)) => sleep(RETRY_INTERVAL).await,
         }
-        sleep(RETRY_INTERVAL).await;
     }
+}
+
+enum NotRenamed {
+    Refused(String),
+    /// Another attempt may succeed.
+    Store(String),
+}
+
+impl NotRenamed {
+    fn store(error: impl ToString) -> NotRenamed {
+        NotRenamed::Store(error.to_string())
+    }
+}
+
+async fn try_transfer(store: &StoreClient, old: &Name, new: &Name, id: DataDirId) -> Result<(), NotRenamed> {
+    let snapshot = Snapshot::read(store).await.map_err(NotRenamed::store)?;
+    let Snapshot { contents, view, .. } = &snapshot;
+    let has_other_owner = view.members.get(new).is_some_and(|member| member.copy != id);
+    if has_other_owner && addresses::in_store(contents, view).contains_key(new.as_str()) {
+        return Err(NotRenamed::Refused(format!(
+            "the cluster has another member named {new}; if that is gone for good, run `primacy forget {new}`"
+        )));
+    }
+    let Ok(records) = rename::records(view, old, new, id) else {
+        return Err(NotRenamed::Refused(format!(
+            "another member named {new} is the leader or can be elected; choose another name"
+        )));
+    };
+    if !snapshot.write_records(store, &records).await.map_err(NotRenamed::store)? {
+        return Err(NotRenamed::store("its records keep changing"));
+    }
+    // Without this mark, `doctor` would report the old name as a member that is down.
+    if view.members.get(old).is_some_and(|member| member.copy == id) {
+        hosts::mark_removed(store, old.as_str()).await.map_err(NotRenamed::store)?;
+    }
+    Ok(())
 }
 
 #[cfg(test)]

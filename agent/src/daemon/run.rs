@@ -1,10 +1,11 @@
-//! Starts the agent's components in order, runs the event loop until the node stops, and shuts down within a time limit.
+//! Starts the agent's components in order, runs the event loop until the node stops, and shuts down within a
+//! time limit.
 
-use super::io::AgentIo;
+use super::io::{AgentIo, Channels};
 use super::member_key;
-use super::reload::{AgentReloader, PostgresReloader, ReloadTargets};
+use super::reload::{AgentReloader, Loaded, PostgresReloader, ReloadTargets};
 use super::signals::{Signals, shut_down_on};
-use super::startup::{self, HostResources};
+use super::startup::{self, HostResources, Initial};
 use super::upgrade::{Held, Member, Upgrader};
 use crate::api::{self, Api};
 use crate::backup::Backups;
@@ -29,7 +30,6 @@ use crate::telemetry;
 use crate::telemetry::journal::Journal;
 use anyhow::Context;
 use primacy_core::{Incarnation, Node};
-use serde_json::Value;
 use std::path::Path;
 use std::process::ExitCode;
 use std::sync::Arc;
@@ -52,19 +52,19 @@ pub async fn main(config: Option<&Path>) -> ExitCode {
     priority::favour_thread();
     let signals = Signals::install();
     let source = Source::of(config);
-    let (settings, document) = match source.read(None) {
-        Ok(config) => config,
+    let file = match Loaded::read(&source, None) {
+        Ok(file) => file,
         Err(error) => {
             eprintln!("primacy: {error}");
             return ExitCode::FAILURE;
         }
     };
-    if let Err(error) = telemetry::init(&settings.log, &settings.name) {
+    if let Err(error) = telemetry::init(&file.settings.log, &file.settings.name) {
         eprintln!("primacy: could not start logging: {error}");
         return ExitCode::FAILURE;
     }
     let result = tokio::select! {
-        result = async { run(settings, source, document, signals?).await } => result,
+        result = async { run(file, source, signals?).await } => result,
         error = tasks::failure() => Err(error),
     };
     if let Err(error) = &result {
@@ -74,35 +74,28 @@ pub async fn main(config: Option<&Path>) -> ExitCode {
     if result.is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-async fn run(settings: Settings, source: Source, document: Value, signals: Signals) -> anyhow::Result<()> {
-    pki::renew_at_start(&settings).await;
-    if settings.witness {
-        spawn_permanent(pki::keep_renewed(LiveSettings::new(settings.clone()), None));
-        return super::witness::run(settings, source, signals).await;
+async fn run(file: Loaded, source: Source, signals: Signals) -> anyhow::Result<()> {
+    pki::renew_at_start(&file.settings).await;
+    if file.settings.witness {
+        spawn_permanent(pki::keep_renewed(LiveSettings::new(file.settings.clone()), None));
+        return super::witness::run(file.settings, source, signals).await;
     }
-    run_member(settings, source, document, signals).await
+    run_member(file, source, signals).await
 }
 
 /// Runs the agent of a member that has a database.
-async fn run_member(
-    settings: Settings,
-    source: Source,
-    document: Value,
-    signals: Signals,
-) -> anyhow::Result<()> {
-    let HostResources { held, listener, tls } = HostResources::acquire(&settings).await?;
-    let (data_dir, run_dir, before) = (held.data_dir.clone(), held.run_dir.clone(), held.predecessor.clone());
-    let watchdog = startup::probe_watchdog(&settings, &data_dir, &run_dir);
-    let etcd = Supervision::start(&settings).await?;
-    let client = StoreClient::for_agent(&settings, &run_dir)?;
-    adoption::check_start(&client, &settings, &run_dir).await?;
-    let candidates = startup::consult_store(&client, &settings, &held).await?;
-    let chosen = startup::choose_dynamic_config(&source, candidates, &data_dir, &run_dir).await;
-    let (as_read, document, dynamic) = chosen.unwrap_or((settings, document, None));
-    prepare_start(&as_read, dynamic.is_some(), &data_dir, &run_dir).await?;
+async fn run_member(file: Loaded, source: Source, signals: Signals) -> anyhow::Result<()> {
+    let HostResources { held, listener, tls } = HostResources::acquire(&file.settings).await?;
+    let run_dir = held.run_dir.clone();
+    let watchdog = startup::probe_watchdog(&file.settings, &held.data_dir, &run_dir);
+    let etcd = Supervision::start(&file.settings).await?;
+    let client = StoreClient::for_agent(&file.settings, &run_dir)?;
+    let Initial { config, dynamic } = initial_config(&client, &source, file, &held).await?;
 
-    let ((status, commands), directory) = (StatusHandle::new(), Directory::default());
-    let mut settings = on_this_host(&as_read, dynamic.is_some(), &held)?;
+    let (status, commands) = StatusHandle::new();
+    let directory = Directory::default();
+    let before = held.predecessor.clone();
+    let mut settings = on_this_host(&config.settings, dynamic.is_some(), &held)?;
     if let Err(why) = watchdog {
         startup::disable_watchdog(&mut settings, &status, &why);
     }
@@ -143,13 +136,13 @@ async fn run_member(
         api::start(listener, api, targets.server_tls.subscribe()).context("could not start the REST API")?;
     let postgres =
         PostgresReloader::new(instance.postgres(), live.clone(), status.clone(), run_dir, dynamic.clone());
-    let agent = AgentReloader::new(source, (as_read, document), dynamic, targets, status.clone());
+    let agent = AgentReloader::new(source, config, dynamic, targets, status.clone());
     spawn_reloaders(agent, postgres, signals.hangup, &directory);
     spawn_permanent(shut_down_on(signals.shutdown, status.clone(), directory.clone()));
 
     announce_start(&settings);
-    let (inputs, published) = ((commands, config_changes, instance.clone_request()), (published, resumed));
-    let io = AgentIo::new(status.clone(), directory, live.clone(), peers, inputs, journal, published);
+    let channels = Channels { commands, config_changes, clone_request: instance.clone_request(), published };
+    let io = AgentIo::new(status.clone(), directory, live.clone(), peers, channels, journal, resumed);
     let member = Member { status, settings: live, store: client, io: &io, guard: instance.guard_client() };
     let exit = tokio::select! {
         exit = primacy_driver::run(node, &BootClock, &store, &instance, &io) => exit,
@@ -172,20 +165,27 @@ fn flush_timeout(settings: &Settings) -> Duration {
     }
 }
 
-/// Checks the settings that the agent will run with, and prepares a data directory that starts a standby cluster.
-async fn prepare_start(
-    settings: &Settings,
-    has_dynamic: bool,
-    data_dir: &Path,
-    run_dir: &Path,
-) -> anyhow::Result<()> {
-    preflight::check_start(settings, has_dynamic).await?;
+/// Chooses and checks the settings that the agent will run with, and prepares a data directory that starts a
+/// standby cluster.
+async fn initial_config(
+    client: &StoreClient,
+    source: &Source,
+    file: Loaded,
+    held: &Held,
+) -> anyhow::Result<Initial> {
+    let Held { data_dir, run_dir, .. } = held;
+    adoption::check_start(client, &file.settings, run_dir).await?;
+    let candidates = startup::consult_store(client, &file.settings, held).await?;
+    let chosen = startup::choose_dynamic_config(source, candidates, data_dir, run_dir).await;
+    let initial = chosen.unwrap_or(Initial { config: file, dynamic: None });
+    let settings = &initial.config.settings;
+    preflight::check_start(settings, initial.dynamic.is_some()).await?;
     if settings.standby_cluster.is_some() {
         previous_cluster::forget_epochs(&settings.prefix, data_dir, run_dir).await?;
     }
     startup::log_config_warnings(settings);
     crate::store::bootstrap_edits::record(settings).await;
-    Ok(())
+    Ok(initial)
 }
 
 fn announce_start(settings: &Settings) {
@@ -204,15 +204,16 @@ fn spawn_reloaders(agent: AgentReloader, postgres: PostgresReloader, hangup: Sig
 /// Completes the configured settings with the facts of this host.
 fn on_this_host(as_read: &Settings, has_dynamic: bool, held: &Held) -> anyhow::Result<Settings> {
     let mut settings = as_read.clone();
-    // Only the dynamic configuration can start maintenance mode, because `primacy resume` cannot change a file.
+    // Only the dynamic configuration can start maintenance mode, because `primacy resume` cannot change a
+    // file.
     settings.core.paused &= has_dynamic;
     settings.core.machine = machine::id(&held.run_dir)?;
     settings.postgres.data_dir.clone_from(&held.data_dir);
     Ok(settings)
 }
 
-/// Starts the tasks that run scheduled switchovers and automatic restarts, follow maintenance mode, run the proxy, control
-/// PgBouncer, and finish the demotion of a stopped cluster.
+/// Starts the tasks that run scheduled switchovers and automatic restarts, follow maintenance mode, run the
+/// proxy, control PgBouncer, and finish the demotion of a stopped cluster.
 fn spawn_schedulers(agent: &Handles, run_dir: &Path, dynamic: Option<&Section>) -> anyhow::Result<()> {
     let Handles { client, settings: live, status, directory } = agent;
     let settings = live.get();
@@ -232,7 +233,8 @@ fn spawn_schedulers(agent: &Handles, run_dir: &Path, dynamic: Option<&Section>) 
     stopped_demotion::start(agent, run_dir, dynamic)
 }
 
-/// Starts the tasks that run scheduled restarts and procedures, renew the certificates, warm the cache and take backups.
+/// Starts the tasks that run scheduled restarts and procedures, renew the certificates, warm the cache and
+/// take backups.
 fn spawn_upkeep(agent: &Handles, instance: &InstanceManager, restarts: RestartScheduler, backups: Backups) {
     spawn_permanent(restarts.run());
     spawn_permanent(procedure::run(agent.clone(), instance.postgres()));
@@ -257,11 +259,15 @@ fn create_node(
 ) -> anyhow::Result<(Node, Option<Journal>)> {
     let incarnation = Incarnation(random::nonzero_u64()?);
     let state = instance.persistent_state()?;
-    let (config, mut options) = (Arc::new(settings.core.clone()), settings.options());
+    let config = Arc::new(settings.core.clone());
+    let mut options = settings.options();
     options.last_seen = instance.last_seen();
     let path = run_dir.join("journal.jsonl");
-    let journal = Journal::open(&path, &config, &options, incarnation, &state).inspect_err(|error| {
-        tracing::warn!(path = %path.display(), %error, "could not open the journal; primacy explain will not cover this run");
-    });
-    Ok((Node::new(config, incarnation, state).with_peer_queries(true).with_options(options), journal.ok()))
+    let journal = Journal::open(&path, &config, &options, incarnation, &state);
+    if let Err(error) = &journal {
+        let path = path.display();
+        tracing::warn!(%path, %error, "could not open the journal; primacy explain will not cover this run");
+    }
+    let node = Node::new(config, incarnation, state).with_peer_queries(true).with_options(options);
+    Ok((node, journal.ok()))
 }

@@ -12,8 +12,13 @@ use tokio::signal::unix::{Signal, SignalKind, signal};
 
 /// The installed handlers. A signal that arrives before its stream is read stays pending.
 pub(super) struct Signals {
-    pub(super) shutdown: [Signal; 2],
+    pub(super) shutdown: ShutdownSignals,
     pub(super) hangup: Signal,
+}
+
+pub(super) struct ShutdownSignals {
+    pub(super) terminate: Signal,
+    pub(super) interrupt: Signal,
 }
 
 impl Signals {
@@ -22,10 +27,10 @@ impl Signals {
         let install =
             |kind, name| signal(kind).with_context(|| format!("could not install the {name} handler"));
         let signals = Signals {
-            shutdown: [
-                install(SignalKind::terminate(), "SIGTERM")?,
-                install(SignalKind::interrupt(), "SIGINT")?,
-            ],
+            shutdown: ShutdownSignals {
+                terminate: install(SignalKind::terminate(), "SIGTERM")?,
+                interrupt: install(SignalKind::interrupt(), "SIGINT")?,
+            },
             hangup: install(SignalKind::hangup(), "SIGHUP")?,
         };
         // A live upgrade keeps these signals pending until the new program can handle them.
@@ -35,16 +40,12 @@ impl Signals {
 }
 
 /// Asks the node for a clean shutdown. Repeated signals do not make it faster.
-pub(super) async fn shut_down_on(
-    [mut terminate, mut interrupt]: [Signal; 2],
-    status: StatusHandle,
-    directory: Directory,
-) {
+pub(super) async fn shut_down_on(mut signals: ShutdownSignals, status: StatusHandle, directory: Directory) {
     let mut running = BTreeMap::new();
     loop {
         let name = tokio::select! {
-            _ = terminate.recv() => "SIGTERM",
-            _ = interrupt.recv() => "SIGINT",
+            _ = signals.terminate.recv() => "SIGTERM",
+            _ = signals.interrupt.recv() => "SIGINT",
             name = first_exit(&running, &directory) => {
                 running.remove(&name);
                 status.tell(running_members(&running));
@@ -64,8 +65,9 @@ fn running_members(members: &BTreeMap<String, Member>) -> Message {
     Message::RunningMembers(members.keys().map(|name| name.as_str().into()).collect())
 }
 
-/// Waits until the agent of one of `members` has exited. The key of a member that is merely cut off expires too, but its host
-/// refuses no connection, and it has not reported a stop. A pod's address refuses none either, because it ends with the pod.
+/// Waits until the agent of one of `members` has exited. The key of a member that is merely cut off expires
+/// too, but its host refuses no connection, and it has not reported a stop. A pod's address refuses none
+/// either, because it ends with the pod.
 async fn first_exit(members: &BTreeMap<String, Member>, directory: &Directory) -> String {
     while !members.is_empty() {
         tokio::time::sleep(Duration::from_millis(100)).await;

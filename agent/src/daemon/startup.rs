@@ -1,5 +1,7 @@
-//! Checks and decisions that precede the event loop: host resources, the watchdog and the initial configuration.
+//! Checks and decisions that precede the event loop: host resources, the watchdog and the initial
+//! configuration.
 
+use super::reload::Loaded;
 use super::upgrade::Held;
 use super::{checks, rename, unique_name};
 use crate::config::{Section, Settings, Source};
@@ -11,7 +13,6 @@ use anyhow::Context as _;
 use primacy_guard::kernel;
 use primacy_guard::server::Options;
 use primacy_tls::Server;
-use serde_json::Value;
 use std::net::TcpListener;
 use std::os::unix::fs::FileTypeExt as _;
 use std::path::Path;
@@ -24,7 +25,8 @@ pub(super) struct HostResources {
 }
 
 impl HostResources {
-    /// Acquires the resources, or takes them over in a live upgrade, without touching the data directory or etcd.
+    /// Acquires the resources, or takes them over in a live upgrade, without touching the data directory or
+    /// etcd.
     pub(super) async fn acquire(settings: &Settings) -> anyhow::Result<HostResources> {
         let held = match Held::inherited()? {
             Some(held) => held,
@@ -38,7 +40,8 @@ impl HostResources {
         checks::before_start(settings).await?;
         if !kernel::is_at_least(5, 8) {
             tracing::warn!(
-                "Linux before 5.8 limits fencing and the detection of mount points; see docs/concepts/fencing.md"
+                "Linux before 5.8 limits fencing and the detection of mount points; see \
+                 docs/concepts/fencing.md"
             );
         }
         let directories::Claim { data_dir, run_dir, lock } =
@@ -54,8 +57,8 @@ pub(super) async fn listen(settings: &Settings) -> anyhow::Result<TcpListener> {
     listener.with_context(|| format!("could not listen on {listen} (restapi.listen)"))
 }
 
-/// Tests the configured watchdog device. Call this before any slow step: a device that a killed guard left running would
-/// otherwise reset the host.
+/// Tests the configured watchdog device. Call this before any slow step: a device that a killed guard left
+/// running would otherwise reset the host.
 pub(super) fn probe_watchdog(settings: &Settings, data_dir: &Path, run_dir: &Path) -> Result<(), String> {
     let Some(watchdog) = &settings.watchdog else { return Ok(()) };
     let is_pipe = || watchdog.device.metadata().is_ok_and(|metadata| metadata.file_type().is_fifo());
@@ -65,19 +68,21 @@ pub(super) fn probe_watchdog(settings: &Settings, data_dir: &Path, run_dir: &Pat
             "watchdog.driver is testing, but {device} is not a named pipe; create one with mkfifo"
         ));
     }
-    let (run_dir, data_dir) = (run_dir.to_owned(), data_dir.to_owned());
+    let run_dir = run_dir.to_owned();
+    let data_dir = data_dir.to_owned();
     Options { run_dir, data_dir, watchdog: Some(watchdog.clone()) }.try_watchdog()?;
     tracing::info!(device = %watchdog.device.display(), "using a watchdog as a backup for fencing");
     Ok(())
 }
 
-/// Continues without the watchdog. If it is required, this member cannot be elected until the agent is restarted.
+/// Continues without the watchdog. If it is required, this member cannot be elected until the agent is
+/// restarted.
 pub(super) fn disable_watchdog(settings: &mut Settings, status: &StatusHandle, why: &str) {
     if settings.watchdog.take().is_some_and(|watchdog| watchdog.required) {
         tracing::error!(
             %why,
-            "watchdog.mode is required but the device is unusable, so this member cannot be promoted; fix the device and \
-             restart the agent"
+            "watchdog.mode is required but the device is unusable, so this member cannot be promoted; fix \
+             the device and restart the agent"
         );
         settings.core.priority = 0;
         status.watchdog_failed.writer().set(true);
@@ -87,13 +92,17 @@ pub(super) fn disable_watchdog(settings: &mut Settings, status: &StatusHandle, w
 }
 
 pub(super) fn log_config_warnings(settings: &Settings) {
-    settings.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
-    settings.unknown.iter().for_each(|key| tracing::warn!("ignoring {key}"));
+    for warning in &settings.warnings {
+        tracing::warn!("{warning}");
+    }
+    for key in &settings.unknown {
+        tracing::warn!("ignoring {key}");
+    }
     if settings.rest.is_open() {
         tracing::warn!(
             listen = %settings.rest.listen,
-            "the REST API is unauthenticated: any client that reaches it can switch over, restart or re-clone; set \
-             restapi.authentication (docs/operations/tls.md)"
+            "the REST API is unauthenticated: any client that reaches it can switch over, restart or \
+             re-clone; set restapi.authentication (docs/operations/tls.md)"
         );
     }
     if !settings.ignored.is_empty() {
@@ -104,9 +113,9 @@ pub(super) fn log_config_warnings(settings: &Settings) {
     }
 }
 
-/// Returns the candidates for the dynamic configuration, unless another agent runs under this member's name. Both
-/// requests run at once, so that an unreachable store delays the start by only one timeout. A renamed member is
-/// renamed in the store.
+/// Returns the candidates for the dynamic configuration, unless another agent runs under this member's name.
+/// Both requests run at once, so that an unreachable store delays the start by only one timeout. A renamed
+/// member is renamed in the store.
 pub(super) async fn consult_store(
     client: &StoreClient,
     settings: &Settings,
@@ -121,31 +130,39 @@ pub(super) async fn consult_store(
     Ok(candidates)
 }
 
-/// Combines the file with the first of `candidates` that is valid and with which PostgreSQL would start. If PostgreSQL
-/// would start with none of them, the first valid one is used.
+/// The configuration with which the agent starts.
+pub(super) struct Initial {
+    pub config: Loaded,
+    /// The dynamic configuration that it includes, if any.
+    pub dynamic: Option<Section>,
+}
+
+/// Combines the file with the first of `candidates` that is valid and with which PostgreSQL would start. If
+/// PostgreSQL would start with none of them, the first valid one is used.
 pub(super) async fn choose_dynamic_config(
     source: &Source,
     candidates: Vec<Section>,
     data_dir: &Path,
     run_dir: &Path,
-) -> Option<(Settings, Value, Option<Section>)> {
+) -> Option<Initial> {
     let mut fallback = None;
     for section in candidates {
-        let error = match source.read(Some(&section)) {
-            Ok((settings, document)) => {
-                let mut resolved = settings.clone();
+        let error = match Loaded::read(source, Some(&section)) {
+            Ok(config) => {
+                let mut resolved = config.settings.clone();
                 resolved.postgres.data_dir = data_dir.to_owned();
-                let check = instance::check_config(&resolved, run_dir).await;
-                let config = (settings, document, Some(section));
-                let Err(error) = check else { return Some(config) };
-                fallback = fallback.or(Some(config));
+                let initial = Initial { config, dynamic: Some(section) };
+                let Err(error) = instance::check_config(&resolved, run_dir).await else {
+                    return Some(initial);
+                };
+                fallback = fallback.or(Some(initial));
                 format!("{error:#}")
             }
             Err(error) => error,
         };
         tracing::error!(
-            "the dynamic configuration is not usable on this member; using an earlier one if available. Correct it with \
-             primacy edit-config: {error}"
+            "the dynamic configuration is not usable on this member; using an earlier one if available. \
+             Correct it with primacy edit-config: {error}"
         );
     }
     fallback

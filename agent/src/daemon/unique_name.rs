@@ -1,7 +1,7 @@
 //! Refuses to start while another agent runs under this member's name.
 //!
-//! The check only reports a mistake early. Safety does not depend on it, because the leader lease belongs to one agent
-//! process, so the agent starts whenever the other one cannot be confirmed.
+//! The check only reports a mistake early. Safety does not depend on it, because the leader lease belongs to
+//! one agent process, so the agent starts whenever the other one cannot be confirmed.
 
 use super::upgrade::Held;
 use crate::config::{Endpoint, Settings};
@@ -22,8 +22,8 @@ const STORE_TIMEOUT: Duration = Duration::from_millis(700);
 /// How long the agent that the member key names may take to answer.
 const AGENT_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Fails if the address in the key of member `name`, which is this member's present or former name, answers as that member of this
-/// cluster. Call it before the key is written and before the REST API is served.
+/// Fails if the address in the key of member `name`, which is this member's present or former name, answers
+/// as that member of this cluster. Call it before the key is written and before the REST API is served.
 pub(super) async fn check(
     client: &StoreClient,
     settings: &Settings,
@@ -34,16 +34,16 @@ pub(super) async fn check(
     let listening = held.rest.local_addr()?;
     if timeout(AGENT_TIMEOUT, answers_as_member(&endpoint, settings, name, listening)).await == Ok(true) {
         bail!(
-            "another agent, at {endpoint}, already runs as member {name} of cluster {}; correct the name on the host that has \
-             the wrong one, and restart its agent",
+            "another agent, at {endpoint}, already runs as member {name} of cluster {}; correct the name on \
+             the host that has the wrong one, and restart its agent",
             settings.scope
         );
     }
     Ok(())
 }
 
-/// The REST endpoint in the key of member `name`. `None` after a live upgrade and on the leader's machine, where an exit would
-/// leave a running primary to be fenced.
+/// The REST endpoint in the key of member `name`. `None` after a live upgrade and on the leader's machine,
+/// where an exit would leave a running primary to be fenced.
 async fn published_endpoint(client: &StoreClient, name: &Name, held: &Held) -> Option<Endpoint> {
     if held.predecessor.is_some() {
         return None;

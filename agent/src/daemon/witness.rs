@@ -16,7 +16,7 @@ use tokio::sync::watch;
 
 /// Supervises etcd until the agent is told to stop.
 pub(super) async fn run(settings: Settings, source: Source, signals: Signals) -> anyhow::Result<()> {
-    let Signals { shutdown: [mut terminate, mut interrupt], mut hangup, .. } = signals;
+    let Signals { mut shutdown, mut hangup } = signals;
     directories::check_user()?;
     let inherited = Held::inherited()?;
     let listener = match &inherited {
@@ -45,12 +45,16 @@ pub(super) async fn run(settings: Settings, source: Source, signals: Signals) ->
     loop {
         tokio::select! {
             never = &mut upgrader => match never {},
-            _ = terminate.recv() => break,
-            _ = interrupt.recv() => break,
+            _ = shutdown.terminate.recv() => break,
+            _ = shutdown.interrupt.recv() => break,
             () = &mut replaced => break,
-            _ = hangup.recv() => if let Err(error) = reload(&source, &settings, &tls) {
-                tracing::error!(standing = "configuration", "could not reload the configuration; keeping the previous one: {error:#}");
-            },
+            _ = hangup.recv() => {}
+        }
+        if let Err(error) = reload(&source, &settings, &tls) {
+            tracing::error!(
+                standing = "configuration",
+                "could not reload the configuration; keeping the previous one: {error:#}"
+            );
         }
     }
     tracing::info!("shutting down; etcd keeps running");
@@ -66,9 +70,8 @@ fn reload(source: &Source, running: &Settings, tls: &watch::Sender<Option<Server
     telemetry::reconfigure(&new.log);
     telemetry::standing::resolve("configuration");
     tracing::info!("reloaded the configuration");
-    if (&new.name, new.witness, &new.store, &new.rest.listen)
-        != (&running.name, true, &running.store, &running.rest.listen)
-    {
+    let is_same_member = new.witness && new.name == running.name;
+    if !is_same_member || new.store != running.store || new.rest.listen != running.rest.listen {
         tracing::warn!("changes of name, etcd3, primacy and restapi.listen need a restart of the agent");
     }
     Ok(())

@@ -1,4 +1,5 @@
-//! Checks the running new version: that it commits, and that the old data directory has nothing that it lacks.
+//! Checks the running new version: that it commits, and that the old data directory has nothing that it
+//! lacks.
 
 use super::workspace::{Tree, blocking, split_relation};
 use crate::datadir::manifest::QuarantinedDir;
@@ -23,9 +24,11 @@ const DATABASES: &str = "SELECT json_agg(datname) FROM pg_database WHERE datallo
 const RELATIONS: &str = "\
 SELECT json_agg(json_build_object('name', oid::regclass::text, 'path', path, 'is_index', indisvalid IS TRUE,
                 'is_users', oid >= 16384 AND relkind <> 'S' AND relnamespace <> 'pg_catalog'::regnamespace))
-  FROM pg_class LEFT JOIN pg_index ON indexrelid = oid, pg_relation_filepath(oid) AS path WHERE relpersistence = 'p' AND path IS NOT NULL";
+  FROM pg_class LEFT JOIN pg_index ON indexrelid = oid, pg_relation_filepath(oid) AS path
+      WHERE relpersistence = 'p' AND path IS NOT NULL";
 
-/// How often a problem must be found. The catalogs and the files are read at different moments, between which a relation can be dropped.
+/// How often a problem must be found. The catalogs and the files are read at different moments, between which
+/// a relation can be dropped.
 const ROUNDS: usize = 3;
 const ROUND_INTERVAL: Duration = Duration::from_millis(200);
 
@@ -57,8 +60,8 @@ impl Postgres {
             .map(drop)
     }
 
-    /// Checks that every relation has its first file, and that no index is empty. If this member has linked its files to the `old`
-    /// data directory, each segment that has data there must still be the live one.
+    /// Checks that every relation has its first file, and that no index is empty. If this member has linked
+    /// its files to the `old` data directory, each segment that has data there must still be the live one.
     ///
     /// # Errors
     /// The first damaged relation, or if a database cannot be examined.
@@ -95,15 +98,14 @@ impl Postgres {
         blocking(move |_| {
             let mut problems = BTreeSet::new();
             for Relation { name, path, is_index, .. } in &relations {
-                match data_dir.join(path).metadata() {
-                    Err(error) => {
-                        problems.insert(format!("the file {path} of {name} cannot be read: {error}"))
-                    }
+                let problem = match data_dir.join(path).metadata() {
+                    Err(error) => format!("the file {path} of {name} cannot be read: {error}"),
                     Ok(found) if *is_index && found.len() == 0 => {
-                        problems.insert(format!("the file {path} of the index {name} is empty"))
+                        format!("the file {path} of the index {name} is empty")
                     }
-                    Ok(_) => false,
+                    Ok(_) => continue,
                 };
+                problems.insert(problem);
             }
             if let Some(old) = old {
                 problems.extend(lost_links(&data_dir, &old, &relations)?);
@@ -114,8 +116,9 @@ impl Postgres {
     }
 }
 
-/// Describes the segments of `relations` that have data in the directory `old`, and are not linked into `data_dir`. PostgreSQL truncates
-/// a segment before it removes it, so a linked one never stays behind. A member that was cloned shares no file, and has none.
+/// Describes the segments of `relations` that have data in the directory `old`, and are not linked into
+/// `data_dir`. PostgreSQL truncates a segment before it removes it, so a linked one never stays behind. A
+/// member that was cloned shares no file, and has none.
 fn lost_links(data_dir: &Path, old: &Path, relations: &[Relation]) -> Result<Vec<String>, Error> {
     let users = relations.iter().filter(|relation| relation.is_users);
     let by_file: BTreeMap<&str, &Relation> =

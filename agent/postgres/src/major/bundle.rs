@@ -33,8 +33,8 @@ pub(crate) struct Manifest {
 pub(super) struct Expected {
     /// The end of its WAL.
     pub end: u64,
-    /// The least size of each segment of the linked relations. A standby can lack the empty pages at the end of a relation, and its
-    /// other forks may differ.
+    /// The least size of each segment of the linked relations. A standby can lack the empty pages at the end
+    /// of a relation, and its other forks may differ.
     pub sizes: BTreeMap<String, u64>,
 }
 
@@ -55,8 +55,8 @@ impl Manifest {
         let outside = manifest.paths().find(|path| !is_inside(path, tablespaces)).cloned();
         match outside {
             Some(path) => Err(Error::Unfit(format!(
-                "the manifest of the upgrade names {path:?}, which is outside the data directory and its tablespaces; check that \
-                 restapi.connect_address of the primary leads to its agent"
+                "the manifest of the upgrade names {path:?}, which is outside the data directory and its \
+                 tablespaces; check that restapi.connect_address of the primary leads to its agent"
             ))),
             None => Ok(manifest),
         }
@@ -85,7 +85,8 @@ pub(super) fn open(
     tablespaces: &BTreeSet<String>,
 ) -> Result<(Manifest, BufReader<File>), Error> {
     let failed = || Error::io(format!("read {}", path.display()));
-    let (mut reader, mut line) = (BufReader::new(File::open(path).map_err(failed())?), Vec::new());
+    let mut reader = BufReader::new(File::open(path).map_err(failed())?);
+    let mut line = Vec::new();
     reader.read_until(b'\n', &mut line).map_err(failed())?;
     Ok((Manifest::parse(&line, tablespaces)?, reader))
 }
@@ -97,8 +98,8 @@ pub(super) fn write(
     new: &Path,
     go_on: &dyn Fn() -> Result<(), Error>,
 ) -> Result<(), Error> {
-    let (partial, failed) =
-        (path.with_extension("partial"), || Error::io(format!("write {}", path.display())));
+    let partial = path.with_extension("partial");
+    let failed = || Error::io(format!("write {}", path.display()));
     let mut writer = BufWriter::new(File::create(&partial).map_err(failed())?);
     writeln!(writer, "{}", serde_json::json!(format::versioned(manifest))).map_err(failed())?;
     for file in &manifest.files {
@@ -112,53 +113,80 @@ pub(super) fn write(
 
 /// Describes the directory `new`, into which `pg_upgrade` has linked files of `old`.
 pub(super) fn describe(origin: Origin, old: &Path, new: &Path) -> Result<Manifest, Error> {
-    let inode = |dir: &Path, path: &str| {
-        let found =
-            dir.join(path).metadata().map_err(Error::io(format!("access {}", dir.join(path).display())))?;
-        Ok::<_, Error>((found.dev(), found.ino()))
-    };
-    let is_first = |path: &&String| split_relation(path).1.is_empty();
-    let before = Tree::read(old, &["base", "pg_tblspc"])?;
-    let before = before
-        .files
-        .iter()
-        .filter(is_first)
-        .map(|path| Ok((inode(old, path)?, path)))
-        .collect::<Result<HashMap<_, _>, Error>>()?;
     let present = entry_names(new)?;
-    let names = DIRECTORIES
-        .split_whitespace()
-        .chain(["PG_VERSION", REINDEX])
-        .filter(|name| present.iter().any(|it| it == name));
-    let Tree { directories, files } = Tree::read(new, &names.collect::<Vec<_>>())?;
-    let mut linked = BTreeMap::new();
-    for path in files.iter().filter(is_first) {
-        linked.extend(before.get(&inode(new, path)?).map(|old| (path.as_str(), *old)));
-    }
-    let (mut included, mut unlogged) = (Vec::new(), BTreeSet::new());
+    let mut names: Vec<&str> = DIRECTORIES.split_whitespace().chain(["PG_VERSION", REINDEX]).collect();
+    names.retain(|name| present.iter().any(|entry| entry == name));
+    let Tree { directories, files } = Tree::read(new, &names)?;
+    let linked = linked_relations(old, new, &files)?;
+    let mut included = Vec::new();
+    let mut unlogged = BTreeSet::new();
     for path in &files {
         let (relation, suffix) = split_relation(path);
-        // Standbys have only the initialization fork of an unlogged relation, from which a promotion creates the rest.
-        unlogged.extend((suffix == "_init").then_some(relation));
-        if suffix == "_init" || !linked.contains_key(relation) {
-            included
-                .push(measure(new, path).map_err(Error::io(format!("read {}", new.join(path).display())))?);
+        // Standbys have only the initialization fork of an unlogged relation, from which a promotion creates
+        // the rest.
+        let is_init_fork = suffix == "_init";
+        if is_init_fork {
+            unlogged.insert(relation);
+        }
+        if is_init_fork || !linked.contains_key(relation) {
+            let failed = Error::io(format!("read {}", new.join(path).display()));
+            included.push(measure(new, path).map_err(failed)?);
         }
     }
-    let links = linked
-        .into_iter()
-        .filter(|(new, _)| !unlogged.contains(new))
-        .map(|(new, old)| (old.clone(), new.to_owned()))
-        .collect();
+    let mut links = BTreeMap::new();
+    for (new_path, old_path) in linked {
+        if !unlogged.contains(new_path.as_str()) {
+            links.insert(old_path, new_path);
+        }
+    }
     Ok(Manifest { origin, directories, files: included, links, expected: None })
+}
+
+/// For each relation among the `files` of `new` that is a hard link to one in `old`, its path there.
+fn linked_relations(old: &Path, new: &Path, files: &[String]) -> Result<BTreeMap<String, String>, Error> {
+    let is_first_file = |path: &str| split_relation(path).1.is_empty();
+    let mut old_paths = HashMap::new();
+    for path in Tree::read(old, &["base", "pg_tblspc"])?.files {
+        if is_first_file(&path) {
+            old_paths.insert(Inode::of(&old.join(&path))?, path);
+        }
+    }
+    let mut linked = BTreeMap::new();
+    for path in files {
+        if is_first_file(path)
+            && let Some(old_path) = old_paths.get(&Inode::of(&new.join(path))?)
+        {
+            linked.insert(path.clone(), old_path.clone());
+        }
+    }
+    Ok(linked)
+}
+
+/// What the hard links of one file have in common.
+#[derive(PartialEq, Eq, Hash)]
+struct Inode {
+    device: u64,
+    number: u64,
+}
+
+impl Inode {
+    fn of(path: &Path) -> Result<Inode, Error> {
+        let found = path.metadata().map_err(Error::io(format!("access {}", path.display())))?;
+        Ok(Inode { device: found.dev(), number: found.ino() })
+    }
 }
 
 /// Finds the zeros at the end of a file, which make up nearly all of a new WAL segment.
 fn measure(dir: &Path, path: &str) -> io::Result<Included> {
     let file = File::open(dir.join(path))?;
     let size = file.metadata()?.len();
-    let (mut stored, mut page) = (size, [0; 8192]);
-    while stored >= 8192 && file.read_exact_at(&mut page, stored - 8192).map(|()| page == [0; 8192])? {
+    let mut stored = size;
+    let mut page = [0; 8192];
+    while stored >= 8192 {
+        file.read_exact_at(&mut page, stored - 8192)?;
+        if page != [0; 8192] {
+            break;
+        }
         stored -= 8192;
     }
     Ok(Included { path: path.to_owned(), size, stored })
@@ -188,9 +216,11 @@ mod tests {
                 ("links", json!({"base/1/2": path})),
             ];
             let refused = places.into_iter().filter(|(field, value)| {
-                let mut manifest = json!({"origin": {"system": 1, "timeline": 1, "checkpoint": 1}, "directories": [], "files": [], "links": {}});
+                let origin = json!({"system": 1, "timeline": 1, "checkpoint": 1});
+                let mut manifest = json!({"origin": origin, "directories": [], "files": [], "links": {}});
                 manifest[field] = value.clone();
-                let parsed = Manifest::parse(manifest.to_string().as_bytes(), &BTreeSet::from(["16400".to_owned()]));
+                let parsed =
+                    Manifest::parse(manifest.to_string().as_bytes(), &BTreeSet::from(["16400".to_owned()]));
                 parsed.is_err_and(|error| error.to_string().contains("outside the data directory"))
             });
             refused.count()

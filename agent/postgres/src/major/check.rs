@@ -30,19 +30,20 @@ const NEW_PROGRAMS: [&str; 7] =
 const SCRATCH_BYTES: u64 = 64 << 20;
 
 impl MajorUpgrade {
-    /// Checks that this host can run the surveyed databases on the new version with its configuration, and returns the configured parameters that it will
-    /// ignore. The primary needs more programs and space.
+    /// Checks that this host can run the surveyed databases on the new version with its configuration, and
+    /// returns the configured parameters that it will ignore. The primary needs more programs and space.
     ///
     /// # Errors
     /// The first problem, with its remedy.
     pub async fn check(&self, survey: &Survey, is_primary: bool) -> Result<BTreeSet<String>, Error> {
-        let (old, dir) = (self.postgres.setup(), self.dir());
-        let needed =
-            OLD_PROGRAMS.iter().map(|name| programs::path(&old.bin_dir, name)).filter(|_| is_primary);
-        if let Some(path) = needed
-            .chain(NEW_PROGRAMS.map(|name| programs::path(&self.bin_dir, name)))
-            .find(|path| !path.is_file())
-        {
+        let old = self.postgres.setup();
+        let dir = self.dir();
+        let mut needed = Vec::new();
+        if is_primary {
+            needed.extend(OLD_PROGRAMS.map(|name| programs::path(&old.bin_dir, name)));
+        }
+        needed.extend(NEW_PROGRAMS.map(|name| programs::path(&self.bin_dir, name)));
+        if let Some(path) = needed.iter().find(|path| !path.is_file()) {
             return Err(Error::Unfit(format!(
                 "{} is missing; install the package that has it",
                 path.display()
@@ -52,13 +53,15 @@ impl MajorUpgrade {
         let own = survey.clone();
         blocking(move |_| check_directories(&old, &dir, needed_bytes(&old, &own, is_primary)?)).await?;
         let config = self.postgres.desired_config();
-        let ignored = &self.new_instance().binaries.unknown_parameters(&config).await
-            - &self.postgres.binaries.unknown_parameters(&config).await;
+        let unknown_to_new = self.new_instance().binaries.unknown_parameters(&config).await;
+        let unknown_to_old = self.postgres.binaries.unknown_parameters(&config).await;
+        let ignored = &unknown_to_new - &unknown_to_old;
         let scratch = self.new_scratch(survey);
         scratch.create(survey).await?;
         scratch.start().await?;
         let checked = self.check_extensions(&scratch, survey).await;
-        scratch.stop().await.and(checked)?;
+        scratch.stop().await?;
+        checked?;
         self.try_configuration(&scratch, survey).await?;
         Ok(ignored)
     }
@@ -74,7 +77,8 @@ impl MajorUpgrade {
     }
 
     async fn check_extensions(&self, scratch: &Scratch, survey: &Survey) -> Result<(), Error> {
-        let (what, to) = ("check the extensions", self.to);
+        let what = "check the extensions";
+        let to = self.to;
         let available = scratch.value(what, "SELECT json_agg(name) FROM pg_available_extensions").await?;
         let available: BTreeSet<String> =
             serde_json::from_str(&available).map_err(|why| Error::io(what)(why.into()))?;
@@ -90,21 +94,23 @@ impl MajorUpgrade {
                 scratch.value("load it", &format!("LOAD '{}'; SELECT 1", library.replace('\'', "''"))).await
             {
                 return Err(Error::Unfit(format!(
-                    "PostgreSQL {to} lacks the library {library} ({error}); install it for that version, or update, drop or reset what uses it"
+                    "PostgreSQL {to} lacks the library {library} ({error}); install it for that version, or \
+                     update, drop or reset what uses it"
                 )));
             }
         }
         Ok(())
     }
 
-    /// After [`check`](Self::check), loads the schema into a temporary server of the old version, and upgrades that. Returns how
-    /// long `pg_upgrade` has taken.
+    /// After [`check`](Self::check), loads the schema into a temporary server of the old version, and
+    /// upgrades that. Returns how long `pg_upgrade` has taken.
     ///
     /// # Errors
     /// If the real upgrade would fail too, or the schema cannot be dumped.
     pub async fn rehearse(&self, survey: &Survey) -> Result<Duration, Error> {
-        let (live, old, dump) =
-            (self.postgres.setup(), self.old_scratch(survey)?, self.dir().join("schema.sql"));
+        let live = self.postgres.setup();
+        let old = self.old_scratch(survey)?;
+        let dump = self.dir().join("schema.sql");
         let options = [
             "--schema-only",
             "--binary-upgrade",
@@ -182,12 +188,14 @@ impl MajorUpgrade {
 fn needed_bytes(old: &Setup, survey: &Survey, is_primary: bool) -> Result<u64, Error> {
     let copied = copied_bytes(&old.data_dir, survey)?;
     let overhead = 2 * survey.number("wal_segment_size") + SCRATCH_BYTES;
-    // Every member has the bundle and its new data directory. The primary also has the input and the result of `pg_upgrade`.
+    // Every member has the bundle and its new data directory. The primary also has the input and the result
+    // of `pg_upgrade`.
     let result = copied.new + overhead;
     Ok(if is_primary { copied.old + overhead + 3 * result } else { 2 * result })
 }
 
-/// Checks that `dir` has room for `bytes`, that files can be linked into it, and that the data directory can be quarantined.
+/// Checks that `dir` has room for `bytes`, that files can be linked into it, and that the data directory can
+/// be quarantined.
 fn check_directories(old: &Setup, dir: &Path, bytes: u64) -> Result<(), Error> {
     let data_dir =
         old.data_dir.canonicalize().map_err(Error::io(format!("access {}", old.data_dir.display())))?;
@@ -214,19 +222,21 @@ fn check_directories(old: &Setup, dir: &Path, bytes: u64) -> Result<(), Error> {
     files::remove(&link)?;
     if !is_same_file {
         return Err(Error::Unfit(format!(
-            "the file system of {} reports different inode numbers for the hard links of one file; mount a FUSE file system with \
-             use_ino, or move the data to another one",
+            "the file system of {} reports different inode numbers for the hard links of one file; mount a \
+             FUSE file system with use_ino, or move the data to another one",
             data_dir.display()
         )));
     }
     let volume = rustix::fs::statvfs(dir).map_err(|why| Error::io("read the free space")(why.into()))?;
-    match volume.f_bavail * volume.f_frsize {
-        free if free < bytes => Err(Error::Unfit(format!(
-            "too little space at {}: {} are free, but the copies of the catalogs and of the transaction status need {}; free some space",
+    let free = volume.f_bavail * volume.f_frsize;
+    if free < bytes {
+        return Err(Error::Unfit(format!(
+            "too little space at {}: {} are free, but the copies of the catalogs and of the transaction \
+             status need {}; free some space",
             data_dir.display(),
             Bytes(free),
             Bytes(bytes)
-        ))),
-        _ => Ok(()),
+        )));
     }
+    Ok(())
 }

@@ -1,8 +1,10 @@
-//! Finds the indexes that the new version would read in another order, and tracks them until they are rebuilt.
+//! Finds the indexes that the new version would read in another order, and tracks them until they are
+//! rebuilt.
 //!
-//! PostgreSQL cannot warn about a predefined collation after an upgrade, because `initdb` has recorded the new version. The new data
-//! directory therefore gets a list of the indexes' files. `pg_upgrade` keeps the numbers of those, and a rebuilt index has another one,
-//! so the list never changes and is right in every clone and backup.
+//! PostgreSQL cannot warn about a predefined collation after an upgrade, because `initdb` has recorded the
+//! new version. The new data directory therefore gets a list of the indexes' files. `pg_upgrade` keeps the
+//! numbers of those, and a rebuilt index has another one, so the list never changes and is right in every
+//! clone and backup.
 
 use super::scratch::Scratch;
 use super::survey::Survey;
@@ -101,7 +103,8 @@ impl MajorUpgrade {
             let query = if collation.is_icu { &of_icu } else { LIBC_VERSION };
             let new_version = scratch.value("create it", query).await.map_err(|error| {
                 Error::Unfit(format!(
-                    "PostgreSQL {} lacks the collation {} of database {} ({error}); install a build that has it",
+                    "PostgreSQL {} lacks the collation {} of database {} ({error}); install a build that has \
+                     it",
                     self.to, collation.name, collation.database
                 ))
             })?;
@@ -120,7 +123,8 @@ impl MajorUpgrade {
         Ok(changed)
     }
 
-    /// Lists the indexes of the `changed` collations in the data directory `new`, together with those of earlier upgrades.
+    /// Lists the indexes of the `changed` collations in the data directory `new`, together with those of
+    /// earlier upgrades.
     pub(super) async fn record_indexes(&self, changed: &[ChangedCollation], new: &Path) -> Result<(), Error> {
         let mut list = Reindex::read(&self.postgres.setup().data_dir)?;
         for collation in changed {
@@ -135,7 +139,8 @@ impl MajorUpgrade {
 }
 
 impl Postgres {
-    /// The indexes whose collation has changed in a major upgrade, and that have not been rebuilt since, by database.
+    /// The indexes whose collation has changed in a major upgrade, and that have not been rebuilt since, by
+    /// database.
     ///
     /// # Errors
     /// If the list is invalid, or the server does not answer by the deadline.

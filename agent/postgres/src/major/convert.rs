@@ -17,7 +17,7 @@ use crate::util::dirs::create_directory;
 use crate::util::files;
 use std::fs::{self, File};
 use std::os::unix::fs::symlink;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
 const SURVEY: &str = "survey.json";
@@ -42,23 +42,27 @@ impl MajorUpgrade {
         self.record_indexes(&changed, scratch.dir()).await
     }
 
-    /// Writes the bundle for the stopped primary, whose WAL has this `end`. The new version continues on `timeline`, so that the
-    /// names of its WAL files differ from all earlier ones. Returns whether extensions have later versions.
+    /// Writes the bundle for the stopped primary, whose WAL has this `end`. The new version continues on
+    /// `timeline`, so that the names of its WAL files differ from all earlier ones. Returns whether
+    /// extensions have later versions.
     ///
     /// # Errors
-    /// If `pg_upgrade` fails, or omits a relation. The call cannot be repeated without [`prepare`](Self::prepare).
+    /// If `pg_upgrade` fails, or omits a relation. The call cannot be repeated without
+    /// [`prepare`](Self::prepare).
     pub async fn convert(&self, end: Position, timeline: u32) -> Result<bool, Error> {
-        let (live, path) = (self.postgres.setup(), self.dir().join(SURVEY));
-        let survey = blocking(move |_| {
-            let survey = serde_json::from_slice::<Survey>(&files::read_bytes(&path)?);
-            files::remove(&path)?;
-            survey.map_err(|_| Error::Unfit("pg_upgrade was interrupted; repeat the command".to_owned()))
-        });
-        let (survey, control) = (survey.await?, live.control(unlimited()).await?);
-        let (old, new) = (self.old_scratch(&survey)?, self.new_scratch(&survey));
-        let (from, to, own, at) =
-            (live.data_dir.clone(), old.dir().to_owned(), survey.clone(), control.clone());
-        blocking(move |go_on| copy_catalogs(&from, &to, &own, (&at, end), go_on)).await?;
+        let live = self.postgres.setup();
+        let survey = self.take_survey().await?;
+        let control = live.control(unlimited()).await?;
+        let old = self.old_scratch(&survey)?;
+        let new = self.new_scratch(&survey);
+        let copy = CatalogCopy {
+            from: live.data_dir.clone(),
+            to: old.dir().to_owned(),
+            survey: survey.clone(),
+            control: control.clone(),
+            end,
+        };
+        blocking(move |go_on| copy.run(go_on)).await?;
         if !control.clean_primary || live.control(unlimited()).await? != control {
             return Err(Error::Unfit("the primary was started again; repeat the command".to_owned()));
         }
@@ -75,26 +79,33 @@ impl MajorUpgrade {
         Ok(has_updates)
     }
 
+    /// Reads and deletes the survey that [`prepare`](Self::prepare) has saved, so that an interrupted
+    /// conversion is not continued.
+    async fn take_survey(&self) -> Result<Survey, Error> {
+        let path = self.dir().join(SURVEY);
+        blocking(move |_| {
+            let saved = files::read_bytes(&path)?;
+            files::remove(&path)?;
+            serde_json::from_slice(&saved)
+                .map_err(|_| Error::Unfit("pg_upgrade was interrupted; repeat the command".to_owned()))
+        })
+        .await
+    }
+
     /// Moves the upgraded directory from timeline 1 to `timeline`, which branches off at `end`.
     async fn begin_timeline(&self, new: &Scratch, end: Position, timeline: u32) -> Result<(), Error> {
         // `pg_resetwal` keeps the segment number if that is higher.
         let reset =
             new.settings.program("pg_resetwal").args(["-l", &format!("{timeline:08X}{:016X}", 1), "-D"]);
         reset.arg(new.dir()).run(unlimited()).await?;
-        let earlier = files::read(&self.postgres.setup().wal_dir().join(history_name(end.timeline)))?
-            .map(|text| text + "\n");
-        let reason = format!(
-            "upgraded to PostgreSQL {}{ACCEPTED_AT}{}",
-            self.to,
-            UNIX_EPOCH.elapsed().unwrap_or_default().as_secs()
-        );
-        let line = new.settings.history_line(end).replace("no recovery target specified", &reason);
-        files::write(
-            new.settings.wal_dir().join(history_name(timeline)),
-            (earlier.unwrap_or_default() + &line).into_bytes(),
-        )
-        .await?;
-        // No standby starts before a server has replaced the `wal_level` that `pg_resetwal` records, or with lower limits than its.
+        let parents_history = self.postgres.setup().wal_dir().join(history_name(end.timeline));
+        let mut history = files::read(&parents_history)?.map(|text| text + "\n").unwrap_or_default();
+        let now = UNIX_EPOCH.elapsed().unwrap_or_default().as_secs();
+        let reason = format!("upgraded to PostgreSQL {}{ACCEPTED_AT}{now}", self.to);
+        history += &new.settings.history_line(end).replace("no recovery target specified", &reason);
+        files::write(new.settings.wal_dir().join(history_name(timeline)), history.into_bytes()).await?;
+        // No standby starts before a server has replaced the `wal_level` that `pg_resetwal` records, or with
+        // lower limits than its.
         let limits = [
             "max_connections=10",
             "max_locks_per_transaction=10",
@@ -115,7 +126,7 @@ pub(super) struct CopiedBytes {
     pub new: u64,
 }
 
-/// Measures the files that [`copy_catalogs`] would copy from the running server's directory `from`.
+/// Measures the files that a [`CatalogCopy`] would copy from the running server's directory `from`.
 pub(super) fn copied_bytes(from: &Path, survey: &Survey) -> Result<CopiedBytes, Error> {
     let mut bytes = CopiedBytes { old: 0, new: survey.catalog_bytes };
     for name in Tree::read(from, &COPIED)?.files {
@@ -131,39 +142,66 @@ pub(super) fn copied_bytes(from: &Path, survey: &Survey) -> Result<CopiedBytes, 
     Ok(bytes)
 }
 
-/// Copies the data directory `from`, with empty files in place of the surveyed data and of orphaned files. A relation that is newer than the survey is
-/// copied too. The tablespaces get directories beside `to`.
-fn copy_catalogs(
-    from: &Path,
-    to: &Path,
-    survey: &Survey,
-    (control, end): (&ControlData, Position),
-    go_on: &dyn Fn() -> Result<(), Error>,
-) -> Result<(), Error> {
-    let mut tree = Tree::read(from, &COPIED)?;
-    DIRECTORIES.split_whitespace().try_for_each(|name| create_directory(&to.join(name)))?;
-    for (link, _) in tablespace_links(from)? {
-        let location = to.with_file_name("tablespaces").join(link.file_name().unwrap_or_default());
-        create_directory(&location)?;
-        symlink(&location, to.join(&link))
-            .map_err(Error::io(format!("create {}", to.join(&link).display())))?;
+/// A copy of the data directory `from`, with empty files in place of the surveyed data and of orphaned files.
+/// A relation that is newer than the survey is copied too. The tablespaces get directories beside `to`.
+struct CatalogCopy {
+    from: PathBuf,
+    to: PathBuf,
+    survey: Survey,
+    control: ControlData,
+    /// The end of the WAL.
+    end: Position,
+}
+
+impl CatalogCopy {
+    fn run(&self, go_on: &dyn Fn() -> Result<(), Error>) -> Result<(), Error> {
+        let CatalogCopy { from, to, .. } = self;
+        let tree = Tree::read(from, &COPIED)?;
+        for name in DIRECTORIES.split_whitespace() {
+            create_directory(&to.join(name))?;
+        }
+        for (link, _) in tablespace_links(from)? {
+            let location = to.with_file_name("tablespaces").join(link.file_name().unwrap_or_default());
+            create_directory(&location)?;
+            let link = to.join(link);
+            symlink(&location, &link).map_err(Error::io(format!("create {}", link.display())))?;
+        }
+        for name in &tree.directories {
+            create_directory(&to.join(name))?;
+        }
+        for name in tree.files.iter().chain(&self.wal_files()) {
+            go_on()?;
+            let failed = Error::io(format!("copy {} to {}", from.join(name).display(), to.display()));
+            self.copy_file(name).map_err(failed)?;
+        }
+        Ok(())
     }
-    tree.directories.iter().try_for_each(|name| create_directory(&to.join(name)))?;
-    let segments = control.checkpoint.lsn / control.segment..=end.lsn.saturating_sub(1) / control.segment;
-    tree.files.extend(segments.map(|number| {
-        format!("pg_wal/{}", segment_name(end.timeline, number * control.segment, control.segment))
-    }));
-    // The first segment of a timeline begins with pages of its parent.
-    let history = format!("pg_wal/{}", history_name(end.timeline));
-    tree.files.extend(from.join(&history).exists().then_some(history));
-    for name in &tree.files {
-        go_on()?;
-        let copied = match split_relation(name) {
-            (relation, "") if survey.is_replaced(relation) => File::create(to.join(name)).map(drop),
-            (relation, _) if survey.is_replaced(relation) => continue,
-            _ => fs::copy(from.join(name), to.join(name)).map(drop),
-        };
-        copied.map_err(Error::io(format!("copy {} to {}", from.join(name).display(), to.display())))?;
+
+    /// The WAL from the last checkpoint on.
+    fn wal_files(&self) -> Vec<String> {
+        let size = self.control.segment;
+        let first = self.control.checkpoint.lsn / size;
+        let last = self.end.lsn.saturating_sub(1) / size;
+        let mut files = Vec::new();
+        for number in first..=last {
+            files.push(format!("pg_wal/{}", segment_name(self.end.timeline, number * size, size)));
+        }
+        // The first segment of a timeline begins with pages of its parent.
+        let history = format!("pg_wal/{}", history_name(self.end.timeline));
+        if self.from.join(&history).exists() {
+            files.push(history);
+        }
+        files
     }
-    Ok(())
+
+    /// Of a replaced relation, only the first file is created.
+    fn copy_file(&self, name: &str) -> std::io::Result<()> {
+        let (relation, suffix) = split_relation(name);
+        if !self.survey.is_replaced(relation) {
+            fs::copy(self.from.join(name), self.to.join(name))?;
+        } else if suffix.is_empty() {
+            File::create(self.to.join(name))?;
+        }
+        Ok(())
+    }
 }

@@ -1,7 +1,7 @@
 //! Puts the new data directory in the place of the quarantined old one.
 //!
-//! The two share their files, and a member can be down for any time between linking and installing. A server that has run on the old
-//! directory meanwhile has changed the new one too.
+//! The two share their files, and a member can be down for any time between linking and installing. A server
+//! that has run on the old directory meanwhile has changed the new one too.
 
 use crate::datadir::accepted::{AcceptedCopy, LinkedFrom, Origin};
 use crate::datadir::control::{ControlData, State};
@@ -16,8 +16,8 @@ use serde_json::Value;
 use tokio::time::Instant;
 
 impl LinkedFrom {
-    /// Whether a directory with this `control` file has neither written nor replayed later WAL. A promotion changes the state at
-    /// once, and the checkpoint only later.
+    /// Whether a directory with this `control` file has neither written nor replayed later WAL. A promotion
+    /// changes the state at once, and the checkpoint only later.
     fn is_unchanged(&self, control: &ControlData) -> bool {
         let replayed = control.recovery_end;
         let has_later_wal =
@@ -28,8 +28,8 @@ impl LinkedFrom {
 }
 
 impl Postgres {
-    /// Checks that the most recently quarantined directory is the one from which the [new one](Self::upgraded_copy) was linked, and
-    /// that it has not changed since.
+    /// Checks that the most recently quarantined directory is the one from which the
+    /// [new one](Self::upgraded_copy) was linked, and that it has not changed since.
     ///
     /// # Errors
     /// [`Error::Unfit`] if it has changed or is gone; any other if that is unknown.
@@ -55,12 +55,13 @@ impl Postgres {
                 old.data_dir.display()
             )));
         }
-        // The installation renames the control file, and may have to be repeated.
+        // The description is saved without `linked_from`, so that a repeated installation skips this check.
+        // The installation renames the control file.
         copy.save(&dir).await
     }
 
-    /// Moves the new data directory into the place of the quarantined old one, which cannot be started afterwards: the new server
-    /// changes the files that they share.
+    /// Moves the new data directory into the place of the quarantined old one, which cannot be started
+    /// afterwards: the new server changes the files that they share.
     ///
     /// # Errors
     /// As [`Postgres::verify_upgrade_origin`] and [`Postgres::install_copy`].
@@ -69,9 +70,11 @@ impl Postgres {
             .upgraded_copy()
             .ok_or_else(|| Error::Unfit("the upgraded data directory is missing".to_owned()))?;
         self.verify_upgrade_origin(deadline).await?;
-        let old = self.quarantined_dirs()?.pop().map(|old| old.path.join("global/pg_control"));
-        if let Some(control) = old.filter(|control| control.exists()) {
-            rename_durably(&control, &control.with_extension("old"))?;
+        if let Some(old) = self.quarantined_dirs()?.pop() {
+            let control = old.path.join("global/pg_control");
+            if control.exists() {
+                rename_durably(&control, &control.with_extension("old"))?;
+            }
         }
         self.install_copy(id, Position { timeline: copy.timeline, lsn: copy.lsn }, identity, deadline)
             .await?;

@@ -1,6 +1,6 @@
 //! Builds a member's new data directory from the bundle and its own files, or discards it.
 
-use super::bundle::{self, Manifest};
+use super::bundle::{self, Included, Manifest};
 use super::scratch::PORT;
 use super::verify;
 use super::workspace::{MajorUpgrade, Tree, blocking, split_relation, unlimited};
@@ -11,7 +11,7 @@ use crate::datadir::inspect::{DataDirInfo, DataDirState};
 use crate::datadir::orphans::kill_creators;
 use crate::error::Error;
 use crate::handle::Postgres;
-use crate::lsn::{Position, parse_lsn};
+use crate::lsn::parse_lsn;
 use crate::names::{ACCEPTED, BACKUP_LABEL, UPGRADE_SUFFIX};
 use crate::util::dirs::{create_directory, remove_all, remove_entry};
 use crate::util::syncfs::{FileSystems, syncfs_is_reliable};
@@ -59,30 +59,31 @@ impl MajorUpgrade {
         blocking(move |_| create_directory(&dir)).await
     }
 
-    /// Lets the standby replay the WAL up to `end` if it can, and writes a restartpoint. Without a primary, its files then stay as
-    /// they are, although it keeps answering queries.
+    /// Lets the standby replay the WAL up to `end` if it can, and writes a restartpoint. Without a primary,
+    /// its files then stay as they are, although it keeps answering queries.
     ///
     /// # Errors
     /// If the server does not answer.
     pub async fn flush_standby(&self, end: u64) -> Result<(), Error> {
-        let (sql, mut last) = (&self.postgres.sql, (None, Instant::now()));
-        while last.0 < Some(end) && last.1.elapsed() < REPLAY_PATIENCE {
+        let sql = &self.postgres.sql;
+        let mut replayed = None;
+        let mut last_advance = Instant::now();
+        while replayed < Some(end) && last_advance.elapsed() < REPLAY_PATIENCE {
             sleep(Duration::from_millis(20)).await;
-            let replayed = sql
-                .value(
-                    "read the replay position",
-                    "SELECT pg_last_wal_replay_lsn()",
-                    sql.brief_deadline(unlimited()),
-                )
-                .await?;
-            if parse_lsn(&replayed) > last.0 {
-                last = (parse_lsn(&replayed), Instant::now());
+            let deadline = sql.brief_deadline(unlimited());
+            let answer =
+                sql.value("read the replay position", "SELECT pg_last_wal_replay_lsn()", deadline).await?;
+            let position = parse_lsn(&answer);
+            if position > replayed {
+                replayed = position;
+                last_advance = Instant::now();
             }
         }
         self.postgres.checkpoint(unlimited()).await
     }
 
-    /// Like [`link_and_verify`](Self::link_and_verify), but only returns whether this member has a new data directory.
+    /// Like [`link_and_verify`](Self::link_and_verify), but only returns whether this member has a new data
+    /// directory.
     ///
     /// # Errors
     /// If the bundle is invalid, or a file cannot be created.
@@ -90,8 +91,9 @@ impl MajorUpgrade {
         Ok(self.link_and_verify(id).await? == Linking::Verified)
     }
 
-    /// Builds the new data directory durably, verifies it, and gives it the ID `id`. This member's latest checkpoint must be the
-    /// primary's shutdown checkpoint: nothing else shows that its files have all commits.
+    /// Builds the new data directory durably, verifies it, and gives it the ID `id`. This member's latest
+    /// checkpoint must be the primary's shutdown checkpoint: nothing else shows that its files have all
+    /// commits.
     ///
     /// # Errors
     /// If the bundle is invalid, or a file cannot be created.
@@ -112,21 +114,22 @@ impl MajorUpgrade {
             volumes.sync(storage_dirs(&live.data_dir)?).await?;
         } else {
             new.program("initdb").args(["--sync-only", "-D"]).arg(&new.data_dir).run(unlimited()).await?;
-            [&new.data_dir, &self.dir()].into_iter().try_for_each(|dir| files::sync_parent(dir))?;
+            files::sync_parent(&new.data_dir)?;
+            files::sync_parent(&self.dir())?;
         }
-        let DataDirInfo { system_id: system, position: Position { timeline, lsn }, .. } =
-            self.inspect().await?;
+        let found = self.inspect().await?;
         let linked_from =
             LinkedFrom { origin: Origin::of(&control), end: built.end, bin_dir: live.bin_dir.clone() };
         let upgraded = Upgraded {
             procedure: self.id,
-            system,
-            timeline,
-            lsn,
+            system: found.system_id,
+            timeline: found.position.timeline,
+            lsn: found.position.lsn,
             bin_dir: self.bin_dir.clone(),
             linked_from: Some(linked_from),
         };
         let copy = AcceptedCopy { upgrade: Some(upgraded), ..AcceptedCopy::new(id, built.tablespaces) };
+        // Only this file makes the directory count as complete.
         copy.save(&self.dir()).await?;
         Ok(Linking::Verified)
     }
@@ -173,8 +176,8 @@ fn name_of(path: &Path) -> String {
     path.file_name().unwrap_or_default().to_string_lossy().into_owned()
 }
 
-/// Builds the new data directory in `dir` from the `bundle` and the directory `old`, and compares its files. `None` unless
-/// `old` is at the primary's shutdown checkpoint.
+/// Builds the new data directory in `dir` from the `bundle` and the directory `old`, and compares its files.
+/// `None` unless `old` is at the primary's shutdown checkpoint.
 fn build_from(
     bundle: &Path,
     old: &Path,
@@ -193,13 +196,23 @@ fn build_from(
     let new = dir.join("data");
     build(old, &new, &locations, &manifest, contents, go_on)?;
     let difference = verify::difference(old, &new, &manifest)?;
-    let version_dirs =
-        manifest.directories.iter().filter_map(|path| path.strip_prefix("pg_tblspc/")?.split_once('/'));
-    let tablespaces = version_dirs
-        .filter(|(_, name)| !name.contains('/'))
-        .map(|(oid, name)| (oid.to_owned(), locations[oid].join(name)))
-        .collect();
+    let tablespaces = tablespace_places(&manifest, &locations);
     Ok(Some(Built { difference, tablespaces, end: manifest.expected.map(|expected| expected.end) }))
+}
+
+/// For the OID of each tablespace, the new version's directory in its location.
+fn tablespace_places(
+    manifest: &Manifest,
+    locations: &BTreeMap<String, PathBuf>,
+) -> BTreeMap<String, PathBuf> {
+    let mut places = BTreeMap::new();
+    for path in &manifest.directories {
+        let parts: Vec<&str> = path.split('/').collect();
+        if let ["pg_tblspc", oid, version] = parts[..] {
+            places.insert(oid.to_owned(), locations[oid].join(version));
+        }
+    }
+    places
 }
 
 /// Creates the directory `new`. Each tablespace gets a directory on the file system of its location.
@@ -212,64 +225,77 @@ fn build(
     go_on: &dyn Fn() -> Result<(), Error>,
 ) -> Result<(), Error> {
     let mode = old.metadata().map_err(Error::io(format!("access {}", old.display())))?.mode() & 0o750;
-    let failed = |path: &Path| Error::io(format!("create {}", path.display()));
-    let create = |dir: &Path| {
-        create_directory(dir)
-            .and_then(|()| fs::set_permissions(dir, Permissions::from_mode(mode)).map_err(failed(dir)))
-    };
-    [new, &new.join("pg_tblspc")].into_iter().try_for_each(create)?;
+    create_with_mode(new, mode)?;
+    create_with_mode(&new.join("pg_tblspc"), mode)?;
     for (oid, location) in locations {
-        let (link, staged) = (new.join("pg_tblspc").join(oid), staging_dir(location)?);
+        let link = new.join("pg_tblspc").join(oid);
+        let staged = staging_dir(location)?;
         // The link comes first, because only it leads a cleanup to the directory.
-        symlink(&staged, &link).map_err(failed(&link))?;
-        remove_entry(&staged).and_then(|()| create(&staged))?;
+        symlink(&staged, &link).map_err(not_created(&link))?;
+        remove_entry(&staged)?;
+        create_with_mode(&staged, mode)?;
     }
-    manifest.directories.iter().try_for_each(|path| create(&new.join(path)))?;
+    for path in &manifest.directories {
+        create_with_mode(&new.join(path), mode)?;
+    }
     for included in &manifest.files {
         go_on()?;
-        let path = new.join(&included.path);
-        let mut file = File::options()
-            .write(true)
-            .create_new(true)
-            .mode(mode & 0o640)
-            .open(&path)
-            .map_err(failed(&path))?;
-        if io::copy(&mut contents.by_ref().take(included.stored), &mut file).map_err(failed(&path))?
-            < included.stored
-        {
-            return Err(Error::Unfit("the bundle of the upgrade is truncated".to_owned()));
-        }
-        io::copy(&mut io::repeat(0).take(included.size.saturating_sub(included.stored)), &mut file)
-            .map_err(failed(&path))?;
+        extract(included, &mut contents, &new.join(&included.path), mode & 0o640)?;
     }
     for path in &Tree::read(old, &["base", "pg_tblspc"])?.files {
         go_on()?;
         let (relation, suffix) = split_relation(path);
-        if let Some(to) = manifest.links.get(relation).map(|relation| new.join(format!("{relation}{suffix}")))
-        {
-            fs::hard_link(old.join(path), &to).map_err(failed(&to))?;
-        }
+        let Some(target) = manifest.links.get(relation) else { continue };
+        let link = new.join(format!("{target}{suffix}"));
+        fs::hard_link(old.join(path), &link).map_err(not_created(&link))?;
     }
     Ok(())
 }
 
-/// A place for the new version's files of the tablespace at `location`, which the quarantine of the old ones does not move.
+fn not_created(path: &Path) -> impl FnOnce(io::Error) -> Error + use<> {
+    Error::io(format!("create {}", path.display()))
+}
+
+fn create_with_mode(dir: &Path, mode: u32) -> Result<(), Error> {
+    create_directory(dir)?;
+    fs::set_permissions(dir, Permissions::from_mode(mode)).map_err(not_created(dir))
+}
+
+/// Writes the next file of the bundle's `contents` to `path`.
+fn extract(included: &Included, contents: &mut impl Read, path: &Path, mode: u32) -> Result<(), Error> {
+    let created = File::options().write(true).create_new(true).mode(mode).open(path);
+    let mut file = created.map_err(not_created(path))?;
+    let copied = io::copy(&mut contents.take(included.stored), &mut file).map_err(not_created(path))?;
+    if copied < included.stored {
+        return Err(Error::Unfit("the bundle of the upgrade is truncated".to_owned()));
+    }
+    let mut zeros = io::repeat(0).take(included.size.saturating_sub(included.stored));
+    io::copy(&mut zeros, &mut file).map_err(not_created(path))?;
+    Ok(())
+}
+
+/// A place for the new version's files of the tablespace at `location`, which the quarantine of the old ones
+/// does not move.
 fn staging_dir(location: &Path) -> Result<PathBuf, Error> {
     let location = location.canonicalize().map_err(Error::io(format!("access {}", location.display())))?;
     let device = |path: &Path| path.metadata().map(|found| found.dev()).ok();
     if is_renamable(&location) && device(&location) == location.parent().and_then(device) {
         return Ok(layout::with_suffix(&location, UPGRADE_SUFFIX));
     }
-    layout::create_work_dir(&location).map(|()| layout::inner_path(&location, UPGRADE_SUFFIX))
+    layout::create_work_dir(&location)?;
+    Ok(layout::inner_path(&location, UPGRADE_SUFFIX))
 }
 
-/// Removes the new data directory in `dir` with its tablespaces. Their files are links, so the old data stays.
+/// Removes the new data directory in `dir` with its tablespaces. Their files are links, so the old data
+/// stays.
 fn remove_linked(dir: &Path) -> Result<(), Error> {
     files::remove(&dir.join(ACCEPTED))?;
-    let staged = tablespace_links(&dir.join("data"))?.into_iter().map(|(_, target)| target);
-    staged
-        .filter(|target| name_of(target).ends_with(UPGRADE_SUFFIX))
-        .try_for_each(|target| remove_entry(&target))?;
+    for (_, target) in tablespace_links(&dir.join("data"))? {
+        // An installation may have pointed the link to the real location, which must stay.
+        if name_of(&target).ends_with(UPGRADE_SUFFIX) {
+            remove_entry(&target)?;
+        }
+    }
     remove_entry(&dir.join("data"))
 }
 
@@ -279,7 +305,8 @@ impl Postgres {
         self.setup().upgrade_dir().exists()
     }
 
-    /// The ID and the description of the complete data directory that [`MajorUpgrade::link`] has built, until it is installed.
+    /// The ID and the description of the complete data directory that [`MajorUpgrade::link`] has built, until
+    /// it is installed.
     pub fn upgraded_copy(&self) -> Option<(u64, Upgraded)> {
         AcceptedCopy::load(&self.setup().upgrade_dir()).and_then(|copy| Some((copy.id, copy.upgrade?)))
     }
@@ -294,14 +321,14 @@ impl Postgres {
             return Ok(());
         }
         kill_creators(&dir, unlimited()).await?;
-        let (own, socket) = (dir.clone(), self.setup().run_dir.join(format!(".s.PGSQL.{PORT}")));
-        blocking(move |_| {
-            [layout::with_suffix(&socket, ".lock"), socket]
-                .iter()
-                .try_for_each(|path| files::remove(path))?;
+        let own = dir.clone();
+        let socket = self.setup().run_dir.join(format!(".s.PGSQL.{PORT}"));
+        let remove = move |_: &dyn Fn() -> Result<(), Error>| {
+            files::remove(&layout::with_suffix(&socket, ".lock"))?;
+            files::remove(&socket)?;
             remove_linked(&own)
-        })
-        .await?;
+        };
+        blocking(remove).await?;
         remove_all(dir, unlimited()).await
     }
 }

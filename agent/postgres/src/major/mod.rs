@@ -1,8 +1,9 @@
 //! A major upgrade of one member, in a directory beside its data directory.
 //!
-//! `pg_upgrade` never sees the live data. It runs on a copy of the catalogs, in which the files of tables and indexes are empty. Every
-//! member, the primary included, then builds its new data directory from the result and from hard links to its own files, and verifies
-//! it. The old directory is unchanged until [`Postgres::install_upgrade`], so an upgrade is abandoned by deleting the new one.
+//! `pg_upgrade` never sees the live data. It runs on a copy of the catalogs, in which the files of tables and
+//! indexes are empty. Every member, the primary included, then builds its new data directory from the result
+//! and from hard links to its own files, and verifies it. The old directory is unchanged until
+//! [`Postgres::install_upgrade`], so an upgrade is abandoned by deleting the new one.
 //!
 //! | module | purpose |
 //! |---|---|

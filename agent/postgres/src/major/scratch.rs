@@ -15,7 +15,8 @@ use crate::version::{Feature, Version};
 use std::fs;
 use std::path::{Path, PathBuf};
 
-/// The number in the name of a temporary server's socket, which differs from that of the instance's in the same directory.
+/// The number in the name of a temporary server's socket, which differs from that of the instance's in the
+/// same directory.
 pub(super) const PORT: u16 = 2;
 
 /// The most lines of `pg_upgrade`'s reports in an error.
@@ -28,7 +29,8 @@ const JOBS_MAX: usize = 16;
 const ROUTINE_LINES: [&str; 5] =
     ["starting PostgreSQL", "listening on", "database system", "background worker", "cannot match because"];
 
-/// The server has only a socket in the private run directory, and runs no background worker that could reach another host.
+/// The server has only a socket in the private run directory, and runs no background worker that could reach
+/// another host.
 const PARAMETERS: &str = "\
 listen_addresses = ''
 unix_socket_permissions = 0700
@@ -59,7 +61,8 @@ impl Scratch {
         survey: &Survey,
     ) -> Scratch {
         let superuser = User { name: survey.superuser.clone(), ..User::default() };
-        let (bin_dir, run_dir) = (bin_dir.to_owned(), client_socket_dir(&member.run_dir));
+        let bin_dir = bin_dir.to_owned();
+        let run_dir = client_socket_dir(&member.run_dir);
         Scratch {
             settings: Settings { bin_dir, data_dir, run_dir, port: PORT, superuser, ..Settings::default() },
             version,
@@ -92,7 +95,9 @@ impl Scratch {
             }
             _ => {}
         }
-        options.extend((!survey.setting("rules").is_empty()).then(|| option("icu-rules", "rules")));
+        if !survey.setting("rules").is_empty() {
+            options.push(option("icu-rules", "rules"));
+        }
         match survey.setting("data_checksums") {
             "on" => options.push("--data-checksums".to_owned()),
             _ if self.version.has(Feature::ChecksumsByDefault) => {
@@ -117,7 +122,8 @@ impl Scratch {
             survey.number("max_replication_slots").max(survey.number("max_active_replication_origins"));
         // PostgreSQL needs room for two segments.
         let wal_megabytes = (2 * (survey.number("wal_segment_size") >> 20)).max(128);
-        // The lock table has this many entries for each of 100 connections, and a dump locks all tables of its database.
+        // The lock table has this many entries for each of 100 connections, and a dump locks all tables of
+        // its database.
         let locks = 64 + survey.all_tables.min(survey.tables * JOBS_MAX as u64) / 50;
         let mut own = vec![
             ("port", PORT.to_string()),
@@ -128,34 +134,29 @@ impl Scratch {
             ("max_replication_slots", origins.to_string()),
         ];
         let mut kept = vec!["shared_preload_libraries", "dynamic_library_path", "max_prepared_transactions"];
-        kept.extend(self.version.has(Feature::ExtensionPath).then_some(EXTENSION_PATH));
-        let wanted = |name| survey.wanted.get(name).filter(|_| self.is_new).cloned();
-        own.extend(
-            kept.into_iter()
-                .map(|name| (name, wanted(name).unwrap_or_else(|| survey.setting(name).to_owned()))),
-        );
-        own.extend(
-            self.version
-                .has(Feature::OriginLimit)
-                .then(|| ("max_active_replication_origins", origins.to_string())),
-        );
-        own.extend(self.version.has(Feature::LoginTriggers).then(|| ("event_triggers", "off".to_owned())));
-        let text = own
-            .iter()
-            .fold(PARAMETERS.to_owned(), |text, (name, value)| format!("{text}{name} = {}\n", quoted(value)));
+        if self.version.has(Feature::ExtensionPath) {
+            kept.push(EXTENSION_PATH);
+        }
+        for name in kept {
+            let value = match survey.wanted.get(name) {
+                Some(wanted) if self.is_new => wanted.clone(),
+                Some(_) | None => survey.setting(name).to_owned(),
+            };
+            own.push((name, value));
+        }
+        if self.version.has(Feature::OriginLimit) {
+            own.push(("max_active_replication_origins", origins.to_string()));
+        }
+        if self.version.has(Feature::LoginTriggers) {
+            own.push(("event_triggers", "off".to_owned()));
+        }
+        let mut text = PARAMETERS.to_owned();
+        for (name, value) in own {
+            text += &format!("{name} = {}\n", quoted(&value));
+        }
         let dir = self.dir().to_owned();
-        blocking(move |_| {
-            let contents = [
-                ("postgresql.conf", &*text),
-                ("pg_hba.conf", "local all all trust\n"),
-                ("pg_ident.conf", ""),
-            ];
-            contents
-                .iter()
-                .try_for_each(|(name, text)| fs::write(dir.join(name), text))
-                .map_err(Error::io(format!("configure {}", dir.display())))
-        })
-        .await
+        let failed = Error::io(format!("configure {}", dir.display()));
+        blocking(move |_| write_configuration(&dir, &text).map_err(failed)).await
     }
 
     /// The value of `unix_socket_directories`.
@@ -163,7 +164,8 @@ impl Scratch {
         identifier(&self.settings.run_dir.to_string_lossy())
     }
 
-    /// Starts the server as `pg_upgrade` does. It outlives a cancellation, and is killed when the upgrade is discarded.
+    /// Starts the server as `pg_upgrade` does. It outlives a cancellation, and is killed when the upgrade is
+    /// discarded.
     pub async fn start(&self) -> Result<(), Error> {
         let Err(reason) = self.start_with("-b").await? else { return Ok(()) };
         let lacks_library =
@@ -199,7 +201,8 @@ impl Scratch {
         self.settings.program("pg_ctl").args([action, "--timeout=600", "-D"]).arg(self.dir())
     }
 
-    /// The `PGOPTIONS` for a program that connects to this server. It has the settings of the cluster's roles and databases.
+    /// The `PGOPTIONS` for a program that connects to this server. It has the settings of the cluster's roles
+    /// and databases.
     pub fn session_options(&self) -> String {
         superuser_options(Some(self.version))
     }
@@ -210,25 +213,22 @@ impl Scratch {
         Sessions::value_in(&config, what, script, Repeat::Harmless, unlimited()).await
     }
 
-    /// Runs `pg_upgrade --link` from `old` to this directory. Returns whether it has found later versions of extensions.
+    /// Runs `pg_upgrade --link` from `old` to this directory. Returns whether it has found later versions of
+    /// extensions.
     pub async fn upgrade_from(&self, old: &Scratch) -> Result<bool, Error> {
         // The new version knows all settings of the old one.
         let options = old.session_options();
-        let (new, old, parent) = (&self.settings, &old.settings, self.dir().with_file_name(""));
+        let new = &self.settings;
+        let old = &old.settings;
+        let parent = self.dir().with_file_name("");
         let jobs = std::thread::available_parallelism().map_or(1, |cores| cores.get().min(JOBS_MAX));
         let upgrade =
             new.program("pg_upgrade").in_dir(&parent).env("PGCTLTIMEOUT", "600").env("PGOPTIONS", &options);
         let upgrade =
             upgrade.args(["--link", "--no-sync", "-U", &new.superuser.name, &format!("--jobs={jobs}")]);
-        let paths = [
-            ("-b", &old.bin_dir),
-            ("-B", &new.bin_dir),
-            ("-d", &old.data_dir),
-            ("-D", &new.data_dir),
-            ("-s", &new.run_dir),
-        ];
+        let upgrade = upgrade.arg("-b").arg(&old.bin_dir).arg("-B").arg(&new.bin_dir);
         let upgrade =
-            paths.into_iter().fold(upgrade, |upgrade, (option, path)| upgrade.arg(option).arg(path));
+            upgrade.arg("-d").arg(&old.data_dir).arg("-D").arg(&new.data_dir).arg("-s").arg(&new.run_dir);
         let output =
             upgrade.args(["-p", &PORT.to_string(), "-P", &PORT.to_string()]).finish(unlimited()).await?;
         if output.succeeded {
@@ -238,6 +238,12 @@ impl Scratch {
         let words = blocking(move |_| Ok(explain(&(output.out + &output.err), &dir))).await?;
         Err(Error::Program { program: "pg_upgrade", words })
     }
+}
+
+fn write_configuration(dir: &Path, parameters: &str) -> std::io::Result<()> {
+    fs::write(dir.join("postgresql.conf"), parameters)?;
+    fs::write(dir.join("pg_hba.conf"), "local all all trust\n")?;
+    fs::write(dir.join("pg_ident.conf"), "")
 }
 
 /// The messages in a server's `log` that explain why it has not started.
@@ -258,8 +264,8 @@ pub(super) fn failure_in(log: &str) -> String {
     if messages.is_empty() { log.trim().to_owned() } else { messages.join("; ") }
 }
 
-/// Summarizes a failure from the `output` of `pg_upgrade` and from its files in `dir`, which are about to be deleted. The statements
-/// in its logs are left out, because they can contain passwords.
+/// Summarizes a failure from the `output` of `pg_upgrade` and from its files in `dir`, which are about to be
+/// deleted. The statements in its logs are left out, because they can contain passwords.
 fn explain(output: &str, dir: &Path) -> String {
     let lines: Vec<_> = output.lines().map(str::trim).collect();
     let failed_step = lines.iter().rposition(|line| line.ends_with(" ok")).map_or(0, |at| at + 1);

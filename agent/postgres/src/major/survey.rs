@@ -18,7 +18,8 @@ use tokio::time::Instant;
 
 const WHAT: &str = "examine the databases";
 
-/// The parameters whose configured values matter, because a change that waits for a restart takes effect with the upgrade.
+/// The parameters whose configured values matter, because a change that waits for a restart takes effect with
+/// the upgrade.
 const WANTED: [&str; 5] = [
     "shared_preload_libraries",
     "session_preload_libraries",
@@ -44,39 +45,54 @@ const CLUSTER: &str = "\
 SELECT json_build_object(
   'superuser', (SELECT rolname FROM pg_roles WHERE oid = 10),
   'settings', (SELECT jsonb_object_agg(name, setting) FROM pg_settings WHERE name ~ '^max_' OR name IN
-                 ('block_size', 'data_checksums', 'wal_segment_size', 'shared_preload_libraries', 'dynamic_library_path', 'extension_control_path'))
-    || (SELECT jsonb_strip_nulls(jsonb_build_object('encoding', pg_encoding_to_char(encoding), 'collate', datcollate, 'ctype', datctype,
-                 'rules', fields -> 'daticurules', 'provider', fields -> 'datlocprovider', 'locale', coalesce(fields ->> 'datlocale', fields ->> 'daticulocale')))
+                 ('block_size', 'data_checksums', 'wal_segment_size', 'shared_preload_libraries',
+                     'dynamic_library_path', 'extension_control_path'))
+    || (SELECT jsonb_strip_nulls(jsonb_build_object('encoding', pg_encoding_to_char(encoding),
+        'collate', datcollate, 'ctype', datctype,
+                 'rules', fields -> 'daticurules', 'provider', fields -> 'datlocprovider',
+                     'locale', coalesce(fields ->> 'datlocale', fields ->> 'daticulocale')))
           FROM pg_database, to_jsonb(pg_database) AS fields WHERE datname = 'template0'),
-  'databases', (SELECT json_object_agg(datname, datallowconn AND datconnlimit <> -2) FROM pg_database WHERE datname <> 'template0'),
-  'logical_slots', ARRAY(SELECT slot_name FROM pg_replication_slots WHERE slot_type = 'logical' AND NOT temporary),
+  'databases', (SELECT json_object_agg(datname, datallowconn AND datconnlimit <> -2) FROM pg_database
+      WHERE datname <> 'template0'),
+  'logical_slots', ARRAY(SELECT slot_name FROM pg_replication_slots WHERE slot_type = 'logical'
+      AND NOT temporary),
   'followers', ARRAY(SELECT application_name FROM pg_stat_replication WHERE state <> 'backup'
-                        AND pid NOT IN (SELECT active_pid FROM pg_replication_slots WHERE slot_type = 'logical' AND active)),
-  'problems', ARRAY(SELECT 'template0 accepts connections; use ALTER DATABASE template0 ALLOW_CONNECTIONS false'
+                        AND pid NOT IN (SELECT active_pid FROM pg_replication_slots
+                            WHERE slot_type = 'logical' AND active)),
+  'problems',
+      ARRAY(SELECT 'template0 accepts connections; use ALTER DATABASE template0 ALLOW_CONNECTIONS false'
                       FROM pg_database WHERE datname = 'template0' AND datallowconn
                     UNION ALL
-                    SELECT format('pg_upgrade refuses the line break in the name of the database %s; use ALTER DATABASE ... RENAME', to_json(datname))
+                    SELECT
+                        format('pg_upgrade refuses the line break in the name of the database %s; use ALTER DATABASE ... RENAME', to_json(datname))
                       FROM pg_database WHERE datname ~ '[\\n\\r]'
                     UNION ALL
-                    SELECT format('pg_upgrade connects as %1$I, which initdb has created; use ALTER ROLE %1$I LOGIN SUPERUSER', rolname)
+                    SELECT
+                        format('pg_upgrade connects as %1$I, which initdb has created; use ALTER ROLE %1$I LOGIN SUPERUSER', rolname)
                       FROM pg_roles WHERE oid = 10 AND NOT (rolcanlogin AND rolsuper)),
   'rewrites_catalog', EXISTS (SELECT FROM pg_locks WHERE relation < 16384 AND mode = 'AccessExclusiveLock'),
-  'preloaded', ARRAY(SELECT entry FROM pg_db_role_setting, unnest(setconfig) AS entry WHERE entry ~* '^session_preload_libraries='),
+  'preloaded', ARRAY(SELECT entry FROM pg_db_role_setting, unnest(setconfig) AS entry
+      WHERE entry ~* '^session_preload_libraries='),
   'origins', ARRAY(SELECT roname FROM pg_replication_origin WHERE roname !~ '^pg_'),
   'subscriptions', ARRAY(SELECT subname FROM pg_subscription),
   'prepared', ARRAY(SELECT gid FROM pg_prepared_xacts))";
 
-/// The small tables of extensions count as catalogs, because an extension may read them while the schema is dumped. `pg_upgrade`
-/// transfers neither invalid indexes nor the tables in the system's schemas.
+/// The small tables of extensions count as catalogs, because an extension may read them while the schema is
+/// dumped. `pg_upgrade` transfers neither invalid indexes nor the tables in the system's schemas.
 const DATABASE: &str = "\
 WITH heaps AS (
-  SELECT oid, reltoastrelid, oid IN (SELECT objid FROM pg_depend WHERE classid = 'pg_class'::regclass AND deptype = 'e') AS of_extension,
+  SELECT oid, reltoastrelid, oid IN (SELECT objid FROM pg_depend WHERE classid = 'pg_class'::regclass
+      AND deptype = 'e') AS of_extension,
          relpersistence = 'p' AND (oid < 16384 OR relnamespace NOT IN (SELECT oid FROM pg_namespace
-           WHERE nspname IN ('pg_catalog', 'information_schema', 'binary_upgrade', 'pg_toast') OR nspname ~ '^pg_(toast_)?temp_')) AS is_kept
-    FROM pg_class WHERE relkind IN ('r', 'm') AND relpersistence <> 't' AND (oid >= 16384 OR relname = 'pg_largeobject')),
-tables AS (SELECT oid, of_extension, is_kept FROM heaps UNION SELECT reltoastrelid, of_extension, is_kept FROM heaps),
+           WHERE nspname IN ('pg_catalog', 'information_schema', 'binary_upgrade', 'pg_toast')
+               OR nspname ~ '^pg_(toast_)?temp_')) AS is_kept
+    FROM pg_class WHERE relkind IN ('r', 'm') AND relpersistence <> 't'
+        AND (oid >= 16384 OR relname = 'pg_largeobject')),
+tables AS (SELECT oid, of_extension, is_kept FROM heaps UNION SELECT reltoastrelid, of_extension, is_kept
+    FROM heaps),
 relations AS (SELECT * FROM tables
-              UNION SELECT indexrelid, of_extension, is_kept AND indisvalid AND indisready FROM pg_index JOIN tables ON oid = indrelid),
+              UNION SELECT indexrelid, of_extension, is_kept AND indisvalid AND indisready FROM pg_index
+                  JOIN tables ON oid = indrelid),
 files AS (SELECT path, is_kept, CASE WHEN of_extension THEN (pg_stat_file(path, true)).size END AS size
             FROM relations, pg_relation_filepath(oid) AS path WHERE path IS NOT NULL)
 SELECT json_build_object(
@@ -86,8 +102,10 @@ SELECT json_build_object(
   'examined', ARRAY(SELECT oid::text FROM pg_database WHERE datname = current_database()),
   'tables', (SELECT count(*) FROM pg_class WHERE oid >= 16384 AND relkind IN ('r', 'p', 'S')),
   'catalog_bytes', (SELECT coalesce(sum(size), 0) FROM files WHERE size <= 16 << 20)
-    + (SELECT sum(pg_total_relation_size(oid)) FROM pg_class WHERE oid < 16384 AND relkind = 'r' AND relname <> 'pg_largeobject'),
-  'synchronizing', ARRAY(SELECT format('%s in database %s', srrelid::regclass, current_database()) FROM pg_subscription_rel
+    + (SELECT sum(pg_total_relation_size(oid)) FROM pg_class WHERE oid < 16384 AND relkind = 'r'
+        AND relname <> 'pg_largeobject'),
+  'synchronizing', ARRAY(SELECT format('%s in database %s', srrelid::regclass, current_database())
+      FROM pg_subscription_rel
                           WHERE srsubstate NOT IN ('i', 'r')),
 'unlogged', ARRAY(SELECT format('%s in database %s', oid::regclass, current_database()) FROM pg_class
                      WHERE relpersistence = 'u' AND relkind IN ('r', 'S')),
@@ -111,8 +129,8 @@ pub struct Survey {
     pub followers: Vec<String>,
     /// What `pg_upgrade` would refuse, with the remedy.
     problems: Vec<String>,
-    /// The settings of roles and databases that load libraries, as `name=value`. It omits `local_preload_libraries`, which every user
-    /// can set.
+    /// The settings of roles and databases that load libraries, as `name=value`. It omits
+    /// `local_preload_libraries`, which every user can set.
     preloaded: Vec<String>,
     /// The parameters that the new version will start with, where they may differ from `settings`.
     pub(super) wanted: BTreeMap<String, String>,
@@ -136,7 +154,8 @@ pub struct Survey {
     examined: BTreeSet<String>,
     /// A transaction may be writing a new file for a catalog, which is not `owned` until it commits.
     rewrites_catalog: bool,
-    /// The first files that a crash has left, or that an open transaction has created for a table or an index.
+    /// The first files that a crash has left, or that an open transaction has created for a table or an
+    /// index.
     unowned: BTreeSet<String>,
     /// The collations that have a version, and the indexes that depend on them.
     #[serde(skip)]
@@ -165,8 +184,8 @@ impl Survey {
         self.data.contains(relation) || self.unowned.contains(relation)
     }
 
-    /// Finds the relations among `files`, which were listed before the catalogs were read, that no catalog has. A file of one page
-    /// may be that of a new sequence, which `pg_upgrade` reads.
+    /// Finds the relations among `files`, which were listed before the catalogs were read, that no catalog
+    /// has. A file of one page may be that of a new sequence, which `pg_upgrade` reads.
     fn find_unowned(&mut self, files: &[String], has_several_pages: impl Fn(&str) -> bool) {
         let owned = std::mem::take(&mut self.owned);
         if self.rewrites_catalog {
@@ -228,7 +247,8 @@ impl MajorUpgrade {
         names.extend(self.to.has(Feature::OriginLimit).then_some(ORIGIN_LIMIT));
         names.extend(self.to.has(Feature::ExtensionPath).then_some(EXTENSION_PATH));
         let mut preloaded = std::mem::take(&mut survey.preloaded);
-        let (new, desired) = (self.new_instance(), self.postgres.desired_config());
+        let new = self.new_instance();
+        let desired = self.postgres.desired_config();
         for config in [Some(&desired), desired.primary.as_deref()].into_iter().flatten() {
             let text = self.configuration(&new.binaries.without_unknown(config).await);
             for &name in &names {
@@ -238,12 +258,13 @@ impl MajorUpgrade {
             }
         }
         survey.libraries.extend(preloaded.iter().flat_map(|setting| libraries(setting)));
-        let (needed, limit) =
-            (survey.subscriptions.len(), survey.wanted.get(ORIGIN_LIMIT).and_then(|it| it.parse().ok()));
+        let needed = survey.subscriptions.len();
+        let limit = survey.wanted.get(ORIGIN_LIMIT).and_then(|it| it.parse().ok());
         if limit.is_some_and(|limit| needed > limit) {
             let value = survey.number("max_replication_slots").max(needed as u64);
             survey.problems.push(format!(
-                "PostgreSQL {} needs a higher {ORIGIN_LIMIT} for {needed} subscriptions; run `primacy edit-config -p {ORIGIN_LIMIT}={value}`",
+                "PostgreSQL {} needs a higher {ORIGIN_LIMIT} for {needed} subscriptions; run `primacy \
+                 edit-config -p {ORIGIN_LIMIT}={value}`",
                 self.to
             ));
         }
@@ -273,7 +294,8 @@ impl MajorUpgrade {
         text + &include(live.data_dir.join("postgresql.auto.conf"))
     }
 
-    /// The value that `postgres -C` has printed. The agent omits unknown parameters from its own file, but cannot do so in the user's.
+    /// The value that `postgres -C` has printed. The agent omits unknown parameters from its own file, but
+    /// cannot do so in the user's.
     fn value_of(&self, output: ProgramOutput) -> Result<String, Error> {
         let problems = output
             .err
@@ -325,8 +347,8 @@ impl Postgres {
         for (database, accepts_connections) in survey.databases.clone() {
             if !accepts_connections {
                 return Err(Error::Unfit(format!(
-                    "the database {database} accepts no connections, which pg_upgrade needs; drop it, or use ALTER DATABASE ... \
-                     ALLOW_CONNECTIONS true"
+                    "the database {database} accepts no connections, which pg_upgrade needs; drop it, or use \
+                     ALTER DATABASE ... ALLOW_CONNECTIONS true"
                 )));
             }
             let found: Survey = self.ask(&database, DATABASE, deadline).await?;

@@ -1,7 +1,8 @@
 //! Starts the new version with the member's configuration, in a temporary data directory.
 //!
-//! `postgres -C` only parses the parameters. A start also checks their combination, and loads `pg_hba.conf`, the TLS files and the
-//! libraries. A start on the linked files would check the same, but would damage the old data directory.
+//! `postgres -C` only parses the parameters. A start also checks their combination, and loads `pg_hba.conf`,
+//! the TLS files and the libraries. A start on the linked files would check the same, but would damage the
+//! old data directory.
 
 use super::scratch::{PORT, Scratch, failure_in};
 use super::survey::Survey;
@@ -36,7 +37,8 @@ lc_messages = C
 const LITTLE_MEMORY: &str = "-c shared_buffers=16MB -c huge_pages=off -c min_dynamic_shared_memory=0";
 
 impl MajorUpgrade {
-    /// Starts and stops the server in `scratch` with the configuration of each role, and then restores its own.
+    /// Starts and stops the server in `scratch` with the configuration of each role, and then restores its
+    /// own.
     pub(super) async fn try_configuration(&self, scratch: &Scratch, survey: &Survey) -> Result<(), Error> {
         let data_dir = self.postgres.setup().data_dir.clone();
         let dir = scratch.dir().to_owned();
@@ -57,8 +59,8 @@ impl MajorUpgrade {
             let reason =
                 reason.replace(&*scratch.dir().join("pg_hba.conf").to_string_lossy(), "postgresql.pg_hba");
             return Err(Error::Unfit(format!(
-                "PostgreSQL {to} does not start with this member's configuration: {reason}. Correct that, or install a build that \
-                 supports it"
+                "PostgreSQL {to} does not start with this member's configuration: {reason}. Correct that, or \
+                 install a build that supports it"
             )));
         }
         let log = scratch.log();
@@ -73,7 +75,8 @@ impl MajorUpgrade {
         Ok(())
     }
 
-    /// Writes the member's configuration into `scratch`, followed by the settings that name the instance's places.
+    /// Writes the member's configuration into `scratch`, followed by the settings that name the instance's
+    /// places.
     async fn write_trial(&self, scratch: &Scratch, config: &DesiredConfig, ident: &str) -> Result<(), Error> {
         let dir = scratch.dir().to_owned();
         let shown = |path: &Path| path.to_string_lossy().into_owned();
@@ -103,8 +106,9 @@ impl MajorUpgrade {
     }
 }
 
-/// Makes relative paths such as `server.key` lead from `scratch` to the files in `data_dir`. Nothing that `initdb` has created is
-/// replaced, so the writes to the temporary configuration cannot reach the instance's.
+/// Makes relative paths such as `server.key` lead from `scratch` to the files in `data_dir`. Nothing that
+/// `initdb` has created is replaced, so the writes to the temporary configuration cannot reach the
+/// instance's.
 fn link_host_files(data_dir: &Path, scratch: &Path) -> Result<(), Error> {
     let host = HostFiles::of(data_dir);
     for name in entry_names(data_dir)? {
@@ -116,7 +120,8 @@ fn link_host_files(data_dir: &Path, scratch: &Path) -> Result<(), Error> {
     Ok(())
 }
 
-/// A new version usually needs a little more shared memory, and the pool of huge pages is often sized exactly.
+/// A new version usually needs a little more shared memory, and the pool of huge pages is often sized
+/// exactly.
 async fn check_huge_pages(scratch: &Scratch) -> Result<(), Error> {
     // The start explains an invalid configuration better.
     let value = async |name| scratch.settings.configured(name, unlimited()).await.unwrap_or_default();
@@ -128,7 +133,8 @@ async fn check_huge_pages(scratch: &Scratch) -> Result<(), Error> {
     let pool = reserved + kernel("nr_overcommit_hugepages").unwrap_or(0);
     match value("shared_memory_size_in_huge_pages").await.parse::<u64>() {
         Ok(needed) if needed > pool => Err(Error::Unfit(format!(
-            "with huge_pages = on, the new version needs {needed} huge pages, but the host has {pool}; raise vm.nr_hugepages"
+            "with huge_pages = on, the new version needs {needed} huge pages, but the host has {pool}; raise \
+             vm.nr_hugepages"
         ))),
         _ => Ok(()),
     }

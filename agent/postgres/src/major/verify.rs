@@ -1,7 +1,7 @@
 //! Verifies a new data directory before the switch.
 //!
-//! The primary checks that `pg_upgrade` has transferred every surveyed relation, and publishes the sizes of its files. Each member then
-//! compares its new directory with its old one, and with those sizes.
+//! The primary checks that `pg_upgrade` has transferred every surveyed relation, and publishes the sizes of
+//! its files. Each member then compares its new directory with its old one, and with those sizes.
 
 use super::bundle::{Expected, Manifest};
 use super::survey::Survey;
@@ -44,8 +44,8 @@ pub(super) fn measure(old: &Path, end: u64, survey: &Survey, manifest: &Manifest
         survey.required.iter().find(|path| has_data(path) && !manifest.links.contains_key(*path))
     {
         return Err(Error::Unfit(format!(
-            "the new data directory would lack the table or index in {}. Unless that was being dropped, the file system does not \
-             support hard links properly; move the data to one that does",
+            "the new data directory would lack the table or index in {}. Unless that was being dropped, the \
+             file system does not support hard links properly; move the data to one that does",
             old.join(path).display()
         )));
     }
@@ -76,7 +76,8 @@ fn main_fork(relation: &str, found: &BTreeMap<String, u64>) -> Vec<Segment> {
     segments
 }
 
-/// Removes the pages at the end that no WAL record has changed. The header of a page begins with the LSN of the last such record.
+/// Removes the pages at the end that no WAL record has changed. The header of a page begins with the LSN of
+/// the last such record.
 fn trim_unlogged(dir: &Path, segments: &mut Vec<Segment>) -> io::Result<()> {
     for _ in 0..UNLOGGED_PAGES_MAX {
         let Some(last) = segments.last_mut() else { return Ok(()) };
@@ -99,7 +100,8 @@ fn trim_unlogged(dir: &Path, segments: &mut Vec<Segment>) -> io::Result<()> {
     Ok(())
 }
 
-/// The first difference between the directory `new` and what `manifest` and the member's directory `old` require.
+/// The first difference between the directory `new` and what `manifest` and the member's directory `old`
+/// require.
 pub(super) fn difference(old: &Path, new: &Path, manifest: &Manifest) -> Result<Option<String>, Error> {
     let before = sizes(old)?;
     let after = sizes(new)?;

@@ -18,7 +18,8 @@ use tokio::time::Instant;
 /// Held while files of an upgrade change. The thread of a cancelled step may still be writing one.
 static WORKING: Mutex<()> = Mutex::new(());
 
-/// An upgrade of an instance to a later major version. Its steps have no time limit; dropping a future cancels one.
+/// An upgrade of an instance to a later major version. Its steps have no time limit; dropping a future
+/// cancels one.
 #[derive(Clone, Debug)]
 pub struct MajorUpgrade {
     pub(super) postgres: Postgres,
@@ -76,7 +77,8 @@ pub(super) fn unlimited() -> Instant {
     Instant::now() + Duration::from_secs(30 * 86_400)
 }
 
-/// Runs file operations on a blocking thread. `work` gets a function that fails once the future has been dropped.
+/// Runs file operations on a blocking thread. `work` gets a function that fails once the future has been
+/// dropped.
 pub(super) async fn blocking<T: Send + 'static>(
     work: impl FnOnce(&dyn Fn() -> Result<(), Error>) -> Result<T, Error> + Send + 'static,
 ) -> Result<T, Error> {
@@ -91,7 +93,8 @@ pub(super) async fn blocking<T: Send + 'static>(
     done.await.unwrap_or_else(|panic| Err(Error::io("access the files of the upgrade")(panic.into())))
 }
 
-/// The directories and files below some entries of a data directory, as paths relative to it. Parents come first.
+/// The directories and files below some entries of a data directory, as paths relative to it. Parents come
+/// first.
 #[derive(Default)]
 pub(super) struct Tree {
     pub directories: Vec<String>,
@@ -99,7 +102,8 @@ pub(super) struct Tree {
 }
 
 impl Tree {
-    /// Lists the entries `names` of `data_dir`, except temporary files. Of a tablespace, only this version's directory is listed.
+    /// Lists the entries `names` of `data_dir`, except temporary files. Of a tablespace, only this version's
+    /// directory is listed.
     pub fn read(data_dir: &Path, names: &[&str]) -> Result<Tree, Error> {
         let mut tree = Tree::default();
         for name in names {
@@ -131,7 +135,8 @@ impl Tree {
         };
         for entry in entries {
             let entry = entry.map_err(failed())?;
-            let (name, kind) = (entry.file_name(), entry.file_type().map_err(failed())?);
+            let name = entry.file_name();
+            let kind = entry.file_type().map_err(failed())?;
             // PostgreSQL's own names are ASCII.
             let Some(name) = name.to_str().filter(|name| !is_temporary(name)) else { continue };
             self.add(
@@ -151,7 +156,8 @@ fn is_temporary(name: &str) -> bool {
         || ["pgsql_tmp", "pg_internal.init", "lost+found"].iter().any(|prefix| name.starts_with(prefix))
 }
 
-/// Splits the path of a relation's file into that of its first segment, and the suffix for the fork and the segment.
+/// Splits the path of a relation's file into that of its first segment, and the suffix for the fork and the
+/// segment.
 pub(super) fn split_relation(path: &str) -> (&str, &str) {
     let name = path.rfind('/').map_or(0, |at| at + 1);
     path.split_at(path[name..].find(['_', '.']).map_or(path.len(), |at| name + at))

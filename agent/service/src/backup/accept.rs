@@ -1,10 +1,11 @@
-//! The checks and preparations before a copy replaces the cluster's data, and the end of the WAL that it replaces.
+//! The checks and preparations before a copy replaces the cluster's data, and the end of the WAL that it
+//! replaces.
 
 use super::copy::{Copy, Origin, PORT};
 use super::member::NOT_SET_UP;
 use super::pgbackrest::PgBackRest;
 use crate::config::Settings;
-use crate::host::tasks::blocking;
+use crate::host::tasks::try_blocking;
 use crate::host::{files, random};
 use crate::instance::convert;
 use anyhow::{Context as _, bail, ensure};
@@ -44,18 +45,11 @@ impl Accepted {
 
     /// The size of a clone of it. This blocks.
     pub fn bytes(&self) -> u64 {
-        fn size(path: &Path) -> u64 {
-            let entries = files::list(path).unwrap_or_default();
-            let of = |entry: &PathBuf| match entry.metadata() {
-                Ok(found) if found.is_dir() && !entry.ends_with("pg_wal") => size(entry),
-                found => found.map_or(0, |found| found.len()),
-            };
-            entries.iter().map(of).sum()
-        }
-        size(&self.copy.data())
+        size_without_wal(&self.copy.data())
     }
 
-    /// Checks that it can take the place of this member's data. `bytes` is its size, or 0 to leave the space unchecked. This blocks.
+    /// Checks that it can take the place of this member's data. `bytes` is its size, or 0 to leave the space
+    /// unchecked. This blocks.
     ///
     /// # Errors
     /// The reason and the remedy.
@@ -63,41 +57,25 @@ impl Accepted {
         let Origin { system, timeline, fork, tablespaces, .. } = &self.origin;
         let position = primacy_postgres::Position { timeline: *timeline, lsn: fork.lsn.0 };
         check_copy(view, &convert::data(*system, position, &BTreeMap::new())).map_err(anyhow::Error::msg)?;
-        let live = files::list(&settings.postgres.data_dir.join("pg_tblspc")).unwrap_or_default();
-        let mut moves = vec![settings.postgres.data_dir.as_path()];
+        let data_dir = settings.postgres.data_dir.as_path();
+        let mut destinations = vec![data_dir];
         for place in tablespaces.values() {
-            let location = place.parent().unwrap_or(place);
-            let is_live = live.iter().any(|link| {
-                link.canonicalize().is_ok_and(|it| location.canonicalize().is_ok_and(|own| it == own))
-            });
-            ensure!(
-                is_live || !place.exists(),
-                "a tablespace of the copy belongs at {}, which is in use; move that away",
-                place.display()
-            );
-            let is_writable = existing(location)
-                .is_some_and(|dir| rustix::fs::access(dir, rustix::fs::Access::WRITE_OK).is_ok());
-            ensure!(
-                is_writable,
-                "a tablespace of the copy belongs in {}; create that directory for the agent's user",
-                location.display()
-            );
-            moves.push(location);
+            destinations.push(check_tablespace(data_dir, place)?);
         }
         // The old data stays, and the copy is only renamed if it is on the same volume.
-        moves.retain(|to| device(to) != device(&self.copy.dir));
-        if moves.contains(&settings.postgres.data_dir.as_path()) {
-            require_space(&moves, bytes)
-        } else {
-            Ok(())
+        destinations.retain(|to| device(to) != device(&self.copy.dir));
+        if destinations.contains(&data_dir) {
+            require_space(&destinations, bytes)?;
         }
+        Ok(())
     }
 
     /// Gives the copy the present passwords, shuts it down cleanly, and chooses the ID of its data directory.
     pub(crate) async fn prepare(&self, member: &Postgres) -> anyhow::Result<()> {
         // The server may have crashed with its host, or be shutting down for an earlier attempt.
         self.copy.shut_down().await?;
-        // The control file records these limits, and the member would start with them if they exceeded its own.
+        // The control file records these limits, and the member would start with them if they exceeded its
+        // own.
         let limits = ["--max_connections=10", "--max_locks_per_transaction=10"];
         let mut server =
             self.copy.start(&programs::path(&member.current_settings().bin_dir, "postgres"), &limits)?;
@@ -109,13 +87,18 @@ impl Accepted {
             );
             sleep(POLL_INTERVAL).await;
         }
-        // Without the replication password no standby could connect, and in strict mode no primary would be activated.
+        // Without the replication password no standby could connect, and in strict mode no primary would be
+        // activated.
         let roles = self.handle(member).prepare_roles(Instant::now() + STEP_TIMEOUT).await;
         roles.context("could not set the present passwords in the copy")?;
         self.copy.shut_down().await?;
         server.wait().await?;
-        let data_dir = self.data_dir().map_or_else(random::nonzero_u64, |known| Ok(known.0))?;
-        Ok(AcceptedCopy::new(data_dir, self.origin.tablespaces.clone()).save(&self.copy.dir).await?)
+        let id = match self.data_dir() {
+            Some(DataDirId(known)) => known,
+            None => random::nonzero_u64()?,
+        };
+        AcceptedCopy::new(id, self.origin.tablespaces.clone()).save(&self.copy.dir).await?;
+        Ok(())
     }
 
     /// The ID that the copy has got for its acceptance, if any.
@@ -137,7 +120,8 @@ impl Accepted {
     }
 
     fn handle(&self, member: &Postgres) -> Postgres {
-        let (data_dir, run_dir) = (self.copy.data(), self.copy.description.socket.clone());
+        let data_dir = self.copy.data();
+        let run_dir = self.copy.description.socket.clone();
         let settings = primacy_postgres::Settings {
             data_dir,
             run_dir,
@@ -148,6 +132,39 @@ impl Accepted {
     }
 }
 
+fn size_without_wal(dir: &Path) -> u64 {
+    let mut bytes = 0;
+    for entry in files::list(dir).unwrap_or_default() {
+        let Ok(found) = entry.metadata() else { continue };
+        let is_counted_dir = found.is_dir() && !entry.ends_with("pg_wal");
+        bytes += if is_counted_dir { size_without_wal(&entry) } else { found.len() };
+    }
+    bytes
+}
+
+/// Checks that a tablespace of the copy can be moved to `place`, and returns the location that contains it.
+/// The quarantine of `data_dir` vacates the places of its own tablespaces.
+fn check_tablespace<'a>(data_dir: &Path, place: &'a Path) -> anyhow::Result<&'a Path> {
+    let location = place.parent().unwrap_or(place);
+    let resolved = location.canonicalize().ok();
+    let links = files::list(&data_dir.join("pg_tblspc")).unwrap_or_default();
+    let is_live = resolved.is_some() && links.iter().any(|link| link.canonicalize().ok() == resolved);
+    ensure!(
+        is_live || !place.exists(),
+        "a tablespace of the copy belongs at {}, which is in use; move that away",
+        place.display()
+    );
+    let is_writable =
+        existing(location).is_some_and(|dir| rustix::fs::access(dir, rustix::fs::Access::WRITE_OK).is_ok());
+    ensure!(
+        is_writable,
+        "a tablespace of the copy belongs in {}; create that directory for the agent's user",
+        location.display()
+    );
+    Ok(location)
+}
+
+/// The path itself, or its nearest ancestor that exists.
 fn existing(path: &Path) -> Option<&Path> {
     path.ancestors().find(|dir| dir.exists())
 }
@@ -156,30 +173,34 @@ fn device(path: &Path) -> Option<u64> {
     Some(existing(path)?.metadata().ok()?.dev())
 }
 
-/// Checks that a clone of `bytes` fits beside this member's data, unless its settings make room for one. This blocks.
+/// Checks that a clone of `bytes` fits beside this member's data, unless its settings make room for one. This
+/// blocks.
 pub(crate) fn check_space(settings: &Settings, bytes: u64) -> anyhow::Result<()> {
     let postgres = &settings.postgres;
     if postgres.aside_dir.is_some() || postgres.delete_for_space == Consent::Always {
         return Ok(());
     }
     let links = files::list(&postgres.data_dir.join("pg_tblspc")).unwrap_or_default();
-    require_space(
-        &[&postgres.data_dir].into_iter().chain(&links).map(PathBuf::as_path).collect::<Vec<_>>(),
-        bytes,
-    )
+    let mut places = vec![postgres.data_dir.as_path()];
+    places.extend(links.iter().map(PathBuf::as_path));
+    require_space(&places, bytes)
 }
 
 /// Fails unless the volumes of `places` together have `bytes` free.
 fn require_space(places: &[&Path], bytes: u64) -> anyhow::Result<()> {
-    let free_at = |place: &&Path| {
-        let volume = rustix::fs::statvfs(existing(place)?).ok()?;
-        Some((device(place)?, volume.f_bavail * volume.f_frsize))
-    };
-    let free: u64 = places.iter().filter_map(free_at).collect::<BTreeMap<_, _>>().values().sum();
+    let mut free_by_volume = BTreeMap::new();
+    for place in places.iter().filter_map(|place| existing(place)) {
+        if let Ok(volume) = rustix::fs::statvfs(place)
+            && let Some(device) = device(place)
+        {
+            free_by_volume.insert(device, volume.f_bavail * volume.f_frsize);
+        }
+    }
+    let free: u64 = free_by_volume.values().sum();
     ensure!(
         free >= bytes,
-        "too little space at {}: {} are free, but the restored data needs {} beside the old data. Free some space, or pass \
-         --no-space-check; a standby then waits for `primacy reinit --delete-old-data`",
+        "too little space at {}: {} are free, but the restored data needs {} beside the old data. Free some \
+         space, or pass --no-space-check; a standby then waits for `primacy reinit --delete-old-data`",
         places[0].display(),
         Bytes(free),
         Bytes(bytes)
@@ -187,8 +208,9 @@ fn require_space(places: &[&Path], bytes: u64) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Archives the segments of the replaced timeline up to `end` that the archive lacks, including the last, incomplete one. That must not
-/// happen before the switch: after an abort, a member with more of that segment could lead, and the archive would keep the shorter one.
+/// Archives the segments of the replaced timeline up to `end` that the archive lacks, including the last,
+/// incomplete one. That must not happen before the switch: after an abort, a member with more of that segment
+/// could lead, and the archive would keep the shorter one.
 pub(crate) async fn archive_remaining_wal(
     settings: &Settings,
     postgres: &Postgres,
@@ -197,7 +219,8 @@ pub(crate) async fn archive_remaining_wal(
     let tool = PgBackRest::of_member(settings, settings.backup().context(NOT_SET_UP)?);
     let stanza = tool.stanza().await?.with_context(|| format!("there is no {}", tool.backup.location()))?;
     let archive = tool.archive(&stanza).await?;
-    let (timeline, size) = (end.epoch.0, archive.segment_size);
+    let timeline = end.epoch.0;
+    let size = archive.segment_size;
     let last = end.lsn.0.saturating_sub(1) / size;
     let missing = (0..=last).rev().take_while(|number| !archive.segments.contains_key(&(timeline, *number)));
     let scratch = tempfile::Builder::new()
@@ -205,13 +228,14 @@ pub(crate) async fn archive_remaining_wal(
         .tempdir_in(postgres.current_settings().run_dir.clone())?;
     for number in missing {
         let name = segment_name(timeline, number * size, size);
-        let (postgres, to) = (postgres.clone(), scratch.path().join(&name));
-        let fetched = blocking(move || fetch(&postgres, &to).map(|found| found.then_some(to))).await;
-        let Some(path) = fetched.map_err(anyhow::Error::msg)? else {
+        let path = scratch.path().join(&name);
+        let own = postgres.clone();
+        let to = path.clone();
+        if !try_blocking(move || fetch(&own, &to)).await? {
             // Earlier segments belong to the parent timeline, or this member has recycled them.
             ensure!(number < last, "segment {name} was not found");
             break;
-        };
+        }
         let mut push = tool.command(&["archive-push", "--no-archive-async", "--reset-pg1-path"]);
         push.arg(&path);
         tool.output(push).await?;
@@ -220,16 +244,18 @@ pub(crate) async fn archive_remaining_wal(
     Ok(())
 }
 
-/// Copies the segment with the name of `to` from the replaced data directory, which the node may be moving into quarantine.
+/// Copies the segment with the name of `to` from the replaced data directory, which the node may be moving
+/// into quarantine.
 fn fetch(postgres: &Postgres, to: &Path) -> anyhow::Result<bool> {
+    let name = to.file_name().unwrap_or_default();
     for _ in 0..20 {
-        let quarantined = postgres.quarantined_dirs()?.pop().map(|dir| dir.path);
-        let live = postgres.current_settings().data_dir.clone();
-        let places = [live].into_iter().chain(quarantined);
-        let mut segments = places.map(|dir| dir.join("pg_wal").join(to.file_name().unwrap_or_default()));
-        if let Some(mut segment) = segments.find_map(|path| std::fs::File::open(path).ok()) {
-            std::io::copy(&mut segment, &mut std::fs::File::create(to)?)?;
-            return Ok(true);
+        let mut places = vec![postgres.current_settings().data_dir.clone()];
+        places.extend(postgres.quarantined_dirs()?.pop().map(|newest| newest.path));
+        for dir in places {
+            if let Ok(mut segment) = std::fs::File::open(dir.join("pg_wal").join(name)) {
+                std::io::copy(&mut segment, &mut std::fs::File::create(to)?)?;
+                return Ok(true);
+            }
         }
         std::thread::sleep(POLL_INTERVAL);
     }

@@ -144,12 +144,14 @@ impl Stanza {
         })
     }
 
-    /// Whether a major upgrade has continued the database of `earlier` here. It has another system identifier then.
+    /// Whether a major upgrade has continued the database of `earlier` here. It has another system identifier
+    /// then.
     pub(crate) fn is_upgrade_of(&self, earlier: &Stanza) -> bool {
         original_stanza(&self.name) == original_stanza(&earlier.name) && self.version > earlier.version
     }
 
-    /// The size with which the positions of all backups agree with their file names. PostgreSQL's default is preferred.
+    /// The size with which the positions of all backups agree with their file names. PostgreSQL's default is
+    /// preferred.
     pub(super) fn segment_size(&self) -> u64 {
         let fits = |size: &u64| {
             self.backups.iter().all(|it| segment_name(it.timeline, it.start_lsn, *size) == it.start_segment)
@@ -164,7 +166,8 @@ impl Archive {
         Archive { segment_size: stanza.segment_size(), ..Archive::default() }
     }
 
-    /// Adds a file, if it is a segment. A checksum follows the name. Partial segments and temporary files do not count.
+    /// Adds a file, if it is a segment. A checksum follows the name. Partial segments and temporary files do
+    /// not count.
     pub(crate) fn add_segment(&mut self, name: &str, archived: i64) {
         let segment = name.split_once('-').filter(|_| !name.ends_with(".tmp"));
         let start = segment.and_then(|(name, _)| segment_start_lsn(name, self.segment_size));
@@ -224,7 +227,8 @@ impl PgBackRest {
     pub(crate) async fn all_stanzas(&self) -> anyhow::Result<(Vec<Stanza>, Vec<String>)> {
         let entries = self.info(self.for_all_stanzas(&["info", "--output=json", BRIEF])).await?;
         let is_any_read = entries.iter().any(|(_, entry)| matches!(entry, Ok(Some(_))));
-        let (mut stanzas, mut unreadable) = (Vec::new(), Vec::new());
+        let mut stanzas = Vec::new();
+        let mut unreadable = Vec::new();
         for (name, entry) in entries {
             match entry {
                 Err(_) if is_any_read => unreadable.push(name),
@@ -305,22 +309,28 @@ impl PgBackRest {
         }
     }
 
-    /// Deletes the files of backups that have not been completed, and applies the retention. No backup may be running.
+    /// Deletes the files of backups that have not been completed, and applies the retention. No backup may be
+    /// running.
     pub(super) async fn free_space(&self) -> anyhow::Result<()> {
         let dir = format!("backup/{}", self.backup.stanza);
         let list = async |dir: &str, filter: &str| {
             self.output(self.for_all_stanzas(&["repo-ls", filter, dir])).await
         };
         let stanza = self.stanza().await?.context("the stanza is missing")?;
-        let newest = stanza.backups.last().map_or("", |backup| &backup.label);
-        for label in list(&dir, "--filter=^[0-9]{8}-[0-9]{6}F").await?.lines().filter(|label| *label > newest)
-        {
+        let newest_complete = stanza.backups.last().map_or("", |backup| &backup.label);
+        for label in list(&dir, "--filter=^[0-9]{8}-[0-9]{6}F").await?.lines() {
+            if label <= newest_complete {
+                continue;
+            }
+            // pgBackRest writes this file when the backup is complete.
             let path = format!("{dir}/{label}");
-            if list(&path, r"--filter=^backup\.manifest$").await?.is_empty() {
+            let has_manifest = !list(&path, r"--filter=^backup\.manifest$").await?.is_empty();
+            if !has_manifest {
                 self.output(self.for_all_stanzas(&["repo-rm", "--recurse", &path])).await?;
             }
         }
-        self.output(self.command(&["expire"])).await.map(drop)
+        self.output(self.command(&["expire"])).await?;
+        Ok(())
     }
 }
 
@@ -345,10 +355,16 @@ mod tests {
             dynamic: Section::from_iter([("ttl".to_owned(), json!(7))]),
         };
         let backup = |database: u64| {
-            json!({"label": "20270101-020000F", "type": "full", "database": {"id": database},
-                "timestamp": {"start": 10, "stop": 20}, "archive": {"start": "000000030000000000000006"},
-                "lsn": {"start": "0/18000028", "stop": "0/18000100"}, "info": {"size": 9, "repository": {"delta": 1}},
-                "annotation": {"primacy": origin.variable().1.strip_prefix("primacy=")}})
+            json!({
+                "label": "20270101-020000F",
+                "type": "full",
+                "database": {"id": database},
+                "timestamp": {"start": 10, "stop": 20},
+                "archive": {"start": "000000030000000000000006"},
+                "lsn": {"start": "0/18000028", "stop": "0/18000100"},
+                "info": {"size": 9, "repository": {"delta": 1}},
+                "annotation": {"primacy": origin.variable().1.strip_prefix("primacy=")},
+            })
         };
         let databases =
             json!([{"id": 1, "system-id": 5, "version": "15"}, {"id": 2, "system-id": 6, "version": "17"}]);

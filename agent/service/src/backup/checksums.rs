@@ -38,7 +38,8 @@ impl PgBackRest {
         }
     }
 
-    /// Checks that the stanza is that of the database `system`, and has a readable backup with the WAL that leads it to `timeline`.
+    /// Checks that the stanza is that of the database `system`, and has a readable backup with the WAL that
+    /// leads it to `timeline`.
     pub(crate) async fn check_recoverable(&self, system: u64, timeline: u32) -> anyhow::Result<()> {
         let stanza =
             self.stanza().await?.filter(|stanza| stanza.system == system && !stanza.backups.is_empty());
@@ -88,7 +89,8 @@ mod tests {
         find_damage("").expect_err("no status");
         let file =
             "12:00 P01   INFO: invalid checksum '15-1/0000000100000000/000000010000000000000003-ab.zst'\n";
-        let summary = "stanza: main\nstatus: error\n  backup: 1F, status: valid, 9\n  backup: 2F, status: manifest missing, 0\n";
+        let summary = "stanza: main\nstatus: error\n  backup: 1F, status: valid, 9\n  backup: 2F, status: \
+                       manifest missing, 0\n";
         let named = find_damage(&format!("{}{summary}", file.repeat(7))).expect("known").expect("damage");
         assert!(named.0.starts_with("invalid checksum '15-1/") && named.0.ends_with("and 2 more"), "{named}");
         let unnamed = find_damage(summary).expect("known").expect("damage");

@@ -1,65 +1,29 @@
 //! The directories and servers of restored copies.
 
+use super::copy_settings::{self, CONFIGURATION, ISOLATION};
 use super::process;
 use crate::config::Settings;
 use crate::host::account::create_all;
 use crate::host::{directories, files};
 use anyhow::{Context as _, ensure};
-use primacy_postgres::{Bytes, Version, format, layout, names, parameters_in, quoted};
+use primacy_postgres::{Bytes, format, layout, names, quoted};
 use rustix::process::{Pid, Signal};
 use serde::{Deserialize, Serialize};
 use std::collections::BTreeMap;
 use std::fs::{self, File, Permissions};
-use std::os::unix::fs::{MetadataExt as _, PermissionsExt as _};
+use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 /// The port in the name of a copy's socket.
 pub const PORT: u16 = 5432;
 
-const CONFIGURATION: [&str; 2] = ["postgresql.conf", "postgresql.auto.conf"];
 const ACCESS: [&str; 2] = ["pg_hba.conf", "pg_ident.conf"];
 const DESCRIPTION: &str = "copy.json";
 /// The longest directory that leaves room for the name of the socket.
 const SOCKET_DIR_MAX: usize = 92;
 const STOP_TIMEOUT: Duration = Duration::from_secs(60);
 const MB: u64 = 1 << 20;
-
-/// The parameters that keep a copy from acting on anything else. Without hot standby, it is `ready` only after its promotion.
-/// It keeps the WAL of its own timeline, which is archived if the copy is accepted. Its socket is in the copy's directory, whose
-/// absolute path may be too long.
-const ISOLATION: &str = "\
-listen_addresses = ''
-unix_socket_directories = '..'
-unix_socket_permissions = 0700
-archive_mode = off
-wal_keep_size = 1GB
-hot_standby = off
-autovacuum = off
-max_worker_processes = 0
-max_logical_replication_workers = 0
-max_wal_senders = 0
-huge_pages = off
-lc_messages = C
-log_timezone = UTC
-recovery_target_action = promote
-";
-
-/// The parameters that a copy takes from the backup and the member, because its WAL or its schema can depend on them. So do those of extensions.
-const INHERITED: [&str; 9] = [
-    "shared_preload_libraries",
-    "dynamic_library_path",
-    "extension_control_path",
-    "max_locks_per_transaction",
-    "max_prepared_transactions",
-    "max_replication_slots",
-    "max_active_replication_origins",
-    "track_commit_timestamp",
-    "timezone",
-];
-
-/// Those that a copy of another major version still takes from the member. It may lack the other parameters, and the libraries.
-const LIMITS: [&str; 3] = ["max_locks_per_transaction", "max_prepared_transactions", "max_replication_slots"];
 
 /// The contents of a copy's `copy.json`.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -101,7 +65,7 @@ pub struct Copy {
     /// The entry in `DATA_DIR.copies`, which is a link if the copy is elsewhere.
     entry: PathBuf,
     pub(super) dir: PathBuf,
-    /// Hides the copy from [`list`].
+    /// Held while the copy is being prepared. It hides the copy from [`list`], and makes a drop delete it.
     lock: Option<File>,
 }
 
@@ -153,7 +117,8 @@ fn entry(settings: &Settings, name: &str) -> anyhow::Result<PathBuf> {
 
 fn remove(entry: &Path) -> anyhow::Result<()> {
     if let Some(dir) = files::if_exists(entry.canonicalize())? {
-        let (data, socket) = (dir.join("data"), describe(entry).socket);
+        let data = dir.join("data");
+        let socket = describe(entry).socket;
         // A link must lead to a directory that was created for this copy.
         ensure!(
             !entry.is_symlink() || dir.join(DESCRIPTION).exists(),
@@ -163,13 +128,45 @@ fn remove(entry: &Path) -> anyhow::Result<()> {
         );
         stop(&data)?;
         files::if_exists(fs::set_permissions(data.join("pg_tblspc"), Permissions::from_mode(0o700)))?;
-        for path in files::list(&dir)?.iter().filter(|path| path.is_dir()).chain([&dir]) {
-            fs::remove_dir_all(path).with_context(|| format!("could not delete {}", path.display()))?;
+        // The description is deleted after the data, so that an interrupted deletion can be repeated.
+        for path in files::list(&dir)? {
+            if path.is_dir() {
+                delete_dir(&path)?;
+            }
         }
+        delete_dir(&dir)?;
         // Release 0.3.0 could create a separate directory, which is empty now.
         let _ = fs::remove_dir(socket);
     }
-    Ok(files::if_exists(fs::remove_file(entry)).map(drop)?)
+    files::if_exists(fs::remove_file(entry))?;
+    Ok(())
+}
+
+fn delete_dir(dir: &Path) -> anyhow::Result<()> {
+    fs::remove_dir_all(dir).with_context(|| format!("could not delete {}", dir.display()))
+}
+
+/// The first name from `now` on that no entry of `parent` has.
+fn unused_name(parent: &Path, now: jiff::Timestamp) -> anyhow::Result<String> {
+    for later in 0..100 {
+        let name = (now + jiff::SignedDuration::from_secs(later)).strftime("%Y%m%d-%H%M%S").to_string();
+        if parent.join(&name).symlink_metadata().is_err() {
+            return Ok(name);
+        }
+    }
+    anyhow::bail!("{} has no unused name for another copy; discard some", parent.display())
+}
+
+/// Creates a directory that must not exist, and returns its absolute path.
+fn create_private(dir: &Path) -> anyhow::Result<PathBuf> {
+    let created = fs::DirBuilder::new().mode(0o700).create(dir).and_then(|()| dir.canonicalize());
+    let user = rustix::process::geteuid().as_raw();
+    created.with_context(|| format!("could not create {} as user {user}", dir.display()))
+}
+
+fn save_description(dir: &Path, description: &Description) -> anyhow::Result<()> {
+    let json = String::from_utf8(format::encode(description)?)?;
+    files::replace(&dir.join(DESCRIPTION), &json, files::PRIVATE)
 }
 
 fn pid_file_line(data: &Path, index: usize) -> Option<String> {
@@ -193,7 +190,8 @@ fn is_in(pid: Pid, data: &Path) -> bool {
 }
 
 fn stop(data: &Path) -> anyhow::Result<()> {
-    let (Some(pid), began) = (postmaster(data), Instant::now()) else { return Ok(()) };
+    let Some(pid) = postmaster(data) else { return Ok(()) };
+    let began = Instant::now();
     rustix::process::kill_process(pid, Signal::QUIT)?;
     while is_in(pid, data) {
         ensure!(began.elapsed() < STOP_TIMEOUT, "the server in {} does not stop", data.display());
@@ -220,8 +218,8 @@ impl Space {
         let free = volume.f_bavail * volume.f_frsize;
         let shortage = || {
             NotPossibleHere(format!(
-                "too little space in {}: {} are free, but the copy needs {} more and must leave {}. Choose another volume with --dir, or \
-                 another member",
+                "too little space in {}: {} are free, but the copy needs {} more and must leave {}. Choose \
+                 another volume with --dir, or another member",
                 self.dir.parent().unwrap_or(&self.dir).display(),
                 Bytes(free),
                 Bytes(bytes),
@@ -236,32 +234,20 @@ impl Space {
 impl Copy {
     /// Creates an empty copy, in `place` if that is given. `target` is empty for a verification.
     pub(super) fn create(settings: &Settings, place: Option<&Path>, target: String) -> anyhow::Result<Copy> {
-        let (parent, now) = (parent(settings), jiff::Timestamp::now());
+        let parent = parent(settings);
         create_all(&parent, 0o700).with_context(|| format!("could not create {}", parent.display()))?;
-        let names = (0..).map(|later| {
-            (now + jiff::SignedDuration::from_secs(later)).strftime("%Y%m%d-%H%M%S").to_string()
-        });
-        let name =
-            names.take(100).find(|name| parent.join(name).symlink_metadata().is_err()).unwrap_or_default();
+        let now = jiff::Timestamp::now();
+        let name = unused_name(&parent, now)?;
         let entry = parent.join(&name);
-        let dir = place.map_or(entry.clone(), |place| place.join(format!("primacy-copy-{name}")));
-        let create = |dir: &Path| {
-            let created =
-                std::os::unix::fs::DirBuilderExt::mode(&mut fs::DirBuilder::new(), 0o700).create(dir);
-            created.and_then(|()| dir.canonicalize()).with_context(|| {
-                format!("could not create {} as user {}", dir.display(), rustix::process::geteuid().as_raw())
-            })
+        let dir = match place {
+            Some(place) => create_private(&place.join(format!("primacy-copy-{name}")))?,
+            None => create_private(&entry)?,
         };
-        let dir = create(&dir)?;
         let lock = File::open(&dir)?;
         lock.lock()?;
         let socket = if is_socket_dir(&dir) { dir.clone() } else { entry.clone() };
         let description = Description { name, created: now.as_second(), target, socket, origin: None };
-        files::replace(
-            &dir.join(DESCRIPTION),
-            &String::from_utf8(format::encode(&description)?)?,
-            files::PRIVATE,
-        )?;
+        save_description(&dir, &description)?;
         if place.is_some() {
             std::os::unix::fs::symlink(&dir, &entry)?;
         }
@@ -278,17 +264,19 @@ impl Copy {
     /// Leaves the copy and its server in place.
     pub(super) fn keep(mut self, origin: Origin) -> anyhow::Result<Description> {
         self.description.origin = Some(origin);
-        let json = String::from_utf8(format::encode(&self.description)?)?;
-        files::replace(&self.dir.join(DESCRIPTION), &json, files::PRIVATE)?;
+        save_description(&self.dir, &self.description)?;
         // During the recovery, this would have kept all restored WAL.
         let path = self.data().join("postgresql.conf");
         fs::write(&path, files::read(&path)? + "wal_keep_size = 1TB\n")?;
-        postmaster(&self.data()).map(|pid| rustix::process::kill_process(pid, Signal::HUP)).transpose()?;
+        if let Some(pid) = postmaster(&self.data()) {
+            rustix::process::kill_process(pid, Signal::HUP)?;
+        }
         self.lock = None;
         Ok(Description { socket: self.socket_dir(), ..self.description.clone() })
     }
 
-    /// The directory at which clients reach the running server. If no lasting name is usable, it leads through the postmaster.
+    /// The directory at which clients reach the running server. If no lasting name is usable, it leads
+    /// through the postmaster.
     pub(super) fn socket_dir(&self) -> PathBuf {
         let lasting = &self.description.socket;
         match postmaster(&self.data()).filter(|_| !is_socket_dir(lasting)) {
@@ -319,17 +307,16 @@ impl Copy {
         self.dir.join(names::SERVER_LOG)
     }
 
-    /// The limit for a copy of `bytes`. On a volume of the member, it leaves the reserve and room for WAL. A leader also switches over if
-    /// its volume would be full in 15 s at the present rate.
+    /// The limit for a copy of `bytes`. On a volume of the member, it leaves the reserve and room for WAL. A
+    /// leader also switches over if its volume would be full in 15 s at the present rate.
     pub(super) fn space(&self, settings: &Settings, is_leader: bool, bytes: u64) -> anyhow::Result<Space> {
         let device = |path: &Path| path.metadata().map(|found| found.dev()).ok();
-        let (data_dir, etcd) = (&settings.postgres.data_dir, settings.store.managed.as_ref());
-        let live = [data_dir.clone(), data_dir.join("pg_wal")]
-            .into_iter()
-            .chain(etcd.map(|etcd| etcd.data_dir.clone()));
-        let mut live = live.chain(files::list(&data_dir.join("pg_tblspc")).unwrap_or_default());
+        let data_dir = &settings.postgres.data_dir;
+        let mut live = vec![data_dir.clone(), data_dir.join("pg_wal")];
+        live.extend(settings.store.managed.as_ref().map(|etcd| etcd.data_dir.clone()));
+        live.extend(files::list(&data_dir.join("pg_tblspc")).unwrap_or_default());
         let mut floor = 64 * MB;
-        if live.any(|path| device(&path) == device(&self.dir)) {
+        if live.iter().any(|path| device(path) == device(&self.dir)) {
             let volume = rustix::fs::statvfs(&self.dir)?;
             floor += settings.postgres.disk_reserve + (volume.f_blocks * volume.f_frsize / 4).min(1_024 * MB);
             floor += if is_leader { 16 * bytes.min(512 * MB) } else { 0 };
@@ -343,53 +330,36 @@ impl Copy {
         settings: &Settings,
         recovery: &BTreeMap<String, String>,
     ) -> anyhow::Result<()> {
-        let (data, links) = (self.data(), self.data().join("pg_tblspc"));
+        let data = self.data();
+        let links = self.data().join("pg_tblspc");
         for link in files::list(&links)? {
             ensure!(link.canonicalize()?.starts_with(&self.dir), "{} leads out of the copy", link.display());
         }
-        // Replaying CREATE TABLESPACE would link the location of the running member. This makes it fail instead.
+        // Replaying CREATE TABLESPACE would link the location of the running member. This makes it fail
+        // instead.
         fs::set_permissions(&links, Permissions::from_mode(0o500))?;
-        // A limit may have been raised or lowered after the backup, and a library may no longer be installed.
-        let mut inherited = BTreeMap::<String, String>::new();
-        let in_files = [&data, &settings.postgres.data_dir]
-            .map(|dir| CONFIGURATION.map(|name| parameters_in(&dir.join(name))));
-        let [old, live] = in_files;
-        let is_same_version = Version::of_data(&data).ok()
-            == Version::of_data(&settings.postgres.data_dir).ok()
-            || !settings.postgres.data_dir.join("PG_VERSION").exists();
-        let present = [settings.postgres.parameters.clone()].into_iter().chain(live).flatten();
-        let present = present.filter(|(name, _)| is_same_version || LIMITS.contains(&name.as_str()));
-        for (name, value) in old.into_iter().flatten().chain(present) {
-            let number = |text: &String| text.parse::<u64>().ok();
-            if inherited.get(&name).and_then(number) <= number(&value) {
-                inherited.insert(name, value);
-            }
-        }
+        let inherited = copy_settings::inherited(settings, &data);
         for name in CONFIGURATION.iter().chain(&ACCESS) {
-            files::if_exists(fs::rename(
-                data.join(name),
-                self.dir.join(format!("{}{name}", names::ORIGINAL_PREFIX)),
-            ))?;
+            let original = self.dir.join(format!("{}{name}", names::ORIGINAL_PREFIX));
+            files::if_exists(fs::rename(data.join(name), original))?;
         }
-        inherited.retain(|name, _| INHERITED.contains(&name.as_str()) || name.contains('.'));
-        let own = [("port", PORT.to_string()), ("cluster_name", format!("copy-{}", self.description.name))];
-        let all = inherited
-            .iter()
-            .map(|(name, value)| (name.as_str(), value))
-            .chain(recovery.iter().map(|(name, value)| (name.as_str(), value)));
-        let lines = all
-            .chain(own.iter().map(|(name, value)| (*name, value)))
-            .map(|(name, value)| format!("{name} = {}\n", quoted(value)));
-        fs::write(data.join("postgresql.conf"), lines.collect::<String>() + ISOLATION)?;
+        let mut text = String::new();
+        for (name, value) in inherited.iter().chain(recovery) {
+            text += &format!("{name} = {}\n", quoted(value));
+        }
+        text += &format!("port = {}\n", quoted(&PORT.to_string()));
+        text += &format!("cluster_name = {}\n", quoted(&format!("copy-{}", self.description.name)));
+        fs::write(data.join("postgresql.conf"), text + ISOLATION)?;
         // Only the agent's user can enter the directory of the socket.
         fs::write(data.join("pg_hba.conf"), "local all all trust\n")?;
         fs::write(data.join("pg_ident.conf"), "")?;
         fs::write(data.join("recovery.signal"), "")?;
-        Ok(files::if_exists(fs::remove_file(data.join(names::STANDBY_SIGNAL))).map(drop)?)
+        files::if_exists(fs::remove_file(data.join(names::STANDBY_SIGNAL)))?;
+        Ok(())
     }
 
-    /// Removes the empty directory that the failed replay of `CREATE TABLESPACE` has made in `location`, where it would keep the
-    /// running member from creating a tablespace.
+    /// Removes the empty directory that the failed replay of `CREATE TABLESPACE` has made in `location`,
+    /// where it would keep the running member from creating a tablespace.
     pub(super) fn clean_location(&self, settings: &Settings, location: &Path) {
         let live = files::list(&settings.postgres.data_dir.join("pg_tblspc")).unwrap_or_default();
         if live.iter().any(|link| link.canonicalize().ok() == location.canonicalize().ok()) {
@@ -409,8 +379,8 @@ impl Copy {
 
     /// Starts the server. That of a verification ends with the calling thread.
     pub(super) fn start(&self, postgres: &Path, options: &[&str]) -> anyhow::Result<tokio::process::Child> {
-        let (log, farewell) =
-            (File::create(self.log_path())?, self.is_for_verification().then_some(Signal::QUIT));
+        let log = File::create(self.log_path())?;
+        let farewell = self.is_for_verification().then_some(Signal::QUIT);
         let server = process::command(postgres, farewell)
             .arg("-D")
             .arg(self.data())
@@ -434,6 +404,8 @@ impl Copy {
 impl Drop for Copy {
     fn drop(&mut self) {
         // What remains after a failure is listed by `primacy doctor`.
-        let _ = self.lock.as_ref().map(|_| remove(&self.entry));
+        if self.lock.is_some() {
+            let _ = remove(&self.entry);
+        }
     }
 }

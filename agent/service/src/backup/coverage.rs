@@ -34,7 +34,8 @@ pub(super) struct Coverage {
 /// For how many seconds WAL of a lower timeline is reported after another cluster has archived it.
 const WRITER_MEMORY: i64 = 86_400;
 
-/// WAL of a higher timeline is reported for as long as it exists, because a default restore with pgBackRest would follow it.
+/// WAL of a higher timeline is reported for as long as it exists, because a default restore with pgBackRest
+/// would follow it.
 fn other_writer(lineage: &Lineage, now: i64) -> Option<String> {
     let recent = lineage.concurrent_wal().filter(|trace| now - trace.archived < WRITER_MEMORY);
     let Trace { timeline, archived } = lineage.higher_wal().or(recent)?;

@@ -1,4 +1,5 @@
-//! Restores the files of a backup, or those of an earlier one if it is damaged. The same WAL then leads to the same target.
+//! Restores the files of a backup, or those of an earlier one if it is damaged. The same WAL then leads to
+//! the same target.
 
 use super::Progress;
 use super::manifest::{self, Tablespace, Unreadable};
@@ -7,7 +8,8 @@ use anyhow::Context as _;
 use std::path::Path;
 use tokio::process::Command;
 
-/// The codes of pgBackRest's errors for a wrong checksum, for invalid compressed data and for invalid encrypted data.
+/// The codes of pgBackRest's errors for a wrong checksum, for invalid compressed data and for invalid
+/// encrypted data.
 const INVALID_CONTENTS: [&str; 3] = ["[026]", "[029]", "[095]"];
 
 /// What is restored, and where.
@@ -54,7 +56,8 @@ impl PgBackRest {
                 return Err(error.context(format!("backup {label} is damaged{others}")));
             };
             progress(&format!(
-                "warning: backup {label} is damaged, so the earlier backup {earlier} is restored, with more WAL to the same target: {error:#}"
+                "warning: backup {label} is damaged, so the earlier backup {earlier} is restored, with more \
+                 WAL to the same target: {error:#}"
             ));
             label = earlier;
             is_repeated = true;
@@ -114,7 +117,8 @@ impl PgBackRest {
     }
 }
 
-/// The backup whose file has made the restore of `label` fail with `text`. `None` if an earlier backup would fail as well.
+/// The backup whose file has made the restore of `label` fail with `text`. `None` if an earlier backup would
+/// fail as well.
 fn find_holder(text: &str, stanza: &str, label: &str) -> Option<String> {
     let error = text.split_once("ERROR: ")?.1.lines().next()?;
     if error.contains("unable to load info file") {
@@ -136,13 +140,17 @@ mod tests {
     #[test]
     fn only_a_fault_of_a_backup_causes_another_attempt() {
         let holder = |error: &str| find_holder(&format!("P00  ERROR: {error}"), "main", "1F_2I");
-        let missing = "[055]: raised from local-1 protocol: unable to open missing file '/b/backup/main/1F/bundle/1' for read";
+        let missing = "[055]: raised from local-1 protocol: unable to open missing file \
+                       '/b/backup/main/1F/bundle/1' for read";
         assert_eq!(holder(missing).as_deref(), Some("1F"));
-        let checksum = "[026]: raised from local-1 protocol: error restoring '/data/base/1/2': actual checksum 'a' does not match";
+        let checksum = "[026]: raised from local-1 protocol: error restoring '/data/base/1/2': actual \
+                        checksum 'a' does not match";
         assert_eq!(holder(checksum).as_deref(), Some("1F_2I"));
         for other in [
-            "[029]: unable to load info file '/b/backup/main/backup.info' or '/b/backup/main/backup.info.copy':",
-            "[064]: raised from local-1 protocol: unable to write '/data/base/1/2': [28] No space left on device",
+            "[029]: unable to load info file '/b/backup/main/backup.info' or \
+             '/b/backup/main/backup.info.copy':",
+            "[064]: raised from local-1 protocol: unable to write '/data/base/1/2': [28] No space left on \
+             device",
             "[039]: HTTP request failed with 503:\n*** Path/Query ***:\nGET /b/backup/main/1F/bundle/1",
         ] {
             assert_eq!(holder(other), None, "{other}");

@@ -5,8 +5,8 @@ use jiff::tz::TimeZone;
 
 const HOUR: u64 = 3_600;
 
-/// The value of `TZ` for a backup that begins at `now`, in seconds since 1970. It is UTC, unless the `newest` label is ahead of that:
-/// release 0.3.0 and the operator's own pgBackRest use the host's time zone.
+/// The value of `TZ` for a backup that begins at `now`, in seconds since 1970. It is UTC, unless the `newest`
+/// label is ahead of that: release 0.3.0 and the operator's own pgBackRest use the host's time zone.
 pub(super) fn time_zone(newest: Option<&str>, now: i64) -> String {
     let times = newest.into_iter().flat_map(|label| label.split('_')).filter_map(time_of);
     let lead = times.max().and_then(|time| u64::try_from(time - now).ok()).unwrap_or(0);

@@ -23,7 +23,8 @@ pub(super) struct Tablespace {
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Unreadable {
     #[error(
-        "pgBackRest cannot read the manifest of backup {0}, which is damaged, or has a line break in the name of a database"
+        "pgBackRest cannot read the manifest of backup {0}, which is damaged, or has a line break in the \
+         name of a database"
     )]
     Malformed(String),
     #[error("the manifest of backup {0} is missing")]
@@ -33,7 +34,8 @@ pub(super) enum Unreadable {
 }
 
 impl PgBackRest {
-    /// Has pgBackRest load the manifest of the backup `label`, and returns its tablespaces. The error can be [`Unreadable`].
+    /// Has pgBackRest load the manifest of the backup `label`, and returns its tablespaces. The error can be
+    /// [`Unreadable`].
     pub(super) async fn load_manifest(&self, label: &str) -> anyhow::Result<Vec<Tablespace>> {
         let output = self.output(self.command(&["info", "--output=json", "--set", label, BRIEF])).await?;
         let info: Value = serde_json::from_str(&output.replace(char::is_control, " "))
@@ -57,11 +59,13 @@ impl PgBackRest {
         Err(self.explain(error).context(format!("could not read backup {label}")))
     }
 
-    /// Removes a backup whose manifest is [`Unreadable`] from the repository and from its list. No other backup expires.
+    /// Removes a backup whose manifest is [`Unreadable`] from the repository and from its list. No other
+    /// backup expires.
     pub(super) async fn remove_unreadable(&self, label: &str) -> anyhow::Result<()> {
         let dir = format!("backup/{}", self.backup.stanza);
         self.output(self.for_all_stanzas(&["repo-rm", "--recurse", &format!("{dir}/{label}")])).await?;
-        // A new label must be later than those in the history, and that of an incremental backup begins with an older one.
+        // A new label must be later than those in the history, and that of an incremental backup begins with
+        // an older one.
         let history = format!("{dir}/backup.history/{}", label.get(..4).unwrap_or_default());
         let filter = format!(r"--filter=^{label}\.manifest");
         for name in self.output(self.for_all_stanzas(&["repo-ls", &filter, &history])).await?.lines() {
@@ -82,8 +86,8 @@ impl PgBackRest {
     }
 }
 
-/// The options that make a restore put each tablespace into `dir`, under its OID. `--tablespace-map-all` would use the name, which can
-/// be `../x`.
+/// The options that make a restore put each tablespace into `dir`, under its OID. `--tablespace-map-all`
+/// would use the name, which can be `../x`.
 pub(super) fn map_options(tablespaces: &[Tablespace], dir: &Path) -> anyhow::Result<Vec<String>> {
     let mut options = Vec::new();
     for tablespace in tablespaces {
@@ -94,7 +98,10 @@ pub(super) fn map_options(tablespaces: &[Tablespace], dir: &Path) -> anyhow::Res
             !key.contains('=') && others.all(|other| other.name != key && other.oid.to_string() != key)
         };
         let key = [&oid, &tablespace.name].into_iter().find(|key| is_unique(key)).with_context(|| {
-            format!("pgBackRest cannot relocate tablespace {oid}, because another is named {oid}; rename that, and take a backup")
+            format!(
+                "pgBackRest cannot relocate tablespace {oid}, because another is named {oid}; rename that, \
+                 and take a backup"
+            )
         })?;
         options.push(format!("--tablespace-map={key}={}", dir.join(&oid).display()));
     }

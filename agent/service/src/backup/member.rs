@@ -53,8 +53,8 @@ pub(super) fn check_system(status: &StatusHandle, backup: &Backup, stanza: &Stan
     let own = status.node().and_then(|node| Some(node.instance().data()?.system.to_string()));
     ensure!(
         own.is_none_or(|own| own == stanza.system.to_string()),
-        "{} belongs to another cluster (PostgreSQL {}, system identifier {}), and is left unchanged; run `primacy backup setup` with \
-         another --repository or --stanza",
+        "{} belongs to another cluster (PostgreSQL {}, system identifier {}), and is left unchanged; run \
+         `primacy backup setup` with another --repository or --stanza",
         backup.location(),
         stanza.version,
         stanza.system
@@ -62,7 +62,8 @@ pub(super) fn check_system(status: &StatusHandle, backup: &Backup, stanza: &Stan
     Ok(())
 }
 
-/// Reads the repository with this member's configuration of pgBackRest. `timeline` is the cluster's, if that is known.
+/// Reads the repository with this member's configuration of pgBackRest. `timeline` is the cluster's, if that
+/// is known.
 ///
 /// # Errors
 /// If backups are not set up, or the repository cannot be read in time.
@@ -112,89 +113,112 @@ impl Member {
     }
 
     async fn mark(&self, name: String) -> anyhow::Result<Mark> {
-        let (postgres, time) = (self.postgres.clone(), jiff::Timestamp::now());
+        let postgres = self.postgres.clone();
+        let time = jiff::Timestamp::now();
         let mark = async move { postgres.mark_wal(&name, Instant::now() + QUERY_TIMEOUT).await };
         let (point, end) = self.sessions.spawn(mark).await??;
         Ok(Mark { point, end, time })
     }
 
     async fn set_up(&self, step: Step, proposal: Proposal) -> anyhow::Result<()> {
-        let (settings, document) = (&*self.settings, document(&self.source)?);
-        let backup =
+        let settings = &*self.settings;
+        let document = document(&self.source)?;
+        let parsed =
             Backup::parse(&proposal.section, &settings.scope).map_err(|lines| anyhow!(lines.join("; ")))?;
-        let (backup, current) = (backup.context("the request names no repository")?, settings.backup());
-        ensure!(
-            proposal.secrets.is_empty() || settings.pki.is_some(),
-            "it has no primacy.tls.dir in which to keep secrets; put them into primacy.backup_secrets in each member's file, and \
-             repeat the command without the files"
-        );
-        let secrets = proposal.secrets.clone().or(Secrets::load(settings, &document, &backup)?);
-        let secrets = secrets.or(Secrets::load(settings, &document, current.as_ref().unwrap_or(&backup))?);
+        let backup = parsed.context("the request names no repository")?;
+        let secrets = self.secrets_for(&backup, &proposal, &document)?;
         let scratch =
             tempfile::Builder::new().prefix("backup-setup").tempdir_in(settings.postgres.run_dir())?;
-        let tool = PgBackRest::configure(
-            &scratch.path().join("pgbackrest.conf"),
-            backup.clone(),
-            &secrets,
-            Some(settings),
-        )?;
+        let config = scratch.path().join("pgbackrest.conf");
+        let tool = PgBackRest::configure(&config, backup.clone(), &secrets, Some(settings))?;
         let probe = backup.directory().map(|dir| dir.join(format!("primacy-probe-{}", backup.stanza)));
         match step {
             Step::Lead | Step::Follow => {
-                let is_new = current.is_none_or(|current| current.location() != backup.location());
-                ensure!(
-                    !is_new || document["bootstrap"]["from_backup"]["stanza"] != backup.stanza,
-                    "this cluster was restored from stanza {}, to which the original cluster may still write; pass another --stanza",
-                    backup.stanza
-                );
-                self.check_archiving().await?;
-                tool.check_version(Some(crate::instance::preflight::check_version(settings).await?.1))
-                    .await?;
-                if let Some(stanza) = tool.stanza().await? {
-                    check_system(&self.status, &backup, &stanza)?;
-                    if is_new {
-                        self.check_unused(&backup, &stanza, &proposal)?;
-                    }
+                self.check_proposal(&tool, &proposal, &document).await?;
+                if let Some(path) = probe {
+                    check_directory(&path, &proposal.probe, step == Step::Lead)?;
                 }
-                tool.check_options().await?;
-                probe.iter().try_for_each(|path| check_directory(path, &proposal.probe, step == Step::Lead))
             }
             Step::Create => {
-                probe.map(|path| files::if_exists(std::fs::remove_file(path))).transpose()?;
-                tool.output(tool.command(&["stanza-create", BRIEF])).await.map(drop)
+                if let Some(path) = probe {
+                    files::if_exists(std::fs::remove_file(path))?;
+                }
+                tool.output(tool.command(&["stanza-create", BRIEF])).await?;
             }
             Step::Accept => {
-                let stanza = tool
-                    .stanza()
-                    .await?
-                    .context("it does not find the stanza that the primary has created")?;
+                let stanza = tool.stanza().await?;
+                let stanza = stanza.context("it does not find the stanza that the primary has created")?;
                 check_system(&self.status, &backup, &stanza)?;
                 secrets.save(settings, &backup)?;
-                configure(settings, &self.source)
+                configure(settings, &self.source)?;
             }
         }
+        Ok(())
     }
 
-    /// Fails if another cluster with the same system identifier may write to `stanza`, which this one does not use at present.
+    /// The proposed secrets, or else the saved ones for `backup`, or else those in use.
+    fn secrets_for(&self, backup: &Backup, proposal: &Proposal, document: &Value) -> anyhow::Result<Secrets> {
+        let settings = &*self.settings;
+        ensure!(
+            proposal.secrets.is_empty() || settings.pki.is_some(),
+            "it has no primacy.tls.dir in which to keep secrets; put them into primacy.backup_secrets in \
+             each member's file, and repeat the command without the files"
+        );
+        let saved = Secrets::load(settings, document, backup)?;
+        let in_use = Secrets::load(settings, document, settings.backup().as_ref().unwrap_or(backup))?;
+        Ok(proposal.secrets.clone().or(saved).or(in_use))
+    }
+
+    /// Checks that this member can use the repository of `tool`, and that no other cluster does.
+    async fn check_proposal(
+        &self,
+        tool: &PgBackRest,
+        proposal: &Proposal,
+        document: &Value,
+    ) -> anyhow::Result<()> {
+        let backup = &tool.backup;
+        let is_new = self.settings.backup().is_none_or(|current| current.location() != backup.location());
+        ensure!(
+            !is_new || document["bootstrap"]["from_backup"]["stanza"] != backup.stanza,
+            "this cluster was restored from stanza {}, to which the original cluster may still write; pass \
+             another --stanza",
+            backup.stanza
+        );
+        self.check_archiving().await?;
+        let (_, version) = crate::instance::preflight::check_version(&self.settings).await?;
+        tool.check_version(Some(version)).await?;
+        if let Some(stanza) = tool.stanza().await? {
+            check_system(&self.status, backup, &stanza)?;
+            if is_new {
+                self.check_unused(backup, &stanza, proposal)?;
+            }
+        }
+        tool.check_options().await
+    }
+
+    /// Fails if another cluster with the same system identifier may write to `stanza`, which this one does
+    /// not use at present.
     fn check_unused(&self, backup: &Backup, stanza: &Stanza, proposal: &Proposal) -> anyhow::Result<()> {
         let location = backup.location();
         ensure!(
             !proposal.is_new_stanza || stanza.backups.is_empty(),
-            "{location} has backups, which may be another cluster's; choose a new stanza{}. If they are this cluster's own, run \
-             `primacy backup setup` with options instead of --from-config",
+            "{location} has backups, which may be another cluster's; choose a new stanza{}. If they are this \
+             cluster's own, run `primacy backup setup` with options instead of --from-config",
             crate::host::machine::or_value("backup.stanza")
         );
         let sign = stanza.sign_of_other_cluster(self.status.view().epoch().0);
         match sign.filter(|_| proposal.refuses_other_writer) {
             Some(sign) => bail!(
-                "another cluster of the same database may write to {location}: {sign}. A drill site or a clone needs another --stanza. \
-                 If those backups are this cluster's, or their cluster is gone for good, add --take-over"
+                "another cluster of the same database may write to {location}: {sign}. A drill site or a \
+                 clone needs another --stanza. If those backups are this cluster's, or their cluster is gone \
+                 for good, add --take-over"
             ),
             None => Ok(()),
         }
     }
 
-    /// Fails if the user has an archive of their own, which the agent's command would replace or be overridden by.
+    /// Fails if the user has an archive of their own, which the agent's command would replace or be
+    /// overridden by.
     async fn check_archiving(&self) -> anyhow::Result<()> {
         let postgres = self.postgres.clone();
         let read = async move { postgres.archive(Vec::new(), Instant::now() + QUERY_TIMEOUT).await };
@@ -205,8 +229,9 @@ impl Member {
             _ => "archive_command",
         };
         bail!(
-            "it has its own {name}, which is left unchanged. To replace it with managed backups, remove it and restore_command where \
-             they are set: with `primacy edit-config`, in the member's file, in postgresql.base.conf or with ALTER SYSTEM RESET"
+            "it has its own {name}, which is left unchanged. To replace it with managed backups, remove it \
+             and restore_command where they are set: with `primacy edit-config`, in the member's file, in \
+             postgresql.base.conf or with ALTER SYSTEM RESET"
         )
     }
 }
@@ -240,8 +265,8 @@ fn check_directory(probe: &Path, text: &str, is_first: bool) -> anyhow::Result<(
     }
     ensure!(
         files::read(probe).is_ok_and(|found| found == text),
-        "{} is not shared: this member cannot read the file that the primary has written there. Mount the same file system on all \
-         members, with the same user ID for the agents, or use S3",
+        "{} is not shared: this member cannot read the file that the primary has written there. Mount the \
+         same file system on all members, with the same user ID for the agents, or use S3",
         dir.display()
     );
     Ok(())

@@ -1,14 +1,15 @@
 //! Managed backups with pgBackRest, and restores beside the running cluster.
 //!
-//! Each member configures pgBackRest for its own server and the shared repository. The repository is the only record of the backups;
-//! the store has the claims to [jobs](crate::store::jobs). Failover does not depend on any of this, and never waits for it.
+//! Each member configures pgBackRest for its own server and the shared repository. The repository is the only
+//! record of the backups; the store has the claims to [jobs](crate::store::jobs). Failover does not depend on
+//! any of this, and never waits for it.
 //!
 //! | Modules | Responsibility |
 //! |---|---|
 //! | [`setup`], [`member`], [`protocol`] | both ends of `POST /backup` |
 //! | `worker` | the agent's thread: one loop, which starts the jobs that `schedule` finds due |
 //! | [`accept`] | the checks and preparations before a copy replaces the cluster's data |
-//! | [`restore`], [`copy`], `origin`, `restore_points` | a temporary server at a recovery target |
+//! | [`restore`], [`copy`], `copy_settings`, `origin`, `restore_points` | a temporary server at a recovery target |
 //! | [`plan`], [`target`], `fallback` | the choice of a backup and a timeline |
 //! | [`catalog`], `manifest`, `labels` | the contents of the repository |
 //! | `coverage`, [`checksums`], `other_writer` | whether those are complete, intact and of one cluster |
@@ -18,6 +19,7 @@ pub mod accept;
 pub mod catalog;
 pub mod checksums;
 pub mod copy;
+mod copy_settings;
 mod coverage;
 pub(crate) mod fallback;
 mod labels;

@@ -1,7 +1,8 @@
-//! Recognizes a second cluster that archives the same database to a stanza, such as a promoted drill site. Nothing here performs I/O.
+//! Recognizes a second cluster that archives the same database to a stanza, such as a promoted drill site.
+//! Nothing here performs I/O.
 //!
-//! One cluster writes to one timeline at a time, and its timeline numbers only grow. The WAL that a failover or a recovery abandons
-//! is therefore archived before the WAL that replaces it.
+//! One cluster writes to one timeline at a time, and its timeline numbers only grow. The WAL that a failover
+//! or a recovery abandons is therefore archived before the WAL that replaces it.
 
 use super::catalog::{BackupSet, Stanza, timeline_of};
 use super::plan::Lineage;
@@ -47,7 +48,8 @@ impl Lineage<'_> {
         traces.max_by_key(|trace| trace.archived)
     }
 
-    /// The newest of `backups`, if a promotion has abandoned all of it. A failover loses less, and a recovery is deliberate.
+    /// The newest of `backups`, if a promotion has abandoned all of it. A failover loses less, and a recovery
+    /// is deliberate.
     fn abandoned_backup(&self, backups: &[BackupSet]) -> Option<Trace> {
         let newest = backups.iter().filter(|it| it.timeline < self.timeline).max_by_key(|it| it.ended)?;
         let fork = self.forks.iter().rfind(|fork| fork.timeline <= newest.timeline)?;
@@ -60,7 +62,8 @@ impl Lineage<'_> {
         is_abandoned.then_some(Trace { timeline: newest.timeline, archived: newest.ended })
     }
 
-    /// Fails if another history may be the one that the operator wants to recover. `backups` are those of the whole stanza.
+    /// Fails if another history may be the one that the operator wants to recover. `backups` are those of the
+    /// whole stanza.
     pub(super) fn require_one_history(&self, backups: &[BackupSet]) -> anyhow::Result<()> {
         let Some(other) = self.concurrent_wal().or_else(|| self.abandoned_backup(backups)) else {
             return Ok(());
@@ -71,8 +74,9 @@ impl Lineage<'_> {
             format!("\n  --timeline {} (last archived at {})", trace.timeline, time_text(trace.archived))
         };
         bail!(
-            "this stanza has two histories, as when a promoted drill site and production have both written to it. Choose the \
-             one to recover:{}{}\nA promoted standby site has skipped more than 100 timeline numbers",
+            "this stanza has two histories, as when a promoted drill site and production have both written \
+             to it. Choose the one to recover:{}{}\nA promoted standby site has skipped more than 100 \
+             timeline numbers",
             describe(other),
             describe(own)
         )
@@ -80,8 +84,8 @@ impl Lineage<'_> {
 }
 
 impl Stanza {
-    /// Why a cluster on `timeline`, which has no record of using this stanza, must assume that another one writes to it. A stanza that
-    /// the operator has filled with their own pgBackRest gives no reason.
+    /// Why a cluster on `timeline`, which has no record of using this stanza, must assume that another one
+    /// writes to it. A stanza that the operator has filled with their own pgBackRest gives no reason.
     pub(super) fn sign_of_other_cluster(&self, timeline: u32) -> Option<String> {
         if let Some(last) = timeline_of(&self.last_segment).filter(|last| *last != timeline) {
             return Some(format!(

@@ -12,7 +12,8 @@ use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
 use tokio::process::Command;
 
-/// The limit in seconds for each request of a command that only reads metadata. pgBackRest retries for that long.
+/// The limit in seconds for each request of a command that only reads metadata. pgBackRest retries for that
+/// long.
 pub(super) const BRIEF: &str = "--io-timeout=10";
 
 /// The defaults for archiving to S3, where each segment needs several round trips.
@@ -132,8 +133,8 @@ impl PgBackRest {
         run(command.arg("--log-level-console=detail"), report).await
     }
 
-    /// Turns pgBackRest's message into one with a remedy. Only the first line of an error is quoted, because the others can have
-    /// request headers or decrypted bytes.
+    /// Turns pgBackRest's message into one with a remedy. Only the first line of an error is quoted, because
+    /// the others can have request headers or decrypted bytes.
     pub(super) fn explain(&self, text: &str) -> anyhow::Error {
         let repository = &self.backup.repository;
         let error = text.split_once("ERROR: ").map_or(text, |(_, error)| error);
@@ -141,51 +142,30 @@ impl PgBackRest {
         let lines =
             error.lines().take(1 + usize::from(error.contains("encountered error(s):"))).map(str::trim);
         let first: String = lines.collect::<Vec<_>>().join(" ").chars().take(300).collect();
-        let has = |words: &[&str]| words.iter().any(|word| error.contains(word));
-        if has(&["FormatError", "CryptoError"]) && has(&["unable to load info file"]) {
-            return match self.backup.is_encrypted() {
-                true => anyhow!(
-                    "cannot decrypt {repository}: the encryption key is wrong, or the stanza is not encrypted and needs --no-encryption"
-                ),
-                false => anyhow!(
-                    "cannot read {repository}: it is encrypted or damaged; pass --encryption-key-file{}",
-                    crate::host::machine::or_value("set backup.encrypted")
-                ),
-            };
+        let has = |text: &str| error.contains(text);
+        if (has("FormatError") || has("CryptoError")) && has("unable to load info file") {
+            return self.explain_unreadable_info();
         }
-        let remedy = if has(&["requires option: repo1-cipher-pass"]) {
-            "this member has no encryption key; pass --encryption-key-file to `primacy backup setup`, or set primacy.backup_secrets"
-                .to_owned()
-        } else if has(&["requires option: repo1-s3-key"]) {
-            "this member has no S3 credentials; pass --s3-credentials-file to `primacy backup setup`, or set primacy.backup_secrets"
-                .to_owned()
-        } else if is_full(error) {
-            format!("a volume is full or failing; enlarge {repository}, or lower primacy.backup.retention")
-        } else if has(&["failed with 403", "failed with 401"]) {
-            format!(
-                "the S3 server refuses access to {repository}; check the credentials, the region and this host's clock"
-            )
-        } else if has(&["failed with 404"]) {
-            format!("{repository} was not found; create the bucket")
-        } else if has(&["unable to verify certificate", "unable to find hostname"]) {
-            "the S3 server's certificate is not trusted; check --s3-endpoint and --s3-ca-file".to_owned()
-        } else if has(&[
-            "HostConnectError",
-            "unable to connect to '",
-            "timeout connecting",
-            "unable to get address",
-        ]) {
-            format!("cannot reach {repository}; check the S3 endpoint and the network")
-        } else if has(&["was not archived before"]) {
-            "WAL does not reach the repository; `primacy doctor` shows why".to_owned()
-        } else {
-            return anyhow!("pgBackRest failed on {repository}: {first}");
-        };
-        anyhow!("{remedy} (pgBackRest: {first})")
+        match remedy(error, repository) {
+            Some(remedy) => anyhow!("{remedy} (pgBackRest: {first})"),
+            None => anyhow!("pgBackRest failed on {repository}: {first}"),
+        }
     }
 
-    /// Fails if pgBackRest rejects or ignores an option. It checks only those of the command that runs, so this starts each command
-    /// for a data directory that does not exist.
+    fn explain_unreadable_info(&self) -> anyhow::Error {
+        let repository = &self.backup.repository;
+        if self.backup.is_encrypted() {
+            return anyhow!(
+                "cannot decrypt {repository}: the encryption key is wrong, or the stanza is not encrypted \
+                 and needs --no-encryption"
+            );
+        }
+        let value = crate::host::machine::or_value("set backup.encrypted");
+        anyhow!("cannot read {repository}: it is encrypted or damaged; pass --encryption-key-file{value}")
+    }
+
+    /// Fails if pgBackRest rejects or ignores an option. It checks only those of the command that runs, so
+    /// this starts each command for a data directory that does not exist.
     pub(super) async fn check_options(&self) -> anyhow::Result<()> {
         let nowhere = format!("--pg1-path={}", self.config.with_file_name("nowhere").display());
         for arguments in
@@ -200,7 +180,8 @@ impl PgBackRest {
             };
             if let Some(line) = errors.lines().find(is_about_option) {
                 bail!(
-                    "pgBackRest does not accept an option; correct or remove it with --pgbackrest-option (pgBackRest: {})",
+                    "pgBackRest does not accept an option; correct or remove it with --pgbackrest-option \
+                     (pgBackRest: {})",
                     line.trim()
                 );
             }
@@ -208,7 +189,8 @@ impl PgBackRest {
         Ok(())
     }
 
-    /// Fails unless the installed pgBackRest supports the repository and, if it is given, this version of PostgreSQL.
+    /// Fails unless the installed pgBackRest supports the repository and, if it is given, this version of
+    /// PostgreSQL.
     pub(crate) async fn check_version(&self, postgres: Option<Version>) -> anyhow::Result<()> {
         let mut command = process::command("pgbackrest", Some(Signal::TERM));
         command.arg("version");
@@ -216,11 +198,48 @@ impl PgBackRest {
     }
 }
 
+/// What the operator can do about one of pgBackRest's common errors.
+fn remedy(error: &str, repository: &str) -> Option<String> {
+    let has = |texts: &[&str]| texts.iter().any(|text| error.contains(text));
+    let unreachable =
+        ["HostConnectError", "unable to connect to '", "timeout connecting", "unable to get address"];
+    let remedy = if has(&["requires option: repo1-cipher-pass"]) {
+        String::from(
+            "this member has no encryption key; pass --encryption-key-file to `primacy backup setup`, or set \
+             primacy.backup_secrets",
+        )
+    } else if has(&["requires option: repo1-s3-key"]) {
+        String::from(
+            "this member has no S3 credentials; pass --s3-credentials-file to `primacy backup setup`, or set \
+             primacy.backup_secrets",
+        )
+    } else if is_full(error) {
+        format!("a volume is full or failing; enlarge {repository}, or lower primacy.backup.retention")
+    } else if has(&["failed with 403", "failed with 401"]) {
+        format!(
+            "the S3 server refuses access to {repository}; check the credentials, the region and this host's \
+             clock"
+        )
+    } else if has(&["failed with 404"]) {
+        format!("{repository} was not found; create the bucket")
+    } else if has(&["unable to verify certificate", "unable to find hostname"]) {
+        String::from("the S3 server's certificate is not trusted; check --s3-endpoint and --s3-ca-file")
+    } else if has(&unreachable) {
+        format!("cannot reach {repository}; check the S3 endpoint and the network")
+    } else if has(&["was not archived before"]) {
+        String::from("WAL does not reach the repository; `primacy doctor` shows why")
+    } else {
+        return None;
+    };
+    Some(remedy)
+}
+
 fn server_version(settings: &Settings) -> Option<Version> {
     Version::of_data(&settings.postgres.data_dir).ok()
 }
 
-/// Like [`process::run`]. Newer versions of pgBackRest report errors and warnings about their configuration on standard output.
+/// Like [`process::run`]. Newer versions of pgBackRest report errors and warnings about their configuration
+/// on standard output.
 async fn run(command: &mut Command, mut on_line: impl FnMut(&str)) -> anyhow::Result<Result<(), String>> {
     let mut reported = String::new();
     let watch = |line: &str| {
@@ -269,7 +288,8 @@ fn check_version(reported: &str, postgres: Option<Version>, backup: &Backup) -> 
     for (minor, subject) in needs {
         ensure!(
             installed >= vec![2, minor],
-            "{reported} is too old: {subject} needs 2.{minor} or later, which the PostgreSQL project's package repositories have"
+            "{reported} is too old: {subject} needs 2.{minor} or later, which the PostgreSQL project's \
+             package repositories have"
         );
     }
     Ok(())

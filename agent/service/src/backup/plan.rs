@@ -1,4 +1,5 @@
-//! Chooses the timeline and the backup for a recovery target, from the repository's metadata. Nothing here performs I/O.
+//! Chooses the timeline and the backup for a recovery target, from the repository's metadata. Nothing here
+//! performs I/O.
 
 use super::catalog::{Archive, BackupSet, History};
 use super::target::{Target, time_text};
@@ -21,7 +22,8 @@ pub struct Lineage<'a> {
     backups_end: u64,
 }
 
-/// A period to any time of which a recovery is possible, as far as metadata shows that. Times are in seconds since 1970.
+/// A period to any time of which a recovery is possible, as far as metadata shows that. Times are in seconds
+/// since 1970.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Range {
@@ -30,6 +32,14 @@ pub struct Range {
     pub to: i64,
     /// The segment that is missing after it, if later segments or backups exist.
     pub missing_segment: Option<String>,
+}
+
+/// How far the archived WAL continues from the start of a backup.
+struct Reach {
+    /// The position at which it is first missing.
+    end: u64,
+    /// The period that it covers; `None` if the backup itself needs a missing segment.
+    range: Option<Range>,
 }
 
 /// What the operator has chosen in place of the defaults.
@@ -44,7 +54,8 @@ pub(crate) struct Selection {
 #[non_exhaustive]
 pub struct Plan {
     pub backup: BackupSet,
-    /// Its label, and those of the earlier backups that reach the target with the same parameters. Newest first.
+    /// Its label, and those of the earlier backups that reach the target with the same parameters. Newest
+    /// first.
     pub labels: Vec<String>,
     pub timeline: u32,
     /// The timelines from which that descends.
@@ -93,7 +104,8 @@ impl<'a> Lineage<'a> {
         Ok(lineage)
     }
 
-    /// The lineage for `target`. `current` is the timeline of the cluster, if that is known; a later one is another server's.
+    /// The lineage for `target`. `current` is the timeline of the cluster, if that is known; a later one is
+    /// another server's.
     pub fn choose(
         archive: &'a Archive,
         backups: &'a [BackupSet],
@@ -141,7 +153,8 @@ impl<'a> Lineage<'a> {
         &self.backups
     }
 
-    /// The timeline from which a recovery reads the segment with this number. The segment of a switch is read from the new one.
+    /// The timeline from which a recovery reads the segment with this number. The segment of a switch is read
+    /// from the new one.
     pub(super) fn timeline_of(&self, number: u64) -> u32 {
         let fork = self.forks.iter().find(|fork| number < fork.lsn / self.archive.segment_size);
         fork.map_or(self.timeline, |fork| fork.timeline)
@@ -157,29 +170,31 @@ impl<'a> Lineage<'a> {
         segment_name(self.timeline_of(number), number * self.archive.segment_size, self.archive.segment_size)
     }
 
-    /// The position at which the WAL from the start of `backup` is first missing, and the period that it covers. The period is `None`
-    /// if the backup itself needs a missing segment.
-    fn reach(&self, backup: &BackupSet) -> (u64, Option<Range>) {
+    fn reach(&self, backup: &BackupSet) -> Reach {
         let size = self.archive.segment_size;
-        let (mut next, mut to) = (backup.start_lsn / size, 0);
+        let mut next = backup.start_lsn / size;
+        let mut last_archived = 0;
         while let Some(archived) = self.archive.segments.get(&(self.timeline_of(next), next)) {
-            (next, to) = (next + 1, to.max(*archived));
+            next += 1;
+            last_archived = last_archived.max(*archived);
         }
-        let has_later = self.segments().next_back() > Some(next) || self.backups_end > next * size;
+        let end = next * size;
+        if end < backup.stop_lsn {
+            return Reach { end, range: None };
+        }
+        let has_later = self.segments().next_back() > Some(next) || self.backups_end > end;
         let missing_segment = has_later.then(|| self.segment_name(next));
         let from = backup.ended + 1;
-        (
-            next * size,
-            (next * size >= backup.stop_lsn).then(|| Range { from, to: to.max(from), missing_segment }),
-        )
+        Reach { end, range: Some(Range { from, to: last_archived.max(from), missing_segment }) }
     }
 
     /// The number of the first segment from the start of `backup` that the archive lacks.
     pub(super) fn first_missing(&self, backup: &BackupSet) -> u64 {
-        self.reach(backup).0 / self.archive.segment_size
+        self.reach(backup).end / self.archive.segment_size
     }
 
-    /// The label of `backup`, and those of the earlier backups whose WAL leads to it without a gap. Newest first.
+    /// The label of `backup`, and those of the earlier backups whose WAL leads to it without a gap. Newest
+    /// first.
     pub(crate) fn labels_from(&self, backup: &BackupSet) -> Vec<String> {
         let size = self.archive.segment_size;
         let is_archived =
@@ -195,10 +210,11 @@ impl<'a> Lineage<'a> {
 
     /// The periods that can be restored, oldest first.
     pub fn ranges(&self) -> Vec<Range> {
-        let (mut ranges, mut covered) = (Vec::new(), 0);
+        let mut ranges = Vec::new();
+        let mut covered = 0;
         for backup in &self.backups {
             if backup.start_lsn >= covered {
-                let (end, range) = self.reach(backup);
+                let Reach { end, range } = self.reach(backup);
                 ranges.extend(range);
                 covered = end;
             }
@@ -212,13 +228,29 @@ impl<'a> Lineage<'a> {
         let has_wal = self.segments().next().is_some();
         match earlier.next_back().filter(|_| has_wal && self.forks.is_empty()) {
             Some(earlier) => format!(
-                "the archive has WAL of timeline {timeline}, but its file {timeline:08X}.history is missing or damaged. Archive that file \
-                 from a member's pg_wal, or give up the commits of that timeline with --timeline {earlier}"
+                "the archive has WAL of timeline {timeline}, but its file {timeline:08X}.history is missing \
+                 or damaged. Archive that file from a member's pg_wal, or give up the commits of that \
+                 timeline with --timeline {earlier}"
             ),
             None => format!(
-                "no backup leads to timeline {timeline}; `primacy backup list` shows the backups and their timelines"
+                "no backup leads to timeline {timeline}; `primacy backup list` shows the backups and their \
+                 timelines"
             ),
         }
+    }
+
+    /// The error for a `backup` that needs the missing WAL at `end`.
+    fn describe_incomplete(&self, backup: &BackupSet, end: u64) -> String {
+        let missing = self.segment_name(end / self.archive.segment_size);
+        let mut text = format!(
+            "the archive lacks segment {missing}, which backup {} needs; choose a target before that backup",
+            backup.label
+        );
+        let earlier = self.backups.iter().rev().filter(|other| other.start_lsn < backup.start_lsn);
+        if let Some(reach) = earlier.map(|other| self.reach(other)).find(|reach| reach.range.is_some()) {
+            text += &format!(". The last target before that is {}", format_lsn(reach.end));
+        }
+        text
     }
 
     /// Chooses the newest backup before `target`, which must not be a name.
@@ -234,24 +266,15 @@ impl<'a> Lineage<'a> {
             Target::Name(_) | Target::Latest => true,
         };
         let backup = *self.backups.iter().rfind(precedes).with_context(|| {
-            let (time, lsn) = (time_text(oldest.ended + 1), format_lsn(oldest.stop_lsn));
+            let time = time_text(oldest.ended + 1);
+            let lsn = format_lsn(oldest.stop_lsn);
             format!(
                 "{target} is before the end of backup {}; the earliest target is {time}, or LSN {lsn}",
                 oldest.label
             )
         })?;
-        let (end, range) = self.reach(backup);
-        let Some(range) = range else {
-            let missing = self.segment_name(end / self.archive.segment_size);
-            let earlier = self.backups.iter().rev().filter(|it| it.start_lsn < backup.start_lsn);
-            let offer = earlier.map(|it| self.reach(it)).find(|(_, range)| range.is_some());
-            let offer = offer.map(|(end, _)| format!(". The last target before that is {}", format_lsn(end)));
-            bail!(
-                "the archive lacks segment {missing}, which backup {} needs; choose a target before that backup{}",
-                backup.label,
-                offer.unwrap_or_default()
-            )
-        };
+        let Reach { end, range } = self.reach(backup);
+        let Some(range) = range else { bail!(self.describe_incomplete(backup, end)) };
         let is_beyond = match target {
             Target::Time(time) => {
                 range.missing_segment.is_some() && time.as_second() > range.to + CLOCK_MARGIN
@@ -313,8 +336,8 @@ impl Range {
         let to = time_text(self.to);
         match &self.missing_segment {
             Some(name) => format!(
-                "the archive has a gap at segment {name}, after about {to}. Choose an earlier target, or one after the next backup; \
-                 `primacy backup list` shows the periods that can be restored"
+                "the archive has a gap at segment {name}, after about {to}. Choose an earlier target, or one \
+                 after the next backup; `primacy backup list` shows the periods that can be restored"
             ),
             None => format!(
                 "the archived WAL ends before it, at about {to}. Choose an earlier target, or `--to latest`"
@@ -341,7 +364,8 @@ pub(super) mod tests {
     }
 
     pub fn backup(timeline: u32, segment: u64) -> BackupSet {
-        let (label, ended) = (format!("{timeline}:{segment}"), 1_000 * segment as i64 + 10);
+        let label = format!("{timeline}:{segment}");
+        let ended = 1_000 * segment as i64 + 10;
         BackupSet {
             label,
             timeline,
@@ -372,7 +396,8 @@ pub(super) mod tests {
 
     #[test]
     fn chooses_the_newest_backup_that_ended_before_the_target() {
-        let (archive, backups) = (archive(&[(1, 1..9)]), [backup(1, 2), backup(1, 5)]);
+        let archive = archive(&[(1, 1..9)]);
+        let backups = [backup(1, 2), backup(1, 5)];
         assert_eq!(plan(&archive, &backups, 1, &at(5_010)), "1:2 current");
         assert_eq!(plan(&archive, &backups, 1, &at(5_011)), "1:5 current");
         assert_eq!(plan(&archive, &backups, 1, &Target::Lsn(5 * SIZE + 8)), "1:2 current");
@@ -405,8 +430,8 @@ pub(super) mod tests {
 
     #[test]
     fn a_gap_ends_a_range_until_the_next_backup() {
-        let (archive, backups) =
-            (archive(&[(1, 1..4), (1, 5..9)]), [backup(1, 1), backup(1, 2), backup(1, 4), backup(1, 7)]);
+        let archive = archive(&[(1, 1..4), (1, 5..9)]);
+        let backups = [backup(1, 1), backup(1, 2), backup(1, 4), backup(1, 7)];
         let ranges = Lineage::of(&archive, &backups, 1).ranges();
         let found: Vec<_> = ranges.iter().map(|it| (it.from, it.to, it.missing_segment.as_deref())).collect();
         assert_eq!(found, [(1_011, 3_999, Some("000000010000000000000004")), (7_011, 8_999, None)]);
@@ -421,7 +446,8 @@ pub(super) mod tests {
 
     #[test]
     fn a_plan_names_the_last_segment_that_it_must_read() {
-        let (archive, backups) = (archive(&[(1, 1..4), (1, 5..9)]), [backup(1, 1), backup(1, 6)]);
+        let archive = archive(&[(1, 1..4), (1, 5..9)]);
+        let backups = [backup(1, 1), backup(1, 6)];
         let last = |target| {
             let plan = Lineage::of(&archive, &backups, 1).plan(&target).expect("a plan");
             plan.parameters[EndCheck::PARAMETER].clone()
@@ -434,7 +460,8 @@ pub(super) mod tests {
 
     #[test]
     fn a_lost_history_file_does_not_hide_the_last_timeline() {
-        let (archive, backups) = (archive(&[(1, 1..5), (2, 4..9)]), [backup(1, 2)]);
+        let archive = archive(&[(1, 1..5), (2, 4..9)]);
+        let backups = [backup(1, 2)];
         let error = plan(&archive, &backups, 2, &Target::Latest);
         assert!(error.contains("00000002.history is missing") && error.ends_with("--timeline 1"), "{error}");
         assert_eq!(plan(&archive, &backups, 2, &at(3_000)), "1:2 current");
@@ -442,8 +469,8 @@ pub(super) mod tests {
 
     #[test]
     fn follows_the_cluster_past_a_diverged_backup_and_a_foreign_timeline() {
-        let (mut archive, backups) =
-            (archive(&[(1, 1..7), (2, 4..9), (3, 3..5)]), [backup(1, 2), backup(1, 5)]);
+        let mut archive = archive(&[(1, 1..7), (2, 4..9), (3, 3..5)]);
+        let backups = [backup(1, 2), backup(1, 5)];
         branch(&mut archive, 2, 4, 4_500, false);
         branch(&mut archive, 3, 3, 8_500, true);
         assert_eq!(plan(&archive, &backups, 2, &at(8_000)), "1:2 2");
@@ -452,7 +479,8 @@ pub(super) mod tests {
 
     #[test]
     fn a_time_before_a_recovery_is_on_the_abandoned_timeline() {
-        let (mut archive, backups) = (archive(&[(1, 1..7), (40, 3..9)]), [backup(1, 2), backup(1, 5)]);
+        let mut archive = archive(&[(1, 1..7), (40, 3..9)]);
+        let backups = [backup(1, 2), backup(1, 5)];
         (2..40).for_each(|skipped| branch(&mut archive, skipped, 3, 7_000, false));
         branch(&mut archive, 40, 3, 7_000, true);
         assert_eq!(plan(&archive, &backups, 40, &at(6_000)), "1:5 current");

@@ -12,8 +12,8 @@ const NICE: i32 = 10;
 /// The number of final lines of standard error that are kept.
 const ERROR_LINES: usize = 200;
 
-/// A program with PostgreSQL's environment. It leads its own session, so that `primacy upgrade` does not wait for it. It receives
-/// `farewell` when the calling thread ends.
+/// A program with PostgreSQL's environment. It leads its own session, so that `primacy upgrade` does not wait
+/// for it. It receives `farewell` when the calling thread ends.
 pub(super) fn command(program: impl AsRef<OsStr>, farewell: Option<Signal>) -> Command {
     let is_for_libpq = |name: &str| name.starts_with("PG") && !name.starts_with("PGBACKREST_");
     let environment = crate::instance::environment().into_iter().filter(|(name, _)| !is_for_libpq(name));
@@ -42,8 +42,8 @@ impl Drop for Running {
     }
 }
 
-/// Runs a program, and passes each line of its output to `on_line`. The inner error is the end of its standard error. Dropping the
-/// future kills the program.
+/// Runs a program, and passes each line of its output to `on_line`. The inner error is the end of its
+/// standard error. Dropping the future kills the program.
 pub(super) async fn run(
     command: &mut Command,
     on_line: impl FnMut(&str),
@@ -59,8 +59,13 @@ pub(super) async fn run(
     };
     tokio::try_join!(each_line(running.0.stdout.take(), on_line), each_line(running.0.stderr.take(), keep))?;
     let status = running.0.wait().await?;
-    errors.extend(errors.is_empty().then(|| status.to_string()));
-    Ok(if status.success() { Ok(()) } else { Err(Vec::from(errors).join("\n")) })
+    if status.success() {
+        return Ok(Ok(()));
+    }
+    if errors.is_empty() {
+        return Ok(Err(status.to_string()));
+    }
+    Ok(Err(Vec::from(errors).join("\n")))
 }
 
 async fn each_line(

@@ -27,7 +27,8 @@ pub(crate) const TIME_LIMIT: Duration = Duration::from_secs(90);
 pub enum Request {
     /// Take one step of `primacy backup setup`.
     Setup(Step, Proposal),
-    /// On the primary: create a restore point with this name, and complete its WAL segment. The response is a [`Mark`].
+    /// On the primary: create a restore point with this name, and complete its WAL segment. The response is a
+    /// [`Mark`].
     Mark(String),
     /// The response is a [`Listing`].
     List,
@@ -52,7 +53,8 @@ pub enum Step {
 #[derive(Clone, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct Proposal {
-    /// Whether a new location must have no backups. A recovered cluster has the system identifier of the original.
+    /// Whether a new location must have no backups. A recovered cluster has the system identifier of the
+    /// original.
     #[serde(default)]
     pub is_new_stanza: bool,
     /// Whether a new location is refused if another cluster of the same database may write to it.
@@ -110,7 +112,8 @@ pub struct Listed {
 pub struct NoPermit;
 
 impl Request {
-    /// Sends the request to a member whose REST API has authentication. Any other refuses it; see [`Request::send_to_any`].
+    /// Sends the request to a member whose REST API has authentication. Any other refuses it; see
+    /// [`Request::send_to_any`].
     ///
     /// # Errors
     /// If the member does not answer, or reports an error.
@@ -119,7 +122,8 @@ impl Request {
         decode(&self.post(rest, endpoint, &body).await?)
     }
 
-    /// Sends the request to a member, with a [`Permit`] if its REST API has no authentication. `open_store` is called only for that.
+    /// Sends the request to a member, with a [`Permit`] if its REST API has no authentication. `open_store`
+    /// is called only for that.
     ///
     /// # Errors
     /// If the member does not answer or reports an error, or with [`NoPermit`].
@@ -142,7 +146,8 @@ impl Request {
         let mut permitted = rest.clone();
         permitted.client_authorization = Some(permit.authorization().to_owned());
         let answer = self.post(&permitted, endpoint, &body).await;
-        // The member has left the permit in the store if it was not reached, did not need it, or is of an earlier release.
+        // The member has left the permit in the store if it was not reached, did not need it, or is of an
+        // earlier release.
         if let Err(error) = permit.redeem(&store).await {
             tracing::debug!(%error, "could not remove the permit of a request from the store");
         }
@@ -160,8 +165,8 @@ impl Request {
     }
 }
 
-/// Whether this host has a password or a certificate that the members probably ask for. A server's certificate also serves as the
-/// client's, so it counts only if that server verifies clients.
+/// Whether this host has a password or a certificate that the members probably ask for. A server's
+/// certificate also serves as the client's, so it counts only if that server verifies clients.
 fn has_credentials(rest: &Rest) -> bool {
     let has_client_certificate = rest.tls.is_none() && rest.client_tls.certificate.is_some();
     rest.authenticates() || rest.client_authorization.is_some() || has_client_certificate

@@ -16,7 +16,7 @@ use crate::config::Settings;
 use crate::config::backup::{Backup, strict_restore_command};
 use crate::store::StoreClient;
 use crate::store::directory::Contents;
-use anyhow::{Context as _, anyhow, bail, ensure};
+use anyhow::{Context as _, bail, ensure};
 use primacy_postgres::{EndCheck, User, Version, programs, superuser_options};
 use rustix::process::Signal;
 use std::collections::BTreeMap;
@@ -30,6 +30,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const SUBSCRIPTIONS_TIMEOUT: Duration = Duration::from_secs(600);
 /// The part of the copy's log that is read, in bytes.
 const LOG_TAIL: u64 = 32 << 10;
+
+/// The most lines of `pg_amcheck` in an error.
+const FINDINGS_MAX: usize = 6;
 
 /// A member on which copies are restored.
 pub struct Site<'a> {
@@ -105,7 +108,8 @@ impl<'a> Site<'a> {
         contents: &'a Contents,
         progress: Progress<'a>,
     ) -> anyhow::Result<Site<'a>> {
-        let (tool, bin_dir) = (PgBackRest::of_member(settings, backup), crate::instance::bin_dir(settings)?);
+        let tool = PgBackRest::of_member(settings, backup);
+        let bin_dir = crate::instance::bin_dir(settings)?;
         Ok(Site {
             settings,
             tool,
@@ -120,8 +124,8 @@ impl<'a> Site<'a> {
         })
     }
 
-    /// Reads another repository or stanza than the cluster's. Of the secrets, those that are not `given` are the saved ones for it, or
-    /// else the present ones. `document` is the member's configuration.
+    /// Reads another repository or stanza than the cluster's. Of the secrets, those that are not `given` are
+    /// the saved ones for it, or else the present ones. `document` is the member's configuration.
     ///
     /// # Errors
     /// If pgBackRest's configuration cannot be written.
@@ -131,11 +135,9 @@ impl<'a> Site<'a> {
         given: Secrets,
         document: &serde_json::Value,
     ) -> anyhow::Result<()> {
-        let secrets = given.or(Secrets::load(self.settings, document, &backup)?).or(Secrets::load(
-            self.settings,
-            document,
-            &self.tool.backup,
-        )?);
+        let saved = Secrets::load(self.settings, document, &backup)?;
+        let present = Secrets::load(self.settings, document, &self.tool.backup)?;
+        let secrets = given.or(saved).or(present);
         let scratch =
             tempfile::Builder::new().prefix("restore").tempdir_in(self.settings.postgres.run_dir())?;
         self.tool = PgBackRest::configure(&scratch.path().join("pgbackrest.conf"), backup, &secrets, None)?;
@@ -149,14 +151,7 @@ impl<'a> Site<'a> {
     /// If the target is not reached.
     pub async fn restore(&self, target: &Target) -> anyhow::Result<Restored> {
         let is_own = self.settings.backup().is_some_and(|own| own.location() == self.tool.backup.location());
-        let mark = if is_own { self.mark().await.map(Some) } else { Ok(None) };
-        let mark = mark.unwrap_or_else(|error| {
-            (self.progress)(&format!(
-                "warning: only what is archived already can be restored, because {error:#}. If a primary is running, \
-                 run `SELECT pg_current_xact_id()` and then `SELECT pg_switch_wal()` there, and repeat the command"
-            ));
-            None
-        });
+        let mark = if is_own { self.mark_or_warn().await } else { None };
         if let Target::Time(time) = target {
             let now = mark.map_or_else(jiff::Timestamp::now, |mark| mark.time);
             ensure!(
@@ -175,15 +170,17 @@ impl<'a> Site<'a> {
         Ok(Restored { copy, backup: backup.label, timeline: followed, last_commit, is_other_version })
     }
 
-    /// Restores the newest backup up to a new restore point, checks the result, and discards it. Returns a summary.
+    /// Restores the newest backup up to a new restore point, checks the result, and discards it. Returns a
+    /// summary.
     ///
     /// # Errors
     /// If the restore point is not reached, or the data is damaged.
     pub async fn verify(&self) -> anyhow::Result<String> {
-        for abandoned in
-            copy::list(self.settings)?.iter().filter(|copy| copy.created > 0 && copy.target.is_empty())
-        {
-            copy::discard(self.settings, &abandoned.name)?;
+        for copy in copy::list(self.settings)? {
+            // An interrupted verification has left it.
+            if copy.created > 0 && copy.target.is_empty() {
+                copy::discard(self.settings, &copy.name)?;
+            }
         }
         let not_possible = |error| NotPossibleHere(format!("{error:#}"));
         let copy = Copy::create(self.settings, self.place.as_deref(), String::new()).map_err(not_possible)?;
@@ -194,10 +191,12 @@ impl<'a> Site<'a> {
         let mut check = self.client("pg_amcheck", &copy);
         check.args(["--all", "--install-missing"]);
         let mut findings = Vec::new();
-        let result = process::run(&mut check, |line| {
-            findings.extend((findings.len() < 6).then(|| line.trim().to_owned()))
-        })
-        .await?;
+        let keep_first = |line: &str| {
+            if findings.len() < FINDINGS_MAX {
+                findings.push(line.trim().to_owned());
+            }
+        };
+        let result = process::run(&mut check, keep_first).await?;
         drop(copy);
         server.wait().await?;
         let label = backup.label;
@@ -206,9 +205,9 @@ impl<'a> Site<'a> {
             "pg_amcheck has found damage in the restore of backup {label}: {}",
             findings.join(" ")
         );
-        result.map_err(|error| {
-            anyhow!("pg_amcheck has failed on the restore of backup {label}: {error:.600}")
-        })?;
+        if let Err(error) = result {
+            bail!("pg_amcheck has failed on the restore of backup {label}: {error:.600}");
+        }
         Ok(format!(
             "backup {label} and the WAL up to {} were restored, and pass pg_amcheck",
             time_text(mark.time.as_second())
@@ -217,16 +216,28 @@ impl<'a> Site<'a> {
 
     /// Has the primary create a restore point, and waits until that is archived.
     async fn mark(&self) -> anyhow::Result<Mark> {
-        let leader = self
-            .contents
-            .leader_name()
-            .and_then(|name| Some((name, self.contents.members.get(name)?.api_endpoint()?)));
-        let (leader, endpoint) = leader.context("the cluster has no known primary")?;
+        let unknown = "the cluster has no known primary";
+        let leader = self.contents.leader_name().context(unknown)?;
+        let endpoint =
+            self.contents.members.get(leader).and_then(|key| key.api_endpoint()).context(unknown)?;
         let request = Request::Mark(format!("primacy {:.0}", jiff::Timestamp::now()));
         request
             .send_to_any(&self.settings.rest, &endpoint, || StoreClient::for_command(self.settings))
             .await
             .with_context(|| format!("{leader} has created no restore point"))
+    }
+
+    async fn mark_or_warn(&self) -> Option<Mark> {
+        let error = match self.mark().await {
+            Ok(mark) => return Some(mark),
+            Err(error) => error,
+        };
+        (self.progress)(&format!(
+            "warning: only what is archived already can be restored, because {error:#}. If a primary is \
+             running, run `SELECT pg_current_xact_id()` and then `SELECT pg_switch_wal()` there, and repeat \
+             the command"
+        ));
+        None
     }
 
     async fn plan(&self, copy: &Copy, source: &Source, target: &Target) -> anyhow::Result<Plan> {
@@ -258,41 +269,11 @@ impl<'a> Site<'a> {
             // It must report a damaged backup, and not replace it.
             plan.labels.truncate(1);
         }
-        let Source { stanza, archive, bin_dir, .. } = source;
-        let used = archive.histories.keys().copied().fold(self.used, u32::max);
         let is_leader = self.contents.leader_name() == Some(self.settings.name.as_str());
         let space = copy.space(self.settings, is_leader, plan.backup.bytes)?;
         space.check(plan.backup.bytes)?;
-        let work = async {
-            let files = Files {
-                labels: &plan.labels,
-                timeline: plan.followed_timeline(),
-                data_dir: &copy.data(),
-                copy_dir: Some(&copy.dir),
-            };
-            let backup = self.tool.restore_files(&files, self.progress).await?;
-            let mut recovery: BTreeMap<String, String> =
-                plan.parameters.iter().map(|(name, value)| ((*name).to_owned(), value.clone())).collect();
-            let command = strict_restore_command(&self.tool.config, &self.tool.backup.stanza, &copy.data());
-            let (timeline, command) = origin::skip_timelines(copy, &plan, used, &command)?;
-            recovery.insert("restore_command".to_owned(), command);
-            let check = EndCheck::prepare(&mut recovery, &copy.data(), archive.segment_size)?;
-            let check = check.context("the plan names no last segment")?;
-            copy.configure(self.settings, &recovery)?;
-            let server = copy.start(&programs::path(&bin_dir, "postgres"), &[])?;
-            let replay = Replay { target, range: &plan.range, label: &backup.label, check: &check };
-            let server = self.await_promotion(copy, server, &replay).await?;
-            anyhow::Ok(Recovered {
-                backup,
-                followed: plan.timeline,
-                server,
-                system: stanza.system,
-                timeline,
-                is_other_version: bin_dir != self.bin_dir,
-            })
-        };
         let recovered = tokio::select! {
-            recovered = work => recovered?,
+            recovered = self.restore_and_replay(copy, &source, &plan, target) => recovered?,
             error = exhaustion(&space) => return Err(error),
         };
         self.disable_subscriptions(copy).await?;
@@ -302,7 +283,50 @@ impl<'a> Site<'a> {
         Ok(recovered)
     }
 
-    /// A client program for the server of `copy`, on which the user's settings for roles and databases have no effect.
+    async fn restore_and_replay(
+        &self,
+        copy: &Copy,
+        source: &Source,
+        plan: &Plan,
+        target: &Target,
+    ) -> anyhow::Result<Recovered> {
+        let Source { stanza, archive, bin_dir, .. } = source;
+        let data = copy.data();
+        let files = Files {
+            labels: &plan.labels,
+            timeline: plan.followed_timeline(),
+            data_dir: &data,
+            copy_dir: Some(&copy.dir),
+        };
+        let backup = self.tool.restore_files(&files, self.progress).await?;
+
+        let highest_used = archive.histories.keys().copied().fold(self.used, u32::max);
+        let timeline = origin::skip_timelines(copy, plan, highest_used)?;
+        let command = strict_restore_command(&self.tool.config, &self.tool.backup.stanza, &data);
+        let mut recovery = BTreeMap::new();
+        for (name, value) in &plan.parameters {
+            recovery.insert((*name).to_owned(), value.clone());
+        }
+        recovery.insert("restore_command".to_owned(), origin::keeping_placeholders(&command));
+        let check = EndCheck::prepare(&mut recovery, &data, archive.segment_size)?;
+        let check = check.context("the plan names no last segment")?;
+        copy.configure(self.settings, &recovery)?;
+
+        let server = copy.start(&programs::path(bin_dir, "postgres"), &[])?;
+        let replay = Replay { target, range: &plan.range, label: &backup.label, check: &check };
+        let server = self.await_promotion(copy, server, &replay).await?;
+        Ok(Recovered {
+            backup,
+            followed: plan.timeline,
+            server,
+            system: stanza.system,
+            timeline,
+            is_other_version: *bin_dir != self.bin_dir,
+        })
+    }
+
+    /// A client program for the server of `copy`, on which the user's settings for roles and databases have
+    /// no effect.
     fn client(&self, program: &str, copy: &Copy) -> tokio::process::Command {
         let mut command = process::command(programs::path(&self.bin_dir, program), Some(Signal::TERM));
         command.env("PGHOST", copy.socket_dir()).env("PGPORT", copy::PORT.to_string());
@@ -330,19 +354,23 @@ impl<'a> Site<'a> {
 
     /// Rolls back the prepared transactions, whose locks would block a dump.
     async fn roll_back_prepared(&self, copy: &Copy) -> anyhow::Result<()> {
-        let run = async |database: &str, statement: &str| {
-            let (mut psql, mut output) = (self.client("psql", copy), String::new());
-            psql.env("PGDATABASE", database).env("PGCLIENTENCODING", "UTF8").args(["-XAtqc", statement]);
-            process::run(&mut psql, |line| output += line).await?.map(|()| output).map_err(anyhow::Error::msg)
-        };
-        let list = "SELECT coalesce(json_agg(ARRAY[database::text, format('ROLLBACK PREPARED %L', gid)]), '[]') FROM pg_prepared_xacts";
-        let work: Vec<[String; 2]> =
-            serde_json::from_str(&run(&self.settings.postgres.database, list).await?)?;
-        for [database, statement] in work {
+        let list = "SELECT coalesce(json_agg(ARRAY[database::text, format('ROLLBACK PREPARED %L', gid)]), \
+                    '[]') FROM pg_prepared_xacts";
+        let listed = self.query(copy, &self.settings.postgres.database, list).await?;
+        let prepared: Vec<[String; 2]> = serde_json::from_str(&listed)?;
+        for [database, statement] in prepared {
             (self.progress)(&format!("running {statement} in the copy"));
-            run(&database, &statement).await?;
+            self.query(copy, &database, &statement).await?;
         }
         Ok(())
+    }
+
+    async fn query(&self, copy: &Copy, database: &str, statement: &str) -> anyhow::Result<String> {
+        let mut psql = self.client("psql", copy);
+        psql.env("PGDATABASE", database).env("PGCLIENTENCODING", "UTF8").args(["-XAtqc", statement]);
+        let mut output = String::new();
+        process::run(&mut psql, |line| output += line).await?.map_err(anyhow::Error::msg)?;
+        Ok(output)
     }
 
     /// Waits until `server` has been promoted at the target.
@@ -383,8 +411,9 @@ impl<'a> Site<'a> {
         if let Some(record) = after(log, "WAL redo at ").filter(|record| record.contains("Tablespace/CREATE"))
         {
             return format!(
-                "a tablespace was created after backup {label}, and replaying that would write into its live location. Choose a target \
-                 before LSN {}, or after the next backup; `primacy init --from-backup` on another host can restore any time",
+                "a tablespace was created after backup {label}, and replaying that would write into its live \
+                 location. Choose a target before LSN {}, or after the next backup; `primacy init \
+                 --from-backup` on another host can restore any time",
                 record.split(' ').next().unwrap_or_default()
             );
         }
@@ -394,15 +423,7 @@ impl<'a> Site<'a> {
         }
         let cause = match log.rfind("ERROR: [") {
             Some(at) => format!("{:#}", self.tool.explain(&log[at..])),
-            None => {
-                let is_severe = |line: &&str| {
-                    ["FATAL:", "PANIC:", "DETAIL:", "CONTEXT:"].iter().any(|it| line.contains(it))
-                };
-                format!(
-                    "PostgreSQL has stopped: {}",
-                    log.lines().filter(is_severe).collect::<Vec<_>>().join("\n")
-                )
-            }
+            None => format!("PostgreSQL has stopped: {}", severe_lines(log)),
         };
         match obstacle {
             Some(obstacle) => format!("{obstacle}. The cause: {cause}"),
@@ -419,6 +440,13 @@ async fn exhaustion(space: &Space) -> anyhow::Error {
         }
         sleep(POLL_INTERVAL).await;
     }
+}
+
+fn severe_lines(log: &str) -> String {
+    let levels = ["FATAL:", "PANIC:", "DETAIL:", "CONTEXT:"];
+    let lines: Vec<&str> =
+        log.lines().filter(|line| levels.iter().any(|level| line.contains(level))).collect();
+    lines.join("\n")
 }
 
 fn log_tail(path: &Path) -> String {

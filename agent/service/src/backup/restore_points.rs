@@ -6,7 +6,7 @@ use super::{Progress, process};
 use anyhow::bail;
 use primacy_postgres::{format_lsn, parse_lsn, segment_name};
 use rustix::process::Signal;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 /// How far the search of one segment continues into the next, for a record that spans both.
 const OVERLAP: u64 = 8_192;
@@ -33,51 +33,71 @@ impl Search<'_> {
     ) -> anyhow::Result<u64> {
         let size = lineage.archive.segment_size;
         let first = lineage.backups.first().map_or(u64::MAX, |oldest| oldest.stop_lsn / size);
-        let (mut others, mut later) = (Vec::new(), None);
+        let mut others = Vec::new();
+        // The file of the segment after the one that is searched.
+        let mut later: Option<PathBuf> = None;
         for number in lineage.segments().rev().take_while(|number| *number >= first) {
             let segment = lineage.segment_name(number);
             progress(&format!("searching the archive for the restore point: segment {segment}"));
-            let timeline = lineage.timeline_of(number);
-            let (path, next) = (
-                self.scratch.join(&segment),
-                self.scratch.join(segment_name(timeline, (number + 1) * size, size)),
-            );
-            let (data_dir, to) = (format!("--pg1-path={}", self.data_dir.display()), path.to_string_lossy());
-            self.tool
-                .output(self.tool.command(&["archive-get", "--no-archive-async", &data_dir, &segment, &to]))
-                .await?;
+            let path = self.fetch(&segment).await?;
             // pg_waldump reads the files of one timeline.
-            later.replace(path).map(|later| std::fs::rename(later, &next)).transpose()?;
-            let mut dump = process::command(self.waldump, Some(Signal::TERM));
-            dump.args(["--rmgr=XLOG", "--path"]).arg(self.scratch).arg(format!("--timeline={timeline}"));
-            dump.args([
-                "--start",
-                &format_lsn(number * size),
-                "--end",
-                &format_lsn((number + 1) * size + OVERLAP),
-            ]);
-            let mut found = Vec::new();
-            // It reports an error where the files end.
-            let _ = process::run(&mut dump, |line| found.extend(restore_point(line))).await?;
-            crate::host::files::if_exists(std::fs::remove_file(next))?;
-            if let Some((lsn, _)) = found.iter().rfind(|(_, found)| found == name) {
-                later.map(std::fs::remove_file).transpose()?;
-                return Ok(*lsn);
+            let timeline = lineage.timeline_of(number);
+            let next = self.scratch.join(segment_name(timeline, (number + 1) * size, size));
+            if let Some(later) = &later {
+                std::fs::rename(later, &next)?;
             }
+            let found = self.dump(timeline, number * size, (number + 1) * size + OVERLAP).await?;
+            crate::host::files::if_exists(std::fs::remove_file(next))?;
+            if let Some(point) = found.iter().rfind(|point| point.name == name) {
+                std::fs::remove_file(path)?;
+                return Ok(point.lsn);
+            }
+            later = Some(path);
             // Backups and restores create restore points of their own.
             let is_users = |name: &String| !name.starts_with("pgBackRest") && !name.starts_with("primacy ");
-            others.extend(found.into_iter().rev().map(|(_, name)| name).filter(is_users));
+            others.extend(found.into_iter().rev().map(|point| point.name).filter(is_users));
             others.dedup();
             others.truncate(NAMES_MAX);
         }
         bail!(
-            "the archive has no restore point {name:?} after the oldest backup; the newest ones are {others:?}"
+            "the archive has no restore point {name:?} after the oldest backup; the newest ones are \
+             {others:?}"
         )
+    }
+
+    /// Copies a segment from the archive to the scratch directory.
+    async fn fetch(&self, segment: &str) -> anyhow::Result<PathBuf> {
+        let path = self.scratch.join(segment);
+        let data_dir = format!("--pg1-path={}", self.data_dir.display());
+        let to = path.to_string_lossy();
+        let command = self.tool.command(&["archive-get", "--no-archive-async", &data_dir, segment, &to]);
+        self.tool.output(command).await?;
+        Ok(path)
+    }
+
+    /// The restore points between two positions, oldest first.
+    async fn dump(&self, timeline: u32, start: u64, end: u64) -> anyhow::Result<Vec<RestorePoint>> {
+        let mut dump = process::command(self.waldump, Some(Signal::TERM));
+        dump.args(["--rmgr=XLOG", "--path"]).arg(self.scratch).arg(format!("--timeline={timeline}"));
+        dump.args(["--start", &format_lsn(start), "--end", &format_lsn(end)]);
+        let mut found = Vec::new();
+        // It reports an error where the files end.
+        let _ = process::run(&mut dump, |line| found.extend(RestorePoint::parse(line))).await?;
+        Ok(found)
     }
 }
 
-/// The position and the name in a line of `pg_waldump`.
-fn restore_point(line: &str) -> Option<(u64, String)> {
-    let (header, name) = line.split_once("desc: RESTORE_POINT ")?;
-    Some((parse_lsn(header.split_once("lsn: ")?.1.split(',').next()?)?, name.to_owned()))
+struct RestorePoint {
+    lsn: u64,
+    name: String,
+}
+
+impl RestorePoint {
+    /// Reads a line of `pg_waldump`.
+    fn parse(line: &str) -> Option<RestorePoint> {
+        let (header, name) = line.split_once("desc: RESTORE_POINT ")?;
+        let (_, rest) = header.split_once("lsn: ")?;
+        let lsn = parse_lsn(rest.split(',').next()?)?;
+        Some(RestorePoint { lsn, name: name.to_owned() })
+    }
 }

@@ -8,10 +8,15 @@ use std::time::Duration;
 
 /// Intervals begin on Sunday, 4 January 1970.
 const FIRST_SUNDAY: i64 = 3 * 86_400;
-/// The delay after the first failure of a backup, and the limit to which it doubles.
-const BACKUP_RETRY: (i64, i64) = (60, 3_600);
-/// The same for a verification, which restores the whole database.
-const VERIFICATION_RETRY: (i64, i64) = (3_600, 86_400);
+const BACKUP_RETRY: Backoff = Backoff { first: 60, limit: 3_600 };
+/// A verification restores the whole database.
+const VERIFICATION_RETRY: Backoff = Backoff { first: 3_600, limit: 86_400 };
+
+/// The delay after the first failure of a job, and the limit to which it doubles, in seconds.
+struct Backoff {
+    first: i64,
+    limit: i64,
+}
 
 /// A backup to take.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -30,7 +35,8 @@ pub(super) struct Causes {
     pub gap: Option<i64>,
     /// A file in the repository was found damaged. Only a full backup cannot depend on it.
     pub damage: Option<i64>,
-    /// A verification has failed. That causes no backup, because the database itself may be damaged, but the next one is full.
+    /// A verification has failed. That causes no backup, because the database itself may be damaged, but the
+    /// next one is full.
     pub failed_verification: Option<i64>,
 }
 
@@ -39,13 +45,15 @@ fn slot(backup: &Backup, interval: Duration, now: i64) -> i64 {
     now - (now - FIRST_SUNDAY - i64::from(backup.start)).rem_euclid(interval.as_secs().cast_signed())
 }
 
-fn is_resting(record: &Record, (first, limit): (i64, i64), now: i64) -> bool {
-    let delay = record.failures.checked_sub(1).map(|earlier| limit.min(first << earlier.min(10)));
-    delay.is_some_and(|delay| (record.ended..record.ended + delay).contains(&now))
+/// Whether the delay after the last failure has not passed.
+fn is_resting(record: &Record, backoff: Backoff, now: i64) -> bool {
+    let Some(earlier_failures) = record.failures.checked_sub(1) else { return false };
+    let delay = backoff.limit.min(backoff.first << earlier_failures.min(10));
+    (record.ended..record.ended + delay).contains(&now)
 }
 
-/// The backup that is due. It follows from the backups that exist, so a late or interrupted one is still taken, and a complete one is
-/// not repeated.
+/// The backup that is due. It follows from the backups that exist, so a late or interrupted one is still
+/// taken, and a complete one is not repeated.
 pub(super) fn due_backup(
     backup: &Backup,
     taken: &[BackupSet],
@@ -57,18 +65,28 @@ pub(super) fn due_backup(
     if !is_requested && is_resting(record, BACKUP_RETRY, now) {
         return None;
     }
-    let began =
-        |is_full: bool| taken.iter().filter(|it| !is_full || it.kind == "full").map(|it| it.began).max();
+    let last_full = taken.iter().filter(|set| set.kind == "full").map(|set| set.began).max();
+    let last = taken.iter().map(|set| set.began).max();
     let after = |cause: Option<i64>| cause.map(|at| at + 1).filter(|at| *at <= now);
-    let full = Some(slot(backup, backup.full_every, now)).max(after(causes.damage));
-    let full = full.filter(|at| began(true) < Some(*at));
-    let full = full.or((record.full_requested > record.answered).then_some(now));
-    let scheduled = backup.incremental_every.map(|interval| slot(backup, interval, now));
-    let incremental =
-        scheduled.max(after(causes.tablespace)).max(after(causes.gap)).filter(|at| began(false) < Some(*at));
-    let incremental = incremental.or((is_requested || record.failures > 0).then_some(now));
-    let is_suspect = causes.failed_verification.is_some_and(|at| began(true) < Some(at));
-    Some(Job { is_full: full.is_some() || is_suspect, scheduled: full.or(incremental)? })
+
+    let full_needed = Some(slot(backup, backup.full_every, now)).max(after(causes.damage));
+    if let Some(scheduled) = full_needed.filter(|_| last_full < full_needed) {
+        return Some(Job { is_full: true, scheduled });
+    }
+    if record.full_requested > record.answered {
+        return Some(Job { is_full: true, scheduled: now });
+    }
+
+    let is_full = last_full < causes.failed_verification;
+    let interval_began = backup.incremental_every.map(|interval| slot(backup, interval, now));
+    let needed = interval_began.max(after(causes.tablespace)).max(after(causes.gap));
+    if let Some(scheduled) = needed.filter(|_| last < needed) {
+        return Some(Job { is_full, scheduled });
+    }
+    if is_requested || record.failures > 0 {
+        return Some(Job { is_full, scheduled: now });
+    }
+    None
 }
 
 /// The scheduled time of the verification that is due.
@@ -78,8 +96,9 @@ pub(super) fn due_verification(backup: &Backup, record: &Record, now: i64) -> Op
     (is_due && !is_resting(record, VERIFICATION_RETRY, now)).then_some(scheduled)
 }
 
-/// The scheduled time of the check of the checksums that is due. It is halfway through its interval, apart from the full backups. Damage
-/// stays until it expires, so a check that has found some is not repeated earlier.
+/// The scheduled time of the check of the checksums that is due. It is halfway through its interval, apart
+/// from the full backups. Damage stays until it expires, so a check that has found some is not repeated
+/// earlier.
 pub(super) fn due_check(backup: &Backup, taken: &[BackupSet], record: &Record, now: i64) -> Option<i64> {
     let interval = backup.check_every?;
     let half = interval.as_secs().cast_signed() / 2;
@@ -101,12 +120,16 @@ pub(super) fn is_overdue(backup: &Backup, taken: &[BackupSet], now: i64) -> bool
 
 /// Claims a job, in place of any interrupted one. Fails for a member whose `epoch` has ended.
 pub(super) fn claim(record: &mut Record, member: &str, epoch: u32, scheduled: i64) -> Option<Claim> {
+    if epoch < record.epoch {
+        return None;
+    }
     let mut claim = Claim::default();
-    (claim.member, claim.scheduled, claim.request) = (member.to_owned(), scheduled, record.requested);
-    (epoch >= record.epoch).then(|| {
-        (record.epoch, record.claim) = (epoch, Some(claim.clone()));
-        claim
-    })
+    claim.member = member.to_owned();
+    claim.scheduled = scheduled;
+    claim.request = record.requested;
+    record.epoch = epoch;
+    record.claim = Some(claim.clone());
+    Some(claim)
 }
 
 /// Ends `claim` with the job's result. Fails if another member has taken the job over.
@@ -126,7 +149,8 @@ pub(super) fn finish(
 /// Records how a job on `location` has ended.
 pub fn record_result(record: &mut Record, result: &Result<String, String>, location: &str, now: i64) {
     let (Ok(message) | Err(message)) = result;
-    (record.ended, record.message) = (now, message.clone());
+    record.ended = now;
+    record.message = message.clone();
     if result.is_err() {
         record.failures += 1;
         return;
@@ -254,25 +278,31 @@ mod tests {
     }
 
     proptest! {
-        /// In each hour the leader claims what is due. It is then deposed before the backup is complete (0), or before it has recorded
-        /// that (1), or the backup fails (2), or it succeeds.
+        /// In each hour the leader claims what is due. It is then deposed before the backup is complete (0),
+        /// or before it has recorded that (1), or the backup fails (2), or it succeeds.
         #[test]
         fn each_day_has_one_backup_across_failovers(faults in prop::collection::vec(0..5_u8, 100..400)) {
-            let (mut record, mut backups, mut epoch) = (Record::default(), Vec::<BackupSet>::new(), 1);
+            let mut record = Record::default();
+            let mut backups = Vec::<BackupSet>::new();
+            let mut epoch = 1;
             let calm = faults.iter().copied().chain([4; 2]);
             for (now, fault) in calm.zip(0..).map(|(fault, hour)| (SUNDAY + hour * HOUR, fault)) {
-                let Some(job) = due_backup(&weekly(), &backups, Causes::default(), &record, now) else { continue };
-                let claimed = claim(&mut record, &format!("m{epoch}"), epoch, job.scheduled).expect("the leader's claim");
+                let due = due_backup(&weekly(), &backups, Causes::default(), &record, now);
+                let Some(job) = due else { continue };
+                let leader = format!("m{epoch}");
+                let claimed = claim(&mut record, &leader, epoch, job.scheduled).expect("the leader's claim");
                 prop_assert_eq!(claim(&mut record.clone(), "former", epoch - 1, job.scheduled), None);
                 if fault != 0 && fault != 2 {
-                    let repeats = backups.iter().any(|it| (it.began - SUNDAY) / (24 * HOUR) == (now - SUNDAY) / (24 * HOUR));
+                    let day = |time: i64| (time - SUNDAY) / (24 * HOUR);
+                    let repeats = backups.iter().any(|backup| day(backup.began) == day(now));
                     // A failure stays on record until a success is recorded too.
                     prop_assert!(!repeats || record.failures > 0);
                     backups.push(taken(job.is_full, now));
                 }
+                let result = if fault == 2 { Err(String::new()) } else { Ok(String::new()) };
                 match fault {
                     0 | 1 => epoch += 1,
-                    _ => finish(&mut record, &claimed, &if fault == 2 { Err(String::new()) } else { Ok(String::new()) }, "x", now).expect("its claim"),
+                    _ => finish(&mut record, &claimed, &result, "x", now).expect("its claim"),
                 }
             }
             let end = SUNDAY + (faults.len() as i64 + 1) * HOUR;

@@ -1,4 +1,5 @@
-//! The encryption key and the credentials of a repository. They are kept on each member, and never in the store.
+//! The encryption key and the credentials of a repository. They are kept on each member, and never in the
+//! store.
 
 use crate::config::backup::{Backup, continues_stanza, stanza_generation};
 use crate::config::{Section, Settings};
@@ -10,7 +11,8 @@ use serde_json::Value;
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-/// The file in `primacy.tls.dir` with the secrets from `primacy backup setup`. The agent cannot write its configuration file.
+/// The file in `primacy.tls.dir` with the secrets from `primacy backup setup`. The agent cannot write its
+/// configuration file.
 const FILE: &str = "backup-secrets.json";
 
 /// The value of `primacy.backup_secrets`. It has no `Debug`, so that it cannot be logged by accident.
@@ -33,7 +35,8 @@ struct Saved {
 }
 
 impl Saved {
-    /// The secrets of the stanza of `backup`, or else those of the stanza that it has continued after a major upgrade.
+    /// The secrets of the stanza of `backup`, or else those of the stanza that it has continued after a major
+    /// upgrade.
     fn of(&self, backup: &Backup) -> Secrets {
         let earlier = self.locations.iter().filter_map(|(location, secrets)| {
             let (stanza, repository) = location.strip_prefix("stanza ")?.split_once(" in ")?;
@@ -57,7 +60,8 @@ fn saved(settings: &Settings) -> anyhow::Result<Saved> {
 }
 
 impl Secrets {
-    /// This member's secrets for `backup`: the saved ones, or else those that its configuration `document` has or refers to.
+    /// This member's secrets for `backup`: the saved ones, or else those that its configuration `document`
+    /// has or refers to.
     ///
     /// # Errors
     /// If they cannot be read.
@@ -132,8 +136,8 @@ impl Secrets {
         Ok(given)
     }
 
-    /// Takes the S3 credentials from a file with the names that AWS's tools use, in INI or shell syntax. Of several profiles, that
-    /// named `default` is used.
+    /// Takes the S3 credentials from a file with the names that AWS's tools use, in INI or shell syntax. Of
+    /// several profiles, that named `default` is used.
     ///
     /// # Errors
     /// If the text does not have exactly one key and one secret.
@@ -149,8 +153,10 @@ impl Secrets {
             let value = values.next().filter(|_| values.next().is_none());
             value.with_context(|| format!("expected one line of the form {wanted} = VALUE"))
         };
-        (self.s3_key, self.s3_secret) =
-            (Some(find("aws_access_key_id")?), Some(find("aws_secret_access_key")?));
+        let key = find("aws_access_key_id")?;
+        let secret = find("aws_secret_access_key")?;
+        self.s3_key = Some(key);
+        self.s3_secret = Some(secret);
         Ok(())
     }
 }

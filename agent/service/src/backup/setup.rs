@@ -1,4 +1,5 @@
-//! The first part of `primacy backup setup`: prepares the repository and all members, while the cluster's settings stay unchanged.
+//! The first part of `primacy backup setup`: prepares the repository and all members, while the cluster's
+//! settings stay unchanged.
 
 use super::Progress;
 use super::protocol::{Proposal, Request, Step};
@@ -8,7 +9,7 @@ use crate::config::{Endpoint, Settings};
 use crate::store::jobs::Queue;
 use crate::store::snapshot::Snapshot;
 use crate::store::{StoreClient, addresses};
-use anyhow::{Context as _, ensure};
+use anyhow::{Context as _, bail, ensure};
 use futures_util::future::join_all;
 use serde_json::Value;
 
@@ -32,14 +33,16 @@ pub struct Wanted {
 pub async fn prepare(
     settings: &Settings,
     snapshot: &Snapshot,
-    (section, secrets, is_new_stanza): (Value, Secrets, bool),
+    wanted: (Value, Secrets, bool),
     progress: Progress<'_>,
 ) -> anyhow::Result<()> {
+    let (section, secrets, is_new_stanza) = wanted;
     prepare_wanted(settings, snapshot, Wanted { section, secrets, is_new_stanza, takes_over: true }, progress)
         .await
 }
 
-/// Checks the `wanted` section on every member, creates the stanza, and gives the members the secrets. It can be repeated.
+/// Checks the `wanted` section on every member, creates the stanza, and gives the members the secrets. It can
+/// be repeated.
 ///
 /// # Errors
 /// Names each member that has a problem.
@@ -53,18 +56,22 @@ pub async fn prepare_wanted(
     let contents = &snapshot.contents;
     ensure!(
         contents.standby_cluster().is_ok_and(|upstream| upstream.is_none()),
-        "pgBackRest cannot back up a standby cluster; set up backups on the other site, or after `primacy promote-cluster`"
+        "pgBackRest cannot back up a standby cluster; set up backups on the other site, or after `primacy \
+         promote-cluster`"
     );
     let leader = contents.leader_name().context("the cluster has no primary; see `primacy list`")?;
     let mut members = Vec::new();
     for name in addresses::in_store(contents, &snapshot.view).into_keys() {
-        let endpoint = contents.members.get(&name).and_then(|member| member.api_endpoint()).with_context(|| {
-            format!("{name} is not running, so it cannot be checked; start it, or run `primacy forget {name}` if it is gone for good")
-        })?;
+        let Some(endpoint) = contents.members.get(&name).and_then(|member| member.api_endpoint()) else {
+            bail!(
+                "{name} is not running, so it cannot be checked; start it, or run `primacy forget {name}` if \
+                 it is gone for good"
+            );
+        };
         ensure!(
             endpoint.tls || secrets.is_empty(),
-            "the REST API of {name} has no TLS, so no secret is sent to it; put the secrets into primacy.backup_secrets in each \
-             member's file, and repeat the command without the files"
+            "the REST API of {name} has no TLS, so no secret is sent to it; put the secrets into \
+             primacy.backup_secrets in each member's file, and repeat the command without the files"
         );
         members.push((name, endpoint));
     }

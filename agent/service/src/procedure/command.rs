@@ -1,4 +1,5 @@
-//! Begins, follows and aborts a procedure. This needs only the store, and the agents continue without the caller.
+//! Begins, follows and aborts a procedure. This needs only the store, and the agents continue without the
+//! caller.
 
 use crate::config::STORE;
 use crate::control::failure::{Code, Failure};
@@ -11,7 +12,8 @@ use tokio::time::{Instant, sleep};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
-/// For how long the store may be unreachable, or a stage may exceed its time limit, before a command stops waiting.
+/// For how long the store may be unreachable, or a stage may exceed its time limit, before a command stops
+/// waiting.
 const PATIENCE: Duration = Duration::from_secs(120);
 
 /// The state of an upgrade after its first commit.
@@ -82,7 +84,8 @@ fn excluded_by(other: &Procedure) -> Failure {
     }
     let remedy = if other.may_abort() { ", or end it with `primacy procedure --abort`" } else { "" };
     Failure::not_done(format!(
-        "the {} is in progress ({}), so nothing was done. Wait for it with `primacy procedure --follow`{remedy}",
+        "the {} is in progress ({}), so nothing was done. Wait for it with `primacy procedure \
+         --follow`{remedy}",
         title(&other.goal),
         describe(other)
     ))
@@ -90,12 +93,18 @@ fn excluded_by(other: &Procedure) -> Failure {
 
 /// Fails if a procedure is in progress.
 pub fn require_none(contents: &Contents) -> Result<(), Failure> {
-    find(contents).filter(|it| !it.has_ended()).map_or(Ok(()), |other| Err(excluded_by(&other)))
+    match find(contents) {
+        Some(other) if !other.has_ended() => Err(excluded_by(&other)),
+        Some(_) | None => Ok(()),
+    }
 }
 
 /// Fails if a procedure in progress excludes `goal`, before the operator is asked about that.
 pub fn require_possible(contents: &Contents, goal: &Goal) -> Result<(), Failure> {
-    Procedure::begin(find(contents).as_ref(), goal.clone()).map_or_else(|| require_none(contents), |_| Ok(()))
+    match Procedure::begin(find(contents).as_ref(), goal.clone()) {
+        Some(_) => Ok(()),
+        None => require_none(contents),
+    }
 }
 
 /// Stores a new procedure. One that is in progress is returned instead if its goal `is_same`.
@@ -104,8 +113,11 @@ pub async fn begin(
     goal: &Goal,
     is_same: impl Fn(&Goal) -> bool,
 ) -> Result<Procedure, Failure> {
-    let begun = procedure::begin(store, goal).await.map_err(Failure::write_failed)?;
-    begun.or_else(|other| if is_same(&other.goal) { Ok(other) } else { Err(excluded_by(&other)) })
+    match procedure::begin(store, goal).await.map_err(Failure::write_failed)? {
+        Ok(begun) => Ok(begun),
+        Err(other) if is_same(&other.goal) => Ok(other),
+        Err(other) => Err(excluded_by(&other)),
+    }
 }
 
 /// Passes each step of the procedure `begun` to `report`, and returns it once it has ended.
@@ -114,48 +126,67 @@ pub async fn follow(
     begun: &Procedure,
     report: impl Fn(&str),
 ) -> Result<Procedure, Failure> {
-    let unknown = |why: String| {
-        Failure(
-            Code::Unknown,
-            format!("{why}; `primacy procedure` shows how the {} continues", title(&begun.goal)),
-        )
-    };
-    let (mut lines, mut last_read, mut stage) = (0, Instant::now(), (None, Instant::now()));
+    let mut lines_reported = 0;
+    let mut last_read = Instant::now();
+    let mut step = None;
+    let mut step_began = Instant::now();
     loop {
-        match procedure::read(store).await {
+        let stored = match procedure::read(store).await {
             Ok(stored) => {
-                let mut known =
-                    stored.into_iter().flat_map(|it| [it.previous.clone().map(|it| *it), Some(it)]).flatten();
-                let stored = known
-                    .find(|it| it.id == begun.id)
-                    .ok_or_else(|| unknown("its record was replaced".to_owned()))?;
-                stored.log.iter().skip(lines).for_each(|line| report(line));
-                (lines, last_read) = (stored.log.len(), Instant::now());
-                if stored.has_ended() {
-                    return Ok(stored);
-                }
-                if stage.0.replace(stored.step) != Some(stored.step) {
-                    stage.1 = Instant::now();
-                    let line = describe(&stored);
-                    // The log of a rolling restart has its stages.
-                    let has_stages =
-                        matches!(stored.goal, Goal::Restore(_) | Goal::Upgrade(_) | Goal::Cleanup(_));
-                    if has_stages && !stored.log.contains(&line) {
-                        report(&line);
-                    }
-                }
-                if matches!(&stored.goal, Goal::Restart(it) if stage.1.elapsed() > Duration::from_secs(it.timeout.into()) + PATIENCE)
-                {
-                    return Err(unknown("no agent advances the procedure".to_owned()));
-                }
+                with_id(stored, begun.id).ok_or_else(|| lost_track(begun, "its record was replaced"))?
             }
             Err(error) if last_read.elapsed() > PATIENCE => {
-                return Err(unknown(format!("{STORE} cannot be read: {error}")));
+                return Err(lost_track(begun, &format!("{STORE} cannot be read: {error}")));
             }
-            Err(_) => {}
+            Err(_) => {
+                sleep(POLL_INTERVAL).await;
+                continue;
+            }
+        };
+        last_read = Instant::now();
+        for line in stored.log.iter().skip(lines_reported) {
+            report(line);
+        }
+        lines_reported = stored.log.len();
+        if stored.has_ended() {
+            return Ok(stored);
+        }
+        if step != Some(stored.step) {
+            step = Some(stored.step);
+            step_began = Instant::now();
+            if let Some(line) = unlogged_stage(&stored) {
+                report(&line);
+            }
+        }
+        if let Goal::Restart(goal) = &stored.goal
+            && step_began.elapsed() > Duration::from_secs(goal.timeout.into()) + PATIENCE
+        {
+            return Err(lost_track(begun, "no agent advances the procedure"));
         }
         sleep(POLL_INTERVAL).await;
     }
+}
+
+/// The `stored` procedure or the one before it, whichever has this `id`.
+fn with_id(stored: Option<Procedure>, id: u64) -> Option<Procedure> {
+    let stored = stored?;
+    if stored.id == id {
+        return Some(stored);
+    }
+    Some(*stored.previous?).filter(|previous| previous.id == id)
+}
+
+/// The description of the present stage, unless the log has it. That of a rolling restart has all its stages.
+fn unlogged_stage(procedure: &Procedure) -> Option<String> {
+    let line = describe(procedure);
+    let has_stages = matches!(procedure.goal, Goal::Restore(_) | Goal::Upgrade(_) | Goal::Cleanup(_));
+    (has_stages && !procedure.log.contains(&line)).then_some(line)
+}
+
+/// The error of a command that cannot find out how the procedure ends.
+fn lost_track(procedure: &Procedure, why: &str) -> Failure {
+    let title = title(&procedure.goal);
+    Failure(Code::Unknown, format!("{why}; `primacy procedure` shows how the {title} continues"))
 }
 
 /// The result of a procedure that has ended with `stage`.
@@ -179,7 +210,8 @@ pub async fn abort(store: &StoreClient) -> Result<Procedure, Failure> {
         }
         if !stored.may_abort() {
             return Err(Failure::not_done(format!(
-                "the {} has passed its point of no return ({}); see \"Procedures\" in docs/operations/maintenance.md",
+                "the {} has passed its point of no return ({}); see \"Procedures\" in \
+                 docs/operations/maintenance.md",
                 title(&stored.goal),
                 describe(&stored)
             )));

@@ -113,7 +113,8 @@ async fn start(agent: &Handles, goal: Restore) {
         }
     }
     if settings.name == goal.source {
-        // Only the log and the description of the copy are left. `primacy doctor` lists what cannot be deleted.
+        // Only the log and the description of the copy are left. `primacy doctor` lists what cannot be
+        // deleted.
         let _ = try_blocking(move || copy::discard(&settings, &goal.copy)).await;
     }
 }

@@ -70,7 +70,8 @@ pub async fn run(agent: Handles, postgres: Postgres) {
     }
 }
 
-/// Whether the node must be held. A stage that this agent cannot read may still need the hold, so it changes nothing.
+/// Whether the node must be held. A stage that this agent cannot read may still need the hold, so it changes
+/// nothing.
 fn must_hold(procedure: Option<&Procedure>, me: &Name, is_held: bool) -> bool {
     match procedure {
         None => false,
@@ -88,7 +89,8 @@ async fn clean_up(agent: &Handles, postgres: &Postgres, last: Option<&Procedure>
     std::future::pending().await
 }
 
-/// Returns the stage `before` if the procedure is still in it. Otherwise its work is cancelled, and the new stage is announced.
+/// Returns the stage `before` if the procedure is still in it. Otherwise its work is cancelled, and the new
+/// stage is announced.
 fn enter(agent: &Handles, procedure: &Procedure, before: Option<Current>) -> Current {
     let began = match before {
         Some(before) if before.id == procedure.id && before.step == procedure.step => return before,
@@ -154,7 +156,8 @@ fn removed_members(contents: &Contents) -> Vec<Name> {
     contents.notes.keys().filter_map(|key| key.strip_prefix("removed/")).map(Name::from).collect()
 }
 
-/// Switches to the restored or upgraded copy, or aborts the procedure if that is no longer as it was prepared.
+/// Switches to the restored or upgraded copy, or aborts the procedure if that is no longer as it was
+/// prepared.
 async fn switch_to_copy(
     agent: &Handles,
     postgres: &Postgres,

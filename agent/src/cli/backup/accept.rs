@@ -27,8 +27,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(300);
 /// The interval between two searches for members that wait.
 const WAITS_INTERVAL: Duration = Duration::from_secs(9);
 
-const AGENTS_CONTINUE: &str = "The agents continue without this command. Before the switch, `primacy procedure --abort` returns to \
-     the old data.";
+const AGENTS_CONTINUE: &str = "The agents continue without this command. Before the switch, `primacy \
+                               procedure --abort` returns to the old data.";
 
 pub(super) async fn run(settings: &Settings, args: &RestoreArgs, name: &str) -> Result<(), Failure> {
     let snapshot = read_cluster(settings).await?;
@@ -112,7 +112,8 @@ fn refusal(settings: &Settings, contents: &Contents, args: &RestoreArgs) -> Opti
     Some(format!("--exclude: the agent of {running} is running"))
 }
 
-/// Prints what the source and the standbys wait for once the cluster has switched, since only the operator may be able to end that.
+/// Prints what the source and the standbys wait for once the cluster has switched, since only the operator
+/// may be able to end that.
 pub(in crate::cli) async fn show_waits(settings: &Settings) -> Infallible {
     let mut shown = BTreeSet::new();
     loop {

@@ -29,8 +29,8 @@ pub(super) async fn run(cluster: &Cluster, output: Format) -> Result<(), Failure
     }
 }
 
-/// Asks this host's agent, and then the others. Without REST authentication that needs the store, so during its outage a member
-/// reads the repository itself.
+/// Asks this host's agent, and then the others. Without REST authentication that needs the store, so during
+/// its outage a member reads the repository itself.
 async fn fetch(cluster: &Cluster) -> Result<Listing, Failure> {
     let settings = settings(cluster)?;
     let is_member = own_agent(&settings).is_some();
@@ -77,15 +77,16 @@ async fn read_here(cluster: &Cluster, snapshot: Snapshot) -> Result<Listing, Fai
     let local = Local::with(cluster, snapshot)?;
     if local.settings.backup().is_none() {
         return Err(Failure::not_done(format!(
-            "the store is unavailable, and no settings for backups can be read in {}; if the cluster has managed backups, run the \
-             command as root or as the agent's user",
+            "the store is unavailable, and no settings for backups can be read in {}; if the cluster has \
+             managed backups, run the command as root or as the agent's user",
             local.settings.postgres.run_dir().display()
         )));
     }
     let listing = member::list(&local.settings, timeline).await;
     listing.map_err(|error| {
         Failure::not_done(format!(
-            "{error:#}\nThe store is unavailable, so the command has read the repository itself, which needs root or the agent's user."
+            "{error:#}\nThe store is unavailable, so the command has read the repository itself, which needs \
+             root or the agent's user."
         ))
     })
 }
@@ -112,11 +113,8 @@ fn listing_text(listing: &Listing) -> String {
             gap.unwrap_or_default()
         ));
     }
-    lines.extend(
-        listing
-            .recoverable
-            .is_empty()
-            .then(|| "Nothing can be restored; run `primacy backup run`".to_owned()),
-    );
+    if listing.recoverable.is_empty() {
+        lines.push("Nothing can be restored; run `primacy backup run`".to_owned());
+    }
     lines.join("\n")
 }

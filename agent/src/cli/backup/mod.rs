@@ -79,15 +79,21 @@ fn changed(current: &Value, given: Section, scope: &str) -> Result<(Value, Backu
     let mut section = current.as_object().cloned().unwrap_or_default();
     patch(&mut section, given);
     let section = Value::Object(section);
-    // The keys have the names of the options.
-    let as_option = |line: &String| {
-        line.split_once(':').map_or(line.clone(), |(key, why)| {
-            format!("--{}:{why}", key.replace("options.", "pgbackrest-option ").replace('_', "-"))
-        })
-    };
-    let backup = Backup::parse(&section, scope)
-        .map_err(|lines| lines.iter().map(as_option).collect::<Vec<_>>().join("\n"));
-    Ok((section, backup.map_err(Failure::not_done)?.ok_or_else(|| Failure::not_done("pass --repository"))?))
+    match Backup::parse(&section, scope) {
+        Ok(Some(backup)) => Ok((section, backup)),
+        Ok(None) => Err(Failure::not_done("pass --repository")),
+        Err(errors) => {
+            let lines: Vec<String> = errors.iter().map(|error| about_option(error)).collect();
+            Err(Failure::not_done(lines.join("\n")))
+        }
+    }
+}
+
+/// Turns an `error` about a key into one about the option of the same name.
+fn about_option(error: &str) -> String {
+    let Some((key, why)) = error.split_once(':') else { return error.to_owned() };
+    let option = key.replace("options.", "pgbackrest-option ").replace('_', "-");
+    format!("--{option}:{why}")
 }
 
 /// Requests a backup through the store, so that the request outlives a failover. Returns its number.
@@ -98,7 +104,8 @@ async fn request(store: &StoreClient, is_full: bool) -> Result<u64, Failure> {
 
 /// Shows the progress of the request with this `number`, and its result.
 async fn await_backup(settings: &Settings, store: &StoreClient, number: u64) -> Result<(), Failure> {
-    let (steps, mut last_progress) = (Steps::default(), Instant::now());
+    let steps = Steps::default();
+    let mut last_progress = Instant::now();
     loop {
         let contents = Snapshot::read(store).await.map(|snapshot| snapshot.contents).unwrap_or_default();
         let record = Queue::Backups.find(&contents.notes);

@@ -4,58 +4,76 @@ use super::local::Local;
 use super::progress::Steps;
 use crate::backup::copy::{self, NotPossibleHere, PORT};
 use crate::backup::restore::{Restored, Site};
+use crate::backup::target::Target;
 use crate::cli::args::Cluster;
 use crate::cli::backup_args::RestoreArgs;
 use crate::cli::cluster::{read_store, settings, store_client};
 use crate::cli::failure::Failure;
 use crate::cli::provision::{Format, quoted};
 use crate::cli::terminal::{notify, print, print_line};
+use crate::config::Settings;
 use crate::host::service_user::become_owner_of;
 use crate::store::jobs::Queue;
 use anyhow::{Context as _, anyhow};
+use futures_util::future::select_all;
 use serde_json::{Value, json};
+use std::io::IsTerminal as _;
 use std::path::Path;
 use tokio::signal::unix::{SignalKind, signal};
 
-const NO_REPOSITORY: &str = "this cluster has no managed backups; pass --repository for those that it had, or see `primacy backup setup --help`";
+const NO_REPOSITORY: &str = "this cluster has no managed backups; pass --repository for those that it had, \
+                             or see `primacy backup setup --help`";
 
 /// Runs `work` until it ends or the operator interrupts it. Dropping it discards the copy.
 async fn unless_interrupted<T>(work: impl Future<Output = T>) -> Result<T, Failure> {
-    let kinds = [SignalKind::interrupt(), SignalKind::terminate(), SignalKind::hangup()];
+    let listen = |kind| signal(kind).context("could not handle signals");
+    let mut signals = vec![listen(SignalKind::interrupt())?, listen(SignalKind::terminate())?];
     // Under nohup, the end of the terminal must not end the restore.
-    let kinds =
-        kinds.into_iter().take(if std::io::IsTerminal::is_terminal(&std::io::stderr()) { 3 } else { 2 });
-    let mut signals = kinds.map(signal).collect::<Result<Vec<_>, _>>().context("could not handle signals")?;
+    if std::io::stderr().is_terminal() {
+        signals.push(listen(SignalKind::hangup())?);
+    }
+    let interrupted = select_all(signals.iter_mut().map(|signal| Box::pin(signal.recv())));
     tokio::select! {
         result = work => Ok(result),
-        _ = futures_util::future::select_all(signals.iter_mut().map(|signal| Box::pin(signal.recv()))) => {
-            Err(anyhow!("interrupted; the unfinished copy is discarded").into())
-        }
+        _ = interrupted => Err(anyhow!("interrupted; the unfinished copy is discarded").into()),
     }
 }
 
 pub async fn run(args: &RestoreArgs) -> Result<(), Failure> {
-    let Some(target) = &args.to else {
-        let settings = settings(&super::cluster(&args.config))?;
-        if let Some(name) = &args.accept {
-            return super::accept::run(&settings, args, name).await;
-        }
-        let snapshot = match read_store(&settings).await {
-            // The cluster may have switched to a prepared copy.
-            Err(error) if super::accept::has_prepared(&settings, &args.discard) => return Err(error),
-            snapshot => snapshot.ok(),
-        };
-        become_owner_of(&settings.postgres.data_dir)?;
-        return args.discard.iter().try_for_each(|name| {
-            snapshot
-                .iter()
-                .try_for_each(|snapshot| super::accept::require_unused(&settings, snapshot, name))?;
-            copy::discard(&settings, name)?;
-            print_line(&format!("discarded copy {name}"))
-        });
+    if let Some(target) = &args.to {
+        return restore_copy(args, target).await;
+    }
+    let settings = settings(&super::cluster(&args.config))?;
+    match &args.accept {
+        Some(name) => super::accept::run(&settings, args, name).await,
+        None => discard(&settings, &args.discard).await,
+    }
+}
+
+/// Deletes the copies with these `names`, unless the cluster needs them.
+async fn discard(settings: &Settings, names: &[String]) -> Result<(), Failure> {
+    let snapshot = match read_store(settings).await {
+        Ok(snapshot) => Some(snapshot),
+        // The cluster may have switched to a prepared copy.
+        Err(error) if super::accept::has_prepared(settings, names) => return Err(error),
+        Err(_) => None,
     };
-    let (given, secrets) = (args.access.section(args.repository.as_deref()), args.access.secrets()?);
-    let (local, steps) = (Local::read(&super::cluster(&args.config)).await?, Steps::default());
+    become_owner_of(&settings.postgres.data_dir)?;
+    for name in names {
+        if let Some(snapshot) = &snapshot {
+            super::accept::require_unused(settings, snapshot, name)?;
+        }
+        copy::discard(settings, name)?;
+        print_line(&format!("discarded copy {name}"))?;
+    }
+    Ok(())
+}
+
+async fn restore_copy(args: &RestoreArgs, target: &Target) -> Result<(), Failure> {
+    let given = args.access.section(args.repository.as_deref());
+    let secrets = args.access.secrets()?;
+    let local = Local::read(&super::cluster(&args.config)).await?;
+    let steps = Steps::default();
     let progress = |step: &str| steps.show(step);
     let names_stanza = given.contains_key("stanza");
     let mut site = if given.is_empty() && secrets.is_empty() {
@@ -82,64 +100,66 @@ pub async fn run(args: &RestoreArgs) -> Result<(), Failure> {
     let restored = unless_interrupted(work).await??;
     print(&match args.output {
         Format::Pretty => instructions(&local, &super::cluster(&args.config), &restored),
-        Format::Json => {
-            let Restored { copy, backup, timeline, last_commit, .. } = &restored;
-            let user = &local.settings.postgres.superuser.username;
-            let fields = json!({"copy": copy.name, "host": copy.socket, "port": PORT, "user": user, "backup": backup,
-                "timeline": timeline, "last_commit": last_commit});
-            format!("{fields:#}")
-        }
+        Format::Json => format!("{:#}", as_json(&local, &restored)),
     })
 }
 
+fn as_json(local: &Local, restored: &Restored) -> Value {
+    json!({
+        "copy": restored.copy.name,
+        "host": restored.copy.socket,
+        "port": PORT,
+        "user": local.settings.postgres.superuser.username,
+        "backup": restored.backup,
+        "timeline": restored.timeline,
+        "last_commit": restored.last_commit,
+    })
+}
+
+/// What the operator can do with the copy, with the commands.
 fn instructions(local: &Local, cluster: &Cluster, restored: &Restored) -> String {
     let Restored { copy, backup, timeline, .. } = restored;
-    let (as_user, sudo) = local
-        .user
-        .as_ref()
-        .map_or((String::new(), ""), |user| (format!("sudo -u {} ", quoted(user)), "sudo "));
-    let config = cluster
-        .config
-        .as_ref()
-        .map(|file| format!(" -c {}", quoted(&file.to_string_lossy())))
-        .unwrap_or_default();
+    let name = &copy.name;
     let postgres = &local.settings.postgres;
-    let to_copy = format!(
-        "-h {} -p {PORT} -U {} -d DATABASE",
-        quoted(&copy.socket.to_string_lossy()),
-        quoted(&postgres.superuser.username)
-    );
+    let sudo = if local.user.is_some() { "sudo " } else { "" };
+    let as_user = match &local.user {
+        Some(user) => format!("sudo -u {} ", quoted(user)),
+        None => String::new(),
+    };
+    let config = match &cluster.config {
+        Some(file) => format!(" -c {}", quoted(&file.to_string_lossy())),
+        None => String::new(),
+    };
     let program = |name: &str| {
         postgres.find_bin_dir().map_or(name.to_owned(), |dir| quoted(&dir.join(name).to_string_lossy()))
     };
-    let last_commit = restored
-        .last_commit
-        .as_ref()
-        .map(|time| format!(" Its last commit is of {time}."))
-        .unwrap_or_default();
-    let name = &copy.name;
-    let accept = match restored.is_other_version {
-        true => String::new(),
-        false => format!(
-            "Make it the data of the whole cluster, which discards all later commits:\n\n  {sudo}primacy restore{config} --accept {name}\n\n"
-        ),
-    };
-    format!(
-        "Copy {name} has reached {target}, from backup {backup} along timeline {timeline}.{last_commit}\n\n\
-         Connect to it:\n\n  {as_user}{psql} {to_copy}\n\n\
-         Dump a table, and load it into the running cluster:\n\n  \
-         {as_user}{pg_dump} {to_copy} -t TABLE > table.sql\n  \
-         {as_user}primacy query{config} -d DATABASE -f - -- --single-transaction -v ON_ERROR_STOP=1 < table.sql\n\n\
-         {accept}Discard it:\n\n  {sudo}primacy restore{config} --discard {name}",
-        target = copy.target,
-        psql = program("psql"),
-        pg_dump = program("pg_dump"),
-    )
+    let host = quoted(&copy.socket.to_string_lossy());
+    let to_copy = format!("-h {host} -p {PORT} -U {} -d DATABASE", quoted(&postgres.superuser.username));
+
+    let mut text =
+        format!("Copy {name} has reached {}, from backup {backup} along timeline {timeline}.", copy.target);
+    if let Some(time) = &restored.last_commit {
+        text += &format!(" Its last commit is of {time}.");
+    }
+    text += "\n\nConnect to it:\n\n";
+    text += &format!("  {as_user}{} {to_copy}\n\n", program("psql"));
+    text += "Dump a table, and load it into the running cluster:\n\n";
+    text += &format!("  {as_user}{} {to_copy} -t TABLE > table.sql\n", program("pg_dump"));
+    let load = "-d DATABASE -f - -- --single-transaction -v ON_ERROR_STOP=1 < table.sql";
+    text += &format!("  {as_user}primacy query{config} {load}\n\n");
+    if !restored.is_other_version {
+        text += "Make it the data of the whole cluster, which discards all later commits:\n\n";
+        text += &format!("  {sudo}primacy restore{config} --accept {name}\n\n");
+    }
+    text += "Discard it:\n\n";
+    text + &format!("  {sudo}primacy restore{config} --discard {name}")
 }
 
 pub(super) async fn verify(cluster: &Cluster, dir: Option<&Path>) -> Result<(), Failure> {
-    let (local, steps) = (Local::read(cluster).await?, Steps::default());
-    let (backup, progress) = (local.backup()?, |step: &str| steps.show(step));
+    let local = Local::read(cluster).await?;
+    let steps = Steps::default();
+    let backup = local.backup()?;
+    let progress = |step: &str| steps.show(step);
     let mut site = Site::new(&local.settings, backup.clone(), &local.contents, &progress)?;
     site.place = dir.map(Path::to_owned);
     let result = match unless_interrupted(site.verify()).await? {

@@ -20,11 +20,13 @@ use serde_json::{Value, json};
 const RESTART_TIMEOUT: u32 = 300;
 
 pub(super) async fn run(args: &SetupArgs) -> Result<(), Failure> {
-    let (settings, secrets) = (settings(&super::cluster(&args.config))?, args.access.secrets()?);
+    let settings = settings(&super::cluster(&args.config))?;
+    let secrets = args.access.secrets()?;
     let snapshot = read_cluster(&settings).await?;
     let current = section(&snapshot.contents);
     let mut given = if args.from_config { configured(&settings, current)? } else { args.section() };
-    // The key's own default is `off`, because the check of an existing repository can cause charges for the transfer.
+    // The key's own default is `off`, because the check of an existing repository can cause charges for the
+    // transfer.
     if current.is_null() && !args.from_config {
         given.entry("check_every").or_insert(json!("7d"));
     }
@@ -68,8 +70,8 @@ pub(super) async fn run(args: &SetupArgs) -> Result<(), Failure> {
     print(&summary(&backup, &wanted, &settings.scope))
 }
 
-/// The patch that turns the `current` settings into those in the member's file. The stanza stays unless the file names another; a
-/// major upgrade may have added a suffix.
+/// The patch that turns the `current` settings into those in the member's file. The stanza stays unless the
+/// file names another; a major upgrade may have added a suffix.
 fn configured(settings: &Settings, current: &Value) -> Result<Section, Failure> {
     let in_file = settings.backup().ok_or_else(|| {
         Failure::not_done(format!(
@@ -105,8 +107,9 @@ async fn restart(args: &SetupArgs, settings: &Settings, store: &StoreClient) -> 
     let (settings, _) =
         source(&super::cluster(&args.config)).read(Some(&stored.section)).map_err(Failure::not_done)?;
     let mut goal = Restart::default();
-    (goal.timeout, goal.selection.pending, goal.selection.parameter) =
-        (RESTART_TIMEOUT, true, Some("archive_mode".to_owned()));
+    goal.timeout = RESTART_TIMEOUT;
+    goal.selection.pending = true;
+    goal.selection.parameter = Some("archive_mode".to_owned());
     rolling::run(store, &settings, &contents, goal, notify).await.result
 }
 
@@ -124,33 +127,39 @@ fn summary(backup: &Backup, section: &Value, scope: &str) -> String {
         needs.push("the way to mount that directory, whose storage must outlive these hosts");
     } else {
         for key in ["s3_endpoint", "s3_region", "s3_ca_file"] {
-            command.extend(
-                section[key].as_str().map(|value| format!(" --{} {}", key.replace('_', "-"), quoted(value))),
-            );
+            if let Some(value) = section[key].as_str() {
+                command += &format!(" --{} {}", key.replace('_', "-"), quoted(value));
+            }
         }
         command += " --s3-credentials-file FILE";
         needs.push("the S3 credentials");
-        needs.extend(section["s3_ca_file"].as_str().map(|_| "the S3 server's CA certificate"));
+        if section["s3_ca_file"].is_string() {
+            needs.push("the S3 server's CA certificate");
+        }
     }
     for name in section["options"].as_object().into_iter().flat_map(|options| options.keys()) {
-        let value = backup.options.get(name).filter(|_| name.starts_with("repo1-"));
-        command.extend(value.map(|value| format!(" --pgbackrest-option {name}={}", quoted(value))));
+        if name.starts_with("repo1-")
+            && let Some(value) = backup.options.get(name)
+        {
+            command += &format!(" --pgbackrest-option {name}={}", quoted(value));
+        }
     }
     if backup.is_encrypted() {
         command += " --encryption-key-file FILE";
         needs.push("the encryption key, without which no backup can be restored");
     }
-    let value = |key: &str, default: &str| section[key].as_str().unwrap_or(default).to_owned();
-    let incremental = backup
-        .incremental_every
-        .map(|_| format!(", and an incremental one every {}", value("incremental_every", "1d")));
-    format!(
-        "The primary takes a full backup every {}{}, from {} UTC. The retention is {}.\n\n\
-         For the loss of all hosts, keep these somewhere else:\n\n  - {}\n  - this command, which recreates the cluster:\n\n    {command}",
-        value("full_every", "7d"),
-        incremental.unwrap_or_default(),
-        value("start", "02:00"),
-        value("retention", "14d"),
-        needs.join("\n  - ")
-    )
+    let mut text = schedule(backup, section);
+    text += "\n\nFor the loss of all hosts, keep these somewhere else:\n\n";
+    text += &format!("  - {}\n", needs.join("\n  - "));
+    text + &format!("  - this command, which recreates the cluster:\n\n    {command}")
+}
+
+fn schedule(backup: &Backup, section: &Value) -> String {
+    let value = |key: &str, default: &'static str| section[key].as_str().unwrap_or(default);
+    let mut text = format!("The primary takes a full backup every {}", value("full_every", "7d"));
+    if backup.incremental_every.is_some() {
+        text += &format!(", and an incremental one every {}", value("incremental_every", "1d"));
+    }
+    text += &format!(", from {} UTC.", value("start", "02:00"));
+    text + &format!(" The retention is {}.", value("retention", "14d"))
 }

@@ -1,5 +1,5 @@
-//! Checks the connection type and the authentication method of `pg_hba` lines. PostgreSQL does not start with a wrong one,
-//! and has no program that checks these lines without a running server.
+//! Checks the connection type and the authentication method of `pg_hba` lines. PostgreSQL does not start with
+//! a wrong one, and has no program that checks these lines without a running server.
 
 use crate::config::hba::fields;
 use crate::config::{Settings, refuse};
@@ -37,7 +37,8 @@ pub(super) async fn check(settings: &Settings) -> anyhow::Result<()> {
 
 /// Without a `version`, the methods of all versions are accepted.
 fn problems(lines: &[String], version: Option<Version>) -> impl Iterator<Item = String> {
-    let (mut found, mut record) = (Vec::new(), String::new());
+    let mut found = Vec::new();
+    let mut record = String::new();
     for (index, line) in
         lines.iter().enumerate().flat_map(|(index, it)| it.lines().map(move |it| (index, it)))
     {

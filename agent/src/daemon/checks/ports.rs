@@ -14,9 +14,11 @@ pub(super) fn check_rest(settings: &Settings) -> anyhow::Result<()> {
     check("restapi.listen", &listen.to_string(), TcpListener::bind(listen.to_string()), listen.port, agent)
 }
 
-/// PostgreSQL starts if it can bind any of its addresses, but one that is in use would lead clients to another server.
+/// PostgreSQL starts if it can bind any of its addresses, but one that is in use would lead clients to
+/// another server.
 pub(super) fn check_postgres(settings: &Settings) -> anyhow::Result<()> {
-    let (postgres, port) = (&settings.postgres, settings.postgres.port);
+    let postgres = &settings.postgres;
+    let port = settings.postgres.port;
     let postmaster = || {
         let text = fs::read_to_string(postgres.data_dir.join("postmaster.pid")).ok()?;
         text.lines().next()?.trim().parse().ok()
@@ -45,13 +47,14 @@ fn check(
         Ok(_) => Ok(()),
         Err(error) if error.kind() != ErrorKind::AddrInUse => {
             bail!(
-                "could not listen on {address} ({key}): {error}; use an address of this host and a port above 1023"
+                "could not listen on {address} ({key}): {error}; use an address of this host and a port \
+                 above 1023"
             )
         }
         Err(_) if own_process().is_some_and(|pid| listens(pid, port)) => Ok(()),
         Err(error) => bail!(
-            "could not listen on {address} ({key}): {error}; stop the program that `ss -ltnp sport = {port}` shows, or \
-             choose another port"
+            "could not listen on {address} ({key}): {error}; stop the program that `ss -ltnp sport = {port}` \
+             shows, or choose another port"
         ),
     }
 }
@@ -74,8 +77,9 @@ fn listens(pid: u32, port: u16) -> bool {
     let tables =
         ["tcp", "tcp6"].map(|name| fs::read_to_string(format!("/proc/self/net/{name}")).unwrap_or_default());
     tables.iter().flat_map(|table| table.lines()).any(|line| {
-        matches!(line.split_whitespace().collect::<Vec<_>>()[..], [_, local, _, LISTEN, _, _, _, _, _, inode, ..]
-            if local.ends_with(&format!(":{port:04X}")) && is_open(inode))
+        let fields: Vec<&str> = line.split_whitespace().collect();
+        let [_, local, _, LISTEN, _, _, _, _, _, inode, ..] = fields[..] else { return false };
+        local.ends_with(&format!(":{port:04X}")) && is_open(inode)
     })
 }
 

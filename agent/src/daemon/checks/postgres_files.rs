@@ -1,4 +1,5 @@
-//! Checks the files and directories that PostgreSQL's configuration and the clone options name outside the data directory.
+//! Checks the files and directories that PostgreSQL's configuration and the clone options name outside the
+//! data directory.
 
 use crate::config::{Postgres, Settings};
 use crate::host::directories;
@@ -20,7 +21,8 @@ fn parameters(postgres: &Postgres) -> BTreeMap<String, String> {
     parameters
 }
 
-/// Refuses a `data_directory` with which PostgreSQL would run on another directory than the one that the agent fences.
+/// Refuses a `data_directory` with which PostgreSQL would run on another directory than the one that the
+/// agent fences.
 pub(super) fn check_data_directory(postgres: &Postgres) -> anyhow::Result<()> {
     let Some(named) = parameters(postgres).remove("data_directory") else { return Ok(()) };
     let place = match postgres.parameters.contains_key("data_directory") {
@@ -30,13 +32,15 @@ pub(super) fn check_data_directory(postgres: &Postgres) -> anyhow::Result<()> {
     let resolved = |path: &Path| directories::resolve(path).unwrap_or_else(|_| path.to_owned());
     ensure!(
         resolved(Path::new(&named)) == resolved(&postgres.data_dir),
-        "{place}: data_directory is {named}, but postgresql.data_dir is {}; make them equal, or remove data_directory",
+        "{place}: data_directory is {named}, but postgresql.data_dir is {}; make them equal, or remove \
+         data_directory",
         postgres.data_dir.display()
     );
     Ok(())
 }
 
-/// Checks that this user can read the base configuration and the TLS files, and can write the directories for a clone.
+/// Checks that this user can read the base configuration and the TLS files, and can write the directories for
+/// a clone.
 pub(super) fn check_access(settings: &Settings) -> anyhow::Result<()> {
     let postgres = &settings.postgres;
     if let Some(path) = postgres.own_conf() {
@@ -52,8 +56,8 @@ pub(super) fn check_access(settings: &Settings) -> anyhow::Result<()> {
             let Some(path) = parameters.get(name).filter(|path| path.starts_with('/')) else { continue };
             File::open(path).with_context(|| {
                 format!(
-                    "PostgreSQL will not start with ssl = on; install {name} {path} and give this user read access (on \
-                     Debian: adduser postgres ssl-cert)"
+                    "PostgreSQL will not start with ssl = on; install {name} {path} and give this user read \
+                     access (on Debian: adduser postgres ssl-cert)"
                 )
             })?;
         }

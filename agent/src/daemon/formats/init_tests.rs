@@ -1,5 +1,5 @@
-//! Reads the fixtures in `agent/fixtures/v1-init`, which commit `127d6a4e` wrote for a cluster made by `init`, and those of
-//! releases 0.2.0 and 0.3.0.
+//! Reads the fixtures in `agent/fixtures/v1-init`, which commit `127d6a4e` wrote for a cluster made by
+//! `init`, and those of releases 0.2.0 and 0.3.0.
 
 use super::tests::read_all;
 use crate::config::Settings;
@@ -65,7 +65,8 @@ fn the_files_of_copies_and_upgrades_are_read_whole() {
 
 /// Asserts that the records and notes among `keys` are written back unchanged, and returns their number.
 fn read_keys(prefix: &str, keys: &str) -> usize {
-    let (paths, mut read) = (Paths { prefix: prefix.into() }, 0);
+    let paths = Paths { prefix: prefix.into() };
+    let mut read = 0;
     for (path, value) in keys.lines().filter_map(|line| line.split_once('\t')) {
         match paths.meaning(path.as_bytes()) {
             Meaning::Record(key) => {

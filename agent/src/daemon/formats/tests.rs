@@ -25,14 +25,16 @@ fn fixture(name: &str) -> String {
 
 /// The last value of a key that starts with `name`.
 pub fn etcd_value(name: &str) -> String {
-    let (all, key) = (fixture("etcd.tsv"), format!("{PREFIX}{name}"));
+    let all = fixture("etcd.tsv");
+    let key = format!("{PREFIX}{name}");
     let line = all.lines().rfind(|line| line.starts_with(&key)).expect(name);
     line.split_once('\t').expect("a value").1.to_owned()
 }
 
 #[test]
 fn records_round_trip_and_newer_versions_stop_decisions() {
-    let (paths, mut kinds) = (Paths { prefix: PREFIX.into() }, HashSet::new());
+    let paths = Paths { prefix: PREFIX.into() };
+    let mut kinds = HashSet::new();
     for (path, value) in fixture("etcd.tsv").lines().filter_map(|line| line.split_once('\t')) {
         let meaning = paths.meaning(path.as_bytes());
         assert!(meaning != Meaning::Other || !path.contains("/primacy/"), "{path}");
@@ -63,7 +65,8 @@ fn the_keys_shared_with_patroni_are_read_whole() {
 
 #[test]
 fn files_are_found_by_their_names_and_read_whole() {
-    let (data, run) = (path("primary/data"), path("primary/data.run"));
+    let data = path("primary/data");
+    let run = path("primary/data.run");
     check_files(&data, &run).expect("version 1");
     let inside: PersistentState = round_trip(&fixture("primary/data/primacy.json"));
     assert_eq!(state_file::load(&data, &run).expect("the state"), inside);

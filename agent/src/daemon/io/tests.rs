@@ -12,16 +12,23 @@ fn start() -> (AgentIo, Node) {
     let node = Node::new(Arc::new(settings.core.clone()), Incarnation(1), Default::default());
     let peers = PeerClient::new("x", watch::channel(Credentials::load(&settings.rest)).1);
     let (status, commands) = StatusHandle::new();
-    let inputs = (commands, tokio::sync::mpsc::unbounded_channel().1, CloneRequest::default());
+    let channels = Channels {
+        commands,
+        config_changes: tokio::sync::mpsc::unbounded_channel().1,
+        clone_request: CloneRequest::default(),
+        published: watch::Sender::default(),
+    };
     let live = LiveSettings::new(settings);
-    (AgentIo::new(status, Directory::default(), live, peers, inputs, None, Default::default()), node)
+    (AgentIo::new(status, Directory::default(), live, peers, channels, None, None), node)
 }
 
 #[tokio::test]
 async fn a_stalled_reader_or_writer_does_not_delay_the_event_loop() {
     let (io, node) = start();
-    let (status, directory) = (io.status.clone(), io.directory.clone());
-    let ((stalled, is_stalled), (stepped, has_stepped)) = (channel(), channel());
+    let status = io.status.clone();
+    let directory = io.directory.clone();
+    let (stalled, is_stalled) = channel();
+    let (stepped, has_stepped) = channel();
     let other = std::thread::spawn(move || {
         let _reading = (status.node.get(), status.notes.get(), directory.get());
         status.disk.writer().update(|_| {

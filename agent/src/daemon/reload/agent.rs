@@ -1,6 +1,6 @@
 //! The first stage of a reload: validates the configuration and applies it to the agent and its node.
 
-use super::job::{Changes, Job, Trigger, read};
+use super::job::{Changes, Job, Loaded, Trigger, read};
 use super::restart_only::{applied_keys, are_equivalent, keep_restart_only, needs_restart, restart_keys};
 use crate::config::live::LiveSettings;
 use crate::config::unsupported::Prevents;
@@ -42,10 +42,10 @@ pub struct AgentReloader {
     source: Source,
     /// A copy of the file from the last successful reload.
     last_valid_file: Source,
-    /// The settings and document that the agent read at startup.
-    initial: (Settings, Value),
-    /// The settings and document of the last successful reload, including values that await a restart.
-    latest: (Settings, Value),
+    /// The configuration that the agent read at startup.
+    initial: Loaded,
+    /// The configuration of the last successful reload, including values that await a restart.
+    latest: Loaded,
     /// The last dynamic configuration that was valid.
     dynamic: Option<Section>,
     /// The last dynamic configuration could not be combined with the current file.
@@ -58,12 +58,13 @@ impl AgentReloader {
     /// `initial` is the result of reading `source` with `dynamic` at startup.
     pub fn new(
         source: Source,
-        initial: (Settings, Value),
+        initial: Loaded,
         dynamic: Option<Section>,
         targets: ReloadTargets,
         status: StatusHandle,
     ) -> AgentReloader {
-        let (last_valid_file, latest) = (source.snapshot(), initial.clone());
+        let last_valid_file = source.snapshot();
+        let latest = initial.clone();
         AgentReloader {
             source,
             last_valid_file,
@@ -85,9 +86,10 @@ impl AgentReloader {
         }
         let mut stored = directory.dynamic_changed.subscribe();
         stored.mark_changed();
-        let (mut request, mut exposure) = (0, None);
+        let mut request = 0;
+        let mut exposure = None;
         loop {
-            let previous = std::mem::replace(&mut exposure, masking::exposure(&self.latest.0));
+            let previous = std::mem::replace(&mut exposure, masking::exposure(&self.latest.settings));
             if let Some(warning) = exposure.as_ref().filter(|_| exposure != previous) {
                 tracing::warn!("{warning}; {}", masking::REMEDY);
             }
@@ -133,7 +135,8 @@ impl AgentReloader {
         let _ = spawn_blocking(move || server.reload()).await;
     }
 
-    /// Applies the dynamic configuration from the store. Returns the file that was read, and the result for that file.
+    /// Applies the dynamic configuration from the store. Returns the file that was read, and the result for
+    /// that file.
     async fn apply_dynamic(&mut self, section: &Section) -> (Source, Result<Changes, String>) {
         if self.dynamic.as_ref() == Some(section) && !self.dynamic_failed {
             return (self.last_valid_file.clone(), Ok(Changes::default()));
@@ -141,7 +144,8 @@ impl AgentReloader {
         let file = self.read_file().await;
         let result = self.apply(&file, Some(section.clone())).await;
         self.dynamic_failed = result.is_err();
-        // An error in this member's file must not leave it with other failover settings than the rest of the cluster.
+        // An error in this member's file must not leave it with other failover settings than the rest of the
+        // cluster.
         if self.dynamic_failed
             && let Ok(changes) = self.apply(&self.last_valid_file.clone(), Some(section.clone())).await
             && !changes.applied.is_empty()
@@ -149,7 +153,8 @@ impl AgentReloader {
             let keys = changes.applied_names();
             tracing::warn!(
                 keys,
-                "the configuration file is invalid; applied the dynamic configuration to its last valid version"
+                "the configuration file is invalid; applied the dynamic configuration to its last valid \
+                 version"
             );
         }
         (file, result)
@@ -157,24 +162,23 @@ impl AgentReloader {
 
     /// Applies the configuration and waits until the node has it. On an error, nothing has changed.
     async fn apply(&mut self, file: &Source, dynamic: Option<Section>) -> Result<Changes, String> {
-        let (new, document) = read(file, dynamic.as_ref()).await?;
-        self.validate(&new)?;
+        let new = read(file, dynamic.as_ref()).await?;
+        self.validate(&new.settings)?;
         let running = self.targets.settings.get();
-        let mut settings = keep_restart_only(&new, &running);
+        let mut settings = keep_restart_only(&new.settings, &running);
         if *self.status.watchdog_failed.get() {
             settings.core.priority = 0;
         }
-        let (rest, previous) = (settings.rest.clone(), running.rest.clone());
-        let (server, credentials) = blocking(move || {
-            Ok::<_, String>((load_server_if_changed(&rest, &previous)?, Credentials::load(&rest)))
-        })
-        .await?;
+        let rest = settings.rest.clone();
+        let previous = running.rest.clone();
+        let RestFiles { server, credentials } = blocking(move || RestFiles::load(&rest, &previous)).await?;
 
         // Do not await between here and sending the `ConfigChange`. The event loop then passes the new
         // configuration to the node before it polls anything that uses the new settings.
-        let (config, log) = (Arc::new(settings.core.clone()), settings.log.clone());
+        let config = Arc::new(settings.core.clone());
+        let log = settings.log.clone();
         let (applied, node_has_it) = oneshot::channel();
-        if let Some(server) = server {
+        if let ServerTls::Changed(server) = server {
             self.targets.server_tls.send_replace(server);
         }
         self.targets.credentials.send_replace(credentials);
@@ -186,54 +190,77 @@ impl AgentReloader {
             let _ = spawn_blocking(move || telemetry::reconfigure(&log)).await;
         }
 
-        let changes = self.compare(&new, &document);
-        (self.latest, self.dynamic, self.last_valid_file) = ((new, document), dynamic, file.clone());
+        let changes = self.compare(&new.settings, &new.document);
+        self.latest = new;
+        self.dynamic = dynamic;
+        self.last_valid_file = file.clone();
         Ok(changes)
     }
 
     /// Rejects newly introduced mistakes. Those that the agent already runs with stay warnings.
     fn validate(&self, new: &Settings) -> Result<(), String> {
-        let initial = &self.initial.0;
+        let initial = &self.initial.settings;
         // Tolerate warnings about the dynamic configuration (`bootstrap.dcs`): it is already in the store, so
-        // rejecting it here would not undo it. Contradictory tags have a defined meaning, and refusing them would leave a
-        // member eligible that its operator has just tagged `nofailover`.
+        // rejecting it here would not undo it. Contradictory tags have a defined meaning, and refusing them
+        // would leave a member eligible that its operator has just tagged `nofailover`.
         new.reject_warnings(|warning| {
             initial.warnings.contains(warning)
                 || warning.starts_with("bootstrap.dcs")
                 || warning.starts_with("tags: Conflicting")
         })?;
-        new.warnings.iter().for_each(|warning| tracing::warn!("{warning}"));
-        let unknown = new.unknown.iter().filter(|key| !self.latest.0.unknown.contains(key));
-        unknown.for_each(|key| tracing::warn!("ignoring {key}"));
-        let mut unsupported = new.unsupported.iter().filter(|key| key.prevents == Prevents::Joining);
-        unsupported.find(|key| !initial.unsupported.contains(key)).map_or(Ok(()), |key| Err(key.to_string()))
+        for warning in &new.warnings {
+            tracing::warn!("{warning}");
+        }
+        for key in new.unknown.iter().filter(|key| !self.latest.settings.unknown.contains(key)) {
+            tracing::warn!("ignoring {key}");
+        }
+        for key in &new.unsupported {
+            if key.prevents == Prevents::Joining && !initial.unsupported.contains(key) {
+                return Err(key.to_string());
+            }
+        }
+        Ok(())
     }
 
     fn compare(&self, new: &Settings, document: &Value) -> Changes {
-        let mut changes = Changes { any: !are_equivalent(new, &self.latest.0), ..Changes::default() };
+        let mut changes = Changes { any: !are_equivalent(new, &self.latest.settings), ..Changes::default() };
         if changes.any {
-            changes.applied = applied_keys(&self.latest.1, document);
+            changes.applied = applied_keys(&self.latest.document, document);
         }
         // Compare with the settings at startup, so that every reload reports the keys that still need a
         // restart of the agent.
-        if needs_restart(new, &self.initial.0) {
-            changes.need_restart = restart_keys(&self.initial.1, document);
+        if needs_restart(new, &self.initial.settings) {
+            changes.need_restart = restart_keys(&self.initial.document, document);
         }
         changes
     }
 }
 
-/// Loads the REST API's new TLS configuration. Returns `None` if the TLS settings are unchanged, and `Some(None)` if TLS
-/// has been turned off.
-fn load_server_if_changed(rest: &Rest, previous: &Rest) -> Result<Option<Option<Server>>, String> {
-    if (&rest.tls, rest.clients, rest.ciphers) == (&previous.tls, previous.clients, previous.ciphers) {
-        return Ok(None);
+/// What a reload has read from the certificate files of the REST API.
+struct RestFiles {
+    server: ServerTls,
+    credentials: Credentials,
+}
+
+enum ServerTls {
+    Unchanged,
+    /// `None` if TLS has been turned off.
+    Changed(Option<Server>),
+}
+
+impl RestFiles {
+    /// This blocks.
+    fn load(rest: &Rest, previous: &Rest) -> Result<RestFiles, String> {
+        let has_other_files = rest.tls != previous.tls;
+        let mut server = ServerTls::Unchanged;
+        if has_other_files || rest.clients != previous.clients || rest.ciphers != previous.ciphers {
+            server = ServerTls::Changed(rest.server().map_err(|error| format!("{error:#}"))?);
+        }
+        if has_other_files {
+            rest.check_dates().map_err(|error| format!("{error:#}"))?;
+        }
+        Ok(RestFiles { server, credentials: Credentials::load(rest) })
     }
-    let server = rest.server().map_err(|error| format!("{error:#}"))?;
-    if rest.tls != previous.tls {
-        rest.check_dates().map_err(|error| format!("{error:#}"))?;
-    }
-    Ok(Some(server))
 }
 
 #[cfg(test)]
@@ -252,8 +279,8 @@ mod tests {
 
     fn write_file(path: &PathBuf, restapi: &str, more: &str) {
         let text = format!(
-            "{{scope: x, name: a, restapi: {{listen: '127.0.0.1:8008', {restapi}}}, etcd3: {{host: 127.0.0.1}}, \
-             postgresql: {{listen: '127.0.0.1:5432', data_dir: /data}}, {more}}}"
+            "{{scope: x, name: a, restapi: {{listen: '127.0.0.1:8008', {restapi}}}, etcd3: {{host: \
+             127.0.0.1}}, postgresql: {{listen: '127.0.0.1:5432', data_dir: /data}}, {more}}}"
         );
         std::fs::write(path, text).expect("a writable file");
     }
@@ -263,8 +290,9 @@ mod tests {
             let path = std::env::temp_dir().join(format!("primacy-reload-{}-{name}.yml", std::process::id()));
             write_file(&path, "", "");
             let source = Source::of(Some(&path));
-            let initial = source.read(None).expect("a valid file");
-            let ((core, mut changes), (received, node)) = (mpsc::unbounded_channel(), watch::channel(None));
+            let initial = Loaded::read(&source, None).expect("a valid file");
+            let (core, mut changes) = mpsc::unbounded_channel();
+            let (received, node) = watch::channel(None);
             tokio::spawn(async move {
                 while let Some(ConfigChange { config, applied }) = changes.recv().await {
                     received.send_replace(Some(config));
@@ -272,10 +300,10 @@ mod tests {
                 }
             });
             let targets = ReloadTargets {
-                settings: LiveSettings::new(initial.0.clone()),
+                settings: LiveSettings::new(initial.settings.clone()),
                 core,
                 server_tls: watch::Sender::new(None),
-                credentials: watch::Sender::new(Credentials::load(&initial.0.rest)),
+                credentials: watch::Sender::new(Credentials::load(&initial.settings.rest)),
             };
             Fixture {
                 path,

@@ -4,10 +4,27 @@ use crate::config::{Section, Settings, Source};
 use crate::host::tasks::blocking;
 use serde_json::Value;
 
+/// A configuration as it was read: the member's file, combined with a dynamic configuration.
+#[derive(Clone)]
+pub struct Loaded {
+    pub settings: Settings,
+    /// The keys and values from which the settings were derived.
+    pub document: Value,
+}
+
+impl Loaded {
+    /// This blocks.
+    pub fn read(file: &Source, dynamic: Option<&Section>) -> Result<Loaded, String> {
+        let (settings, document) = file.read(dynamic)?;
+        Ok(Loaded { settings, document })
+    }
+}
+
 /// A reload that the first stage has finished.
 pub struct Job {
     pub(super) trigger: Trigger,
-    /// The number of the last reload requested over REST, by which a client finds its result in the event feed.
+    /// The number of the last reload requested over REST, by which a client finds its result in the event
+    /// feed.
     pub(super) request: u64,
     /// The store revision of the last dynamic configuration that the first stage has processed.
     pub(super) revision: i64,
@@ -44,8 +61,8 @@ impl Changes {
         names.collect::<Vec<_>>().join(", ")
     }
 
-    /// Describes a successful reload. `delivered` is false if PostgreSQL could not be reached, and `pending_restart` holds
-    /// the parameters that need a restart of PostgreSQL.
+    /// Describes a successful reload. `delivered` is false if PostgreSQL could not be reached, and
+    /// `pending_restart` holds the parameters that need a restart of PostgreSQL.
     pub(super) fn describe_success(&self, delivered: bool, pending_restart: &Value) -> String {
         let mut message = "configuration reloaded".to_owned();
         if !self.applied.is_empty() {
@@ -76,13 +93,15 @@ impl Changes {
         }
         let applied = self.applied_names();
         format!(
-            "configuration reloaded in part: applied {applied}, but PostgreSQL keeps its previous settings: {error}"
+            "configuration reloaded in part: applied {applied}, but PostgreSQL keeps its previous settings: \
+             {error}"
         )
     }
 }
 
-/// Reads the settings and their document from `file` and the dynamic configuration.
-pub(super) async fn read(file: &Source, dynamic: Option<&Section>) -> Result<(Settings, Value), String> {
-    let (file, dynamic) = (file.clone(), dynamic.cloned());
-    blocking(move || file.read(dynamic.as_ref())).await
+/// Like [`Loaded::read`], on another thread.
+pub(super) async fn read(file: &Source, dynamic: Option<&Section>) -> Result<Loaded, String> {
+    let file = file.clone();
+    let dynamic = dynamic.cloned();
+    blocking(move || Loaded::read(&file, dynamic.as_ref())).await
 }

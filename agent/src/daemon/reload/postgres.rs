@@ -1,9 +1,10 @@
-//! The second stage of a reload: applies parameters, `pg_hba` and `pg_ident` to PostgreSQL and reports the result.
+//! The second stage of a reload: applies parameters, `pg_hba` and `pg_ident` to PostgreSQL and reports the
+//! result.
 //!
-//! Between reloads, this task retries undelivered changes and tracks the parameters that need a restart, and follows
-//! a `pg_hba.conf` that another program maintains.
+//! Between reloads, this task retries undelivered changes and tracks the parameters that need a restart, and
+//! follows a `pg_hba.conf` that another program maintains.
 
-use super::job::{Changes, Job, Trigger, read};
+use super::job::{Changes, Job, Loaded, Trigger, read};
 use crate::config::live::LiveSettings;
 use crate::config::{KeyWarning, STORE, Section, Settings, Source, pause};
 use crate::host::clock::{now, tick};
@@ -31,7 +32,8 @@ const POSTGRES_TIMEOUT: Duration = Duration::from_secs(10);
 /// The timeout for restoring the rewind role's grants. It is short because the next round tries again.
 const GRANT_TIMEOUT: Duration = Duration::from_secs(1);
 
-/// `Ok(true)` if PostgreSQL has the settings, `Ok(false)` if it could not be reached, and an error if they were rejected.
+/// `Ok(true)` if PostgreSQL has the settings, `Ok(false)` if it could not be reached, and an error if they
+/// were rejected.
 type Delivery = Result<bool, String>;
 
 /// Runs the second stage of each reload.
@@ -40,7 +42,8 @@ pub struct PostgresReloader {
     settings: LiveSettings,
     status: StatusHandle,
     run_dir: PathBuf,
-    /// The last dynamic configuration that was not rejected. A rejected one must not block later reloads of the file.
+    /// The last dynamic configuration that was not rejected. A rejected one must not block later reloads of
+    /// the file.
     dynamic: Option<Section>,
     /// The dynamic configuration in the store was rejected, and may be applied in part.
     dynamic_rejected: bool,
@@ -89,26 +92,32 @@ impl PostgresReloader {
     /// Runs until the agent exits.
     pub async fn run(mut self, mut jobs: UnboundedReceiver<Job>, directory: Directory) {
         let pending = self.status.pending.writer();
-        let (mut request, mut revision) = (0, 0);
+        let mut request = 0;
+        let mut revision = 0;
         let mut last_round = Instant::now();
         loop {
             self.follow_role().await;
-            let next = tokio::select! {
+            let job = tokio::select! {
                 biased;
-                job = jobs.recv() => Ok(job),
-                () = tick(RETRY_INTERVAL) => Err(()),
+                job = jobs.recv() => match job {
+                    Some(job) => Some(job),
+                    None => return,
+                },
+                () = tick(RETRY_INTERVAL) => None,
             };
-            let (changes, delivery) = match next {
-                Ok(Some(job)) => {
-                    (request, revision) = (job.request, job.revision);
-                    (job.result.clone().unwrap_or_default(), self.process(job, &directory).await)
+            let mut changes = Changes::default();
+            let delivery = match job {
+                Some(job) => {
+                    request = job.request;
+                    revision = job.revision;
+                    changes = job.result.clone().unwrap_or_default();
+                    self.process(job, &directory).await
                 }
-                Ok(None) => return,
-                Err(()) if self.is_idle() && last_round.elapsed() < IDLE_INTERVAL => {
+                None if self.is_idle() && last_round.elapsed() < IDLE_INTERVAL => {
                     self.follow_hba().await;
                     continue;
                 }
-                Err(()) => (Changes::default(), self.retry().await),
+                None => self.retry().await,
             };
             last_round = Instant::now();
             self.follow_hba().await;
@@ -163,14 +172,18 @@ impl PostgresReloader {
         self.hba_problem = problem;
     }
 
-    /// Saves the accepted dynamic configuration with the current maintenance mode, which may be newer than the last job.
+    /// Saves the accepted dynamic configuration with the current maintenance mode, which may be newer than
+    /// the last job.
     async fn update_copy(&self, directory: &Directory) {
         let Some(mut dynamic) = self.dynamic.clone() else { return };
         if let Some(latest) = &directory.get().last_dynamic {
             dynamic = pause::with_keys_of(dynamic, latest);
         }
         if let Err(error) = save_copy(&dynamic, &self.settings.get().prefix, &self.run_dir).await {
-            tracing::warn!(%error, "could not save the dynamic configuration; a start without {STORE} would use an older one");
+            tracing::warn!(
+                %error,
+                "could not save the dynamic configuration; a start without {STORE} would use an older one"
+            );
         }
     }
 
@@ -192,7 +205,8 @@ impl PostgresReloader {
         let accepted = self.last_valid_file.get_or_insert_with(|| job.last_valid_file.clone()).clone();
         let Trigger::Dynamic(section) = job.trigger else {
             let delivery = match job.result {
-                // The operator may have changed a file that the configuration includes, so PostgreSQL always reloads.
+                // The operator may have changed a file that the configuration includes, so PostgreSQL always
+                // reloads.
                 Ok(_) => self.apply(&job.file, true).await,
                 Err(error) => Err(error),
             };
@@ -225,7 +239,7 @@ impl PostgresReloader {
     }
 
     async fn apply(&mut self, file: &Source, force: bool) -> Delivery {
-        let (settings, _) = read(file, self.dynamic.as_ref()).await?;
+        let settings = read(file, self.dynamic.as_ref()).await?.settings;
         let desired = self.desired(&settings);
         let is_current = !force && self.undelivered.is_none() && self.postgres.is_applied(&desired);
         let delivered = is_current || self.deliver(&desired).await?;
@@ -246,10 +260,10 @@ impl PostgresReloader {
         }
     }
 
-    /// Applies the cluster's parameters despite a mistake in this member's file or in `pg_hba`, because this member can still
-    /// be promoted. Returns whether PostgreSQL accepts them with `file`.
+    /// Applies the cluster's parameters despite a mistake in this member's file or in `pg_hba`, because this
+    /// member can still be promoted. Returns whether PostgreSQL accepts them with `file`.
     async fn apply_in_part(&mut self, file: &Source) -> bool {
-        let Ok((settings, _)) = read(file, self.dynamic.as_ref()).await else { return false };
+        let Ok(Loaded { settings, .. }) = read(file, self.dynamic.as_ref()).await else { return false };
         let desired = self.desired(&settings);
         let parameters_only = with_access_of(&desired, &self.postgres.desired_config());
         for config in [desired, parameters_only] {
@@ -269,10 +283,11 @@ impl PostgresReloader {
         false
     }
 
-    /// Schedules a reload of a server that was already running, because the settings may have changed while the agent was
-    /// down. It also validates role-specific settings before a failover needs them.
+    /// Schedules a reload of a server that was already running, because the settings may have changed while
+    /// the agent was down. It also validates role-specific settings before a failover needs them.
     ///
-    /// This waits for the store, because the running server may have newer settings than the file or the saved copy.
+    /// This waits for the store, because the running server may have newer settings than the file or the
+    /// saved copy.
     async fn catch_up(&mut self) {
         let desired = self.postgres.desired_config();
         if desired.primary.is_some() || self.postgres.has_stale_config().await {
@@ -280,7 +295,8 @@ impl PostgresReloader {
         }
     }
 
-    /// Delivers settings that changed while PostgreSQL was down or starting. Returns `None` if there is nothing to report.
+    /// Delivers settings that changed while PostgreSQL was down or starting. Returns `None` if there is
+    /// nothing to report.
     async fn retry(&mut self) -> Option<Delivery> {
         let deferred = self.postgres.is_deferred().then(|| self.postgres.desired_config());
         let desired = self.undelivered.take().or(deferred)?;
@@ -300,21 +316,25 @@ impl PostgresReloader {
         Some(delivery)
     }
 
-    /// Warns once of each configured parameter that is not in effect, and restores the grants for `pg_rewind`.
+    /// Warns once of each configured parameter that is not in effect, and restores the grants for
+    /// `pg_rewind`.
     async fn check_effective_settings(&mut self) {
-        let overridden_parameters = self.postgres.overridden_parameters().into_iter();
-        let mut warnings: Vec<_> = overridden_parameters
-            .map(|name| format!("ALTER SYSTEM overrides the configured {name} on this member; run ALTER SYSTEM RESET {name}"))
-            .collect();
+        let mut warnings = Vec::new();
+        for name in self.postgres.overridden_parameters() {
+            warnings.push(format!(
+                "ALTER SYSTEM overrides the configured {name} on this member; run ALTER SYSTEM RESET {name}"
+            ));
+        }
         self.skipped = skipped_by(&self.postgres).await;
         warnings.extend(self.skipped.iter().map(|parameter| format!("ignoring {parameter}")));
         let is_leader = self.status.node_is(|node| node.lease().is_some());
         if is_leader {
             let pending = self.status.overview().waits_for_restart().and_then(Value::as_object).cloned();
-            let warning = |(name, _)| {
-                format!("the configured {name} is not in force on the leader; run primacy restart --pending")
-            };
-            warnings.extend(pending.into_iter().flatten().map(warning));
+            for name in pending.unwrap_or_default().keys() {
+                warnings.push(format!(
+                    "the configured {name} is not in force on the leader; run primacy restart --pending"
+                ));
+            }
             if !self.is_standby_leader
                 && let Err(error) = self.postgres.grant_rewind(Instant::now() + GRANT_TIMEOUT).await
             {
@@ -327,7 +347,8 @@ impl PostgresReloader {
         self.warnings = warnings;
     }
 
-    /// Logs the result of a reload, emits it as a `reload` event, and triggers the `on_reload` callback on success.
+    /// Logs the result of a reload, emits it as a `reload` event, and triggers the `on_reload` callback on
+    /// success.
     fn report(&self, request: u64, changes: &Changes, delivery: &Delivery, pending_restart: &Value) {
         let mut message = match delivery {
             Ok(delivered) => changes.describe_success(*delivered, pending_restart),

@@ -16,15 +16,19 @@ pub(super) fn keep_restart_only(new: &Settings, running: &Settings) -> Settings 
     settings.rest.connect = running.rest.connect.clone();
     settings.rest.backlog = running.rest.backlog;
     // A reload does not change `paused`: the node learns of maintenance mode through a command.
-    (settings.core.me, settings.core.machine, settings.core.paused) =
-        (running.core.me.clone(), running.core.machine, running.core.paused);
+    settings.core.me = running.core.me.clone();
+    settings.core.machine = running.core.machine;
+    settings.core.paused = running.core.paused;
     // The watchdog device cannot change at run time, but its timeout follows the new lease duration.
-    (settings.watchdog, settings.watchdog_policy) = (running.watchdog.clone(), running.watchdog_policy);
+    settings.watchdog = running.watchdog.clone();
+    settings.watchdog_policy = running.watchdog_policy;
     if let Some(watchdog) = &mut settings.watchdog {
-        (watchdog.authority, watchdog.beyond) = (new.core.lease_duration().0, new.core.stop_budget.0);
+        watchdog.authority = new.core.lease_duration().0;
+        watchdog.beyond = new.core.stop_budget.0;
     }
 
-    let (postgres, old) = (&mut settings.postgres, &running.postgres);
+    let postgres = &mut settings.postgres;
+    let old = &running.postgres;
     postgres.listen_addresses.clone_from(&old.listen_addresses);
     postgres.connect = old.connect.clone();
     postgres.port = old.port;
@@ -82,8 +86,9 @@ mod tests {
         let section =
             |text| serde_json::from_value::<Section>(document(text).expect("YAML")).expect("a mapping");
         let mut all = section(
-            "{scope: x, name: a, restapi: {listen: '127.0.0.1:8008'}, etcd3: {host: 127.0.0.1}, watchdog: {mode: automatic}, \
-             postgresql: {listen: '127.0.0.1:5432', data_dir: /data, authentication: {replication: {username: r, password: r}}}}",
+            "{scope: x, name: a, restapi: {listen: '127.0.0.1:8008'}, etcd3: {host: 127.0.0.1}, watchdog: \
+             {mode: automatic}, postgresql: {listen: '127.0.0.1:5432', data_dir: /data, authentication: \
+             {replication: {username: r, password: r}}}}",
         );
         patch(&mut all, section(change));
         Settings::read(&Value::Object(all).to_string(), None, std::iter::empty()).expect(change)

@@ -1,4 +1,5 @@
-//! The agent's child processes. They outlive the program that started them, and the new program does not know them.
+//! The agent's child processes. They outlive the program that started them, and the new program does not know
+//! them.
 
 use rustix::process::{Pid, WaitOptions, waitpid};
 use std::fs;
@@ -10,7 +11,8 @@ fn children() -> Vec<i32> {
     lists.split_whitespace().filter_map(|pid| pid.parse().ok()).collect()
 }
 
-/// The name of a program that the agent is running, such as a callback or `pg_rewind`. Daemons such as etcd do not count.
+/// The name of a program that the agent is running, such as a callback or `pg_rewind`. Daemons such as etcd
+/// do not count.
 pub(super) fn running_program() -> Option<String> {
     children()
         .into_iter()

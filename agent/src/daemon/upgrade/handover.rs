@@ -15,7 +15,8 @@ use std::os::fd::{AsRawFd, RawFd};
 use std::path::PathBuf;
 use tokio::net::UnixListener;
 
-/// The form of [`Handover`]. Increase it if an earlier release would misread the state, and keep reading the earlier forms.
+/// The form of [`Handover`]. Increase it if an earlier release would misread the state, and keep reading the
+/// earlier forms.
 pub(super) const FORMAT: u32 = 1;
 
 #[derive(Serialize, Deserialize)]
@@ -30,7 +31,8 @@ struct Handover {
     member: Option<Predecessor>,
 }
 
-/// The state of a member with PostgreSQL just before the upgrade. The new agent keeps reporting it until it has caught up.
+/// The state of a member with PostgreSQL just before the upgrade. The new agent keeps reporting it until it
+/// has caught up.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Predecessor {
     /// The member key.
@@ -77,13 +79,13 @@ impl Held {
         Ok(Held { data_dir, run_dir, rest, predecessor: None, lock, control, requester: None })
     }
 
-    /// The resources of this process's previous program; `None` after an ordinary start. Call this once, before starting
-    /// any process.
+    /// The resources of this process's previous program; `None` after an ordinary start. Call this once,
+    /// before starting any process.
     pub fn inherited() -> anyhow::Result<Option<Held>> {
         let state = exec::inherited_state().context("could not read the state of the previous agent")?;
-        state
-            .map(|state| Held::resume(&state).context("could not take over from the previous agent"))
-            .transpose()
+        let Some(state) = state else { return Ok(None) };
+        let held = Held::resume(&state).context("could not take over from the previous agent")?;
+        Ok(Some(held))
     }
 
     fn resume(state: &[u8]) -> anyhow::Result<Held> {
@@ -109,10 +111,12 @@ impl Held {
         member: Option<Predecessor>,
         signals: &HeldSignals,
     ) -> io::Error {
-        let (lock, control, requester) =
-            (self.lock.as_raw_fd(), self.control.as_raw_fd(), requester.descriptor());
+        let lock = self.lock.as_raw_fd();
+        let control = self.control.as_raw_fd();
+        let requester = requester.descriptor();
         let rest = self.rest.as_raw_fd();
-        let (data_dir, run_dir) = (self.data_dir.clone(), self.run_dir.clone());
+        let data_dir = self.data_dir.clone();
+        let run_dir = self.run_dir.clone();
         let handover = Handover { format: FORMAT, data_dir, run_dir, lock, control, requester, rest, member };
         match serde_json::to_vec(&handover) {
             Ok(state) => exec::replace(new, &state, &[lock, control, requester, rest], signals),

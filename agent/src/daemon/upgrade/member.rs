@@ -36,7 +36,8 @@ impl Member<'_> {
         activity(&self.status.overview())
     }
 
-    /// Works towards a state in which this member can do without its agent for `needed`. Returns the remaining obstacle.
+    /// Works towards a state in which this member can do without its agent for `needed`. Returns the
+    /// remaining obstacle.
     pub(super) async fn prepare(&self, needed: Span) -> Option<String> {
         // A new agent that cannot read etcd neither resumes the lease nor gives failsafe grants.
         let unreachable = dynamic_config::read(&self.store, STORE_TIMEOUT).await.is_err();
@@ -66,7 +67,8 @@ impl Member<'_> {
     pub(super) fn hand_over(&self, needed: Span) -> Predecessor {
         self.io.flush_journal();
         let lease_needed = self.has_expiring_lease().then_some(needed);
-        let (snapshot, now) = (self.status.overview(), now());
+        let snapshot = self.status.overview();
+        let now = now();
         let role = snapshot.status(now).and_then(|status| status.service_role);
         Predecessor {
             key: member_key(&snapshot, &self.settings.get(), now),
@@ -77,7 +79,8 @@ impl Member<'_> {
         }
     }
 
-    /// In the new program: waits up to `limit` until the node has found its role, and then lets it publish its state.
+    /// In the new program: waits up to `limit` until the node has found its role, and then lets it publish
+    /// its state.
     pub(super) async fn catch_up(&self, limit: Span) {
         let is_starting =
             |node: &Node| matches!(node.role(), Role::Starting | Role::Claiming(_) | Role::Promoting);

@@ -1,7 +1,8 @@
-//! Live upgrade: the agent and then the guard execute the installed program in place, while PostgreSQL and etcd keep running.
+//! Live upgrade: the agent and then the guard execute the installed program in place, while PostgreSQL and
+//! etcd keep running.
 //!
-//! To the node, the new agent is an agent that has restarted after a crash, so safety does not depend on this module. It only
-//! arranges that clients notice nothing.
+//! To the node, the new agent is an agent that has restarted after a crash, so safety does not depend on this
+//! module. It only arranges that clients notice nothing.
 //!
 //! | Module | Responsibility |
 //! |---|---|

@@ -44,7 +44,8 @@ pub(super) fn fixed_settings(settings: &Settings) -> FixedSettings {
     values.into_iter().map(|(key, value)| (key.to_owned(), value)).collect()
 }
 
-/// The new executable's side: checks that an agent could start with `source` now, and returns the line to print.
+/// The new executable's side: checks that an agent could start with `source` now, and returns the line to
+/// print.
 ///
 /// # Errors
 /// The reason why it could not.
@@ -89,8 +90,8 @@ fn accept(answer: &Answer, running: &FixedSettings) -> anyhow::Result<()> {
     let differs = |(key, value): &(&String, &String)| answer.fixed.get(*key).is_some_and(|new| new != *value);
     match running.iter().find(differs) {
         Some((key, value)) => bail!(
-            "{key} has changed in the configuration, but the agent runs with {value}; undo that change, or restart the \
-             agent instead"
+            "{key} has changed in the configuration, but the agent runs with {value}; undo that change, or \
+             restart the agent instead"
         ),
         None => Ok(()),
     }

@@ -1,7 +1,8 @@
 //! The socket through which `primacy upgrade` reaches the agent. Each message is a line of JSON.
 //!
-//! The command comes from a later release than the agent, so the messages may only gain optional fields. No signal is used: it
-//! would kill an agent that has no handler for it, and root would have to trust a PID from a file that it does not own.
+//! The command comes from a later release than the agent, so the messages may only gain optional fields. No
+//! signal is used: it would kill an agent that has no handler for it, and root would have to trust a PID from
+//! a file that it does not own.
 
 use crate::config::Settings;
 use primacy_guard::socket::ShortPath;
@@ -45,7 +46,8 @@ pub enum Report {
     Failed(String),
 }
 
-/// The directory of the socket and of the agent's lock. A witness has no run directory, and uses that of its etcd.
+/// The directory of the socket and of the agent's lock. A witness has no run directory, and uses that of its
+/// etcd.
 pub fn directory(settings: &Settings) -> PathBuf {
     match &settings.store.managed {
         Some(etcd) if settings.witness => etcd.data_dir.clone(),

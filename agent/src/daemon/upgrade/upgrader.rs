@@ -1,7 +1,8 @@
 //! The steps of a live upgrade.
 //!
-//! The old agent checks the new executable, waits for a quiet moment and executes it. The new agent then upgrades the guard,
-//! whose failure would end all sessions, so that step comes only after the executable has run as an agent.
+//! The old agent checks the new executable, waits for a quiet moment and executes it. The new agent then
+//! upgrades the guard, whose failure would end all sessions, so that step comes only after the executable has
+//! run as an agent.
 
 use super::children;
 use super::handover::Held;
@@ -19,6 +20,9 @@ use primacy_guard::exec::{self, Executable, FileId, HeldSignals};
 use std::convert::Infallible;
 use std::time::Duration;
 use tokio::time::Instant;
+
+/// The released name of this module in the log, and in `log.loggers`.
+const LOG_TARGET: &str = "primacy::daemon::upgrade::upgrader";
 
 /// The least time that a new program gets to take over. A host on which the checks are slow gets more.
 const TIME_NEEDED_MIN: Span = Span::secs(10);
@@ -56,7 +60,8 @@ impl<'a> Upgrader<'a> {
         Upgrader { held, fixed: preflight::fixed_settings(settings), gate, member }
     }
 
-    /// Finishes the upgrade that started this program, if any, and serves further ones. Poll this on the main thread.
+    /// Finishes the upgrade that started this program, if any, and serves further ones. Poll this on the main
+    /// thread.
     pub async fn run(mut self) -> Infallible {
         let resumed = self.held.requester.take();
         if let (Some(member), Some(before)) = (&self.member, &self.held.predecessor) {
@@ -75,16 +80,18 @@ impl<'a> Upgrader<'a> {
 
     async fn serve(&self, attempt: Attempt, agent_upgraded: bool) {
         let result = self.upgrade(&attempt, agent_upgraded).await;
-        self.member.iter().for_each(|member| member.status.tell(Message::Absence(None)));
+        if let Some(member) = &self.member {
+            member.status.tell(Message::Absence(None));
+        }
         let report = match result {
             Ok(text) => {
-                tracing::info!("{text}");
+                tracing::info!(target: LOG_TARGET, "{text}");
                 Report::Done(text)
             }
             Err(error) => {
                 let text =
                     format!("{}{error:#}", if agent_upgraded { "upgraded the agent, but " } else { "" });
-                tracing::warn!("{text}");
+                tracing::warn!(target: LOG_TARGET, "{text}");
                 Report::Failed(text)
             }
         };
@@ -119,17 +126,19 @@ impl<'a> Upgrader<'a> {
             self.gate.pause().await;
             let signals = HeldSignals::hold();
             sleep(SIGNAL_DELAY).await;
-            // Nothing is awaited from this check to the exec, so the node cannot begin an operation in between.
-            let error = self.activity().is_none().then(|| {
-                tracing::info!(executable = %new.path.display(), "upgrading the agent; PostgreSQL keeps running");
-                let predecessor = self.member.as_ref().map(|member| member.hand_over(needed));
-                telemetry::flush(LOG_FLUSH_TIMEOUT);
-                self.held.pass_to(new, &attempt.requester, predecessor, &signals)
-            });
-            self.gate.open();
-            if let Some(error) = error {
-                return Err(anyhow!(error).context("it cannot be executed"));
+            // Nothing is awaited from this check to the exec, so the node cannot begin an operation in
+            // between.
+            if self.activity().is_some() {
+                self.gate.open();
+                continue;
             }
+            let executable = new.path.display();
+            tracing::info!(target: LOG_TARGET, %executable, "upgrading the agent; PostgreSQL keeps running");
+            let predecessor = self.member.as_ref().map(|member| member.hand_over(needed));
+            telemetry::flush(LOG_FLUSH_TIMEOUT);
+            let error = self.held.pass_to(new, &attempt.requester, predecessor, &signals);
+            self.gate.open();
+            return Err(anyhow!(error).context("it cannot be executed"));
         }
     }
 
@@ -151,7 +160,8 @@ impl<'a> Upgrader<'a> {
     }
 
     async fn wait_until_ready(&self, attempt: &Attempt, needed: Span) -> anyhow::Result<()> {
-        let (began, mut reported) = (now(), String::new());
+        let began = now();
+        let mut reported = String::new();
         loop {
             let mut obstacle = self.activity();
             match &self.member {

@@ -1,7 +1,8 @@
-//! The typed fields of a [member key](Member). The publisher and all readers name a field by its constant in [`field`].
+//! The typed fields of a [member key](Member). The publisher and all readers name a field by its constant in
+//! [`field`].
 //!
-//! Keys come from agents of other releases and from Patroni, so each field is parsed by itself, and a reader is told whether it is
-//! absent or unreadable.
+//! Keys come from agents of other releases and from Patroni, so each field is parsed by itself, and a reader
+//! is told whether it is absent or unreadable.
 
 use super::directory::Member;
 use crate::config::{Section, tags};
@@ -65,7 +66,8 @@ impl Member {
         }
     }
 
-    /// Whether a flag is set. Flags are published only while they are true, so an unreadable one counts as set.
+    /// Whether a flag is set. Flags are published only while they are true, so an unreadable one counts as
+    /// set.
     pub fn is_set(&self, flag: Field<bool>) -> bool {
         match self.get(flag) {
             Reading::Absent => false,
@@ -152,7 +154,8 @@ pub mod field {
     pub(crate) const VERSION: Field<String> = Field::new("version");
     /// The URL of a connection pooler in front of this member, if one is configured.
     pub(crate) const PROXY_URL: Field<String> = Field::new("proxy_url");
-    /// The digest of the token with which the member calls other members. Absent without a token, and in earlier releases.
+    /// The digest of the token with which the member calls other members. Absent without a token, and in
+    /// earlier releases.
     pub const BEARER_DIGEST: Field<String> = Field::new(BEARER_DIGEST_FIELD);
     /// The addresses from which the member connects. Absent until it knows one.
     pub const SOURCE_ADDRESSES: Field<BTreeSet<IpAddr>> = Field::new(SOURCE_ADDRESSES_FIELD);
@@ -164,7 +167,8 @@ pub mod field {
     pub(crate) const VERIFIES_UPGRADES: Field<bool> = Field::new("verifies_upgrades");
     /// The agent detects silent standbys, and its own standby replies often enough for that.
     pub const WATCHES_STREAMS: Field<bool> = Field::new(WATCHES_STREAMS_FIELD);
-    /// The number of PgBouncer instances that the agent can pause and repoint. Absent in release 0.3.0 and earlier.
+    /// The number of PgBouncer instances that the agent can pause and repoint. Absent in release 0.3.0 and
+    /// earlier.
     pub const PGBOUNCERS: Field<usize> = Field::new("pgbouncers");
 
     // The member's state
@@ -215,8 +219,8 @@ pub mod field {
     pub const DELAYED_REPLAY: Field<bool> = Field::new(DELAYED_FIELD);
     /// Why a `replicatefrom` or `nostream` tag is not obeyed, if it is not.
     pub(crate) const TOPOLOGY_ERROR: Field<String> = Field::new(ERROR_FIELD);
-    /// The standby leader has found that its upstream does not continue its WAL. Its absence proves nothing: the leader may not
-    /// have reached the upstream.
+    /// The standby leader has found that its upstream does not continue its WAL. Its absence proves nothing:
+    /// the leader may not have reached the upstream.
     pub const DIVERGED: Field<bool> = Field::new("diverged");
 
     // The WAL archive
@@ -228,7 +232,8 @@ pub mod field {
     /// The promoted site to which this primary is about to give way, if any.
     pub const PROMOTED_SITE: Field<PromotedSite> = Field::new(PROMOTED_SITE_FIELD);
 
-    // These are only in the keys that a command builds from the members' answers, when the store is unreachable.
+    // These are only in the keys that a command builds from the members' answers, when the store is
+    // unreachable.
 
     /// The member is a synchronous standby.
     pub const SYNC_STANDBY: Field<bool> = Field::new("sync_standby");

@@ -14,8 +14,8 @@ use std::time::Duration;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// The present or last procedure among the cached keys. An [unreadable](is_unreadable) record counts as a procedure in progress, of which
-/// the goal and the stage are unknown.
+/// The present or last procedure among the cached keys. An [unreadable](is_unreadable) record counts as a
+/// procedure in progress, of which the goal and the stage are unknown.
 pub fn find(contents: &Contents) -> Option<Procedure> {
     match Procedure::deserialize(contents.notes.get(PROCEDURE_NOTE)?) {
         Ok(procedure) => Some(procedure),
@@ -74,8 +74,8 @@ pub async fn begin(store: &impl Backend, goal: &Goal) -> Result<Result<Procedure
     }
 }
 
-/// Applies `change` to the stored procedure, again if another client was faster. Returns false, and writes nothing, if that has left
-/// the stage of `seen`.
+/// Applies `change` to the stored procedure, again if another client was faster. Returns false, and writes
+/// nothing, if that has left the stage of `seen`.
 ///
 /// # Errors
 /// If the store is unreachable or did not confirm the write.
@@ -94,7 +94,8 @@ pub async fn update(
     }
 }
 
-/// Replaces `seen` by `next` and commits `txn`, in one write. Returns false if the stage or a record of `txn` has changed.
+/// Replaces `seen` by `next` and commits `txn`, in one write. Returns false if the stage or a record of `txn`
+/// has changed.
 ///
 /// # Errors
 /// If the store is unreachable or did not confirm the write.

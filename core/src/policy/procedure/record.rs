@@ -281,7 +281,8 @@ impl Procedure {
             Goal::Restore(_) | Goal::Upgrade(_) | Goal::Cleanup(_) => Stage::Check,
             Goal::Unknown => Stage::Unknown,
         };
-        let (id, previous) = (last.map_or(1, |last| last.id + 1), previous.map(Box::new));
+        let id = last.map_or(1, |last| last.id + 1);
+        let previous = previous.map(Box::new);
         Some(Procedure { id, goal, stage, step: 0, reports: BTreeMap::new(), log: Vec::new(), previous })
     }
 

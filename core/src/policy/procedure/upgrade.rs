@@ -186,7 +186,9 @@ fn may_be_listed(view: &View, name: &Name) -> bool {
 
 /// Why the upgrade cannot reach its switch. None of these reasons leaves a primary that could resume.
 fn obstacle(procedure: &Procedure, goal: &Upgrade, facts: &Facts<'_>) -> Option<String> {
-    let (node, view, source) = (facts.node, facts.node.view(), &goal.source);
+    let node = facts.node;
+    let view = facts.node.view();
+    let source = &goal.source;
     if !facts.running.contains(source) {
         return Some(format!("the agent of {source}, the primary, is not running"));
     }
@@ -249,7 +251,9 @@ pub(super) fn switch(
     copy: &Data,
     data_dir: DataDirId,
 ) -> Result<Switch, String> {
-    let (view, config, timeline) = (source.view(), source.config(), copy.position.epoch);
+    let view = source.view();
+    let config = source.config();
+    let timeline = copy.position.epoch;
     let initialize = view.initialize.as_ref().filter(|_| continues(procedure, view, copy));
     let initialize = initialize.ok_or("the cluster has changed since its primary was stopped")?;
     let quorum = linked_quorum(procedure, source)?;

@@ -4,7 +4,8 @@ use super::tests::SIZE;
 use super::*;
 use proptest::prelude::*;
 
-/// The cluster writes the segments from 1 up to this one. Segment N has the seconds from 1000 N on, and is archived at its end.
+/// The cluster writes the segments from 1 up to this one. Segment N has the seconds from 1000 N on, and is
+/// archived at its end.
 const LAST: u64 = 14;
 /// The timeline of another cluster.
 const FOREIGN: u32 = 130;
@@ -57,7 +58,8 @@ impl Case {
         });
     }
 
-    /// Adds a cluster that has branched off in the segment `fork`, and has archived two segments and a backup.
+    /// Adds a cluster that has branched off in the segment `fork`, and has archived two segments and a
+    /// backup.
     fn add_foreign(&mut self, fork: u64) {
         let mut ancestors: Vec<u64> = self.forks.iter().copied().filter(|own| *own <= fork).collect();
         ancestors.push(fork);
@@ -131,7 +133,8 @@ proptest! {
             let end = (1..=LAST).rfind(|number| case.has(*number, last)).expect("a segment");
             prop_assert_eq!(plan.timeline, last);
             prop_assert!(case.replays(plan, end));
-            prop_assert_eq!(&plan.parameters[EndCheck::PARAMETER], &segment_name(case.owner(end, last), end * SIZE, SIZE));
+            let last_segment = segment_name(case.owner(end, last), end * SIZE, SIZE);
+            prop_assert_eq!(&plan.parameters[EndCheck::PARAMETER], &last_segment);
         }
         let is_reported = reported(&case).last().is_some_and(|range| range.missing_segment.is_none());
         prop_assert_eq!(result.is_ok(), is_reported, "{:?}", result.err());
@@ -167,13 +170,15 @@ proptest! {
     fn another_cluster_is_not_followed_while_this_one_has_gone_on(case in cases()) {
         let times = |is_foreign: bool| {
             let segments = case.archive.segments.iter();
-            segments.filter(move |((timeline, _), _)| (*timeline == FOREIGN) == is_foreign).map(|(_, time)| *time)
+            let chosen = segments.filter(move |((timeline, _), _)| (*timeline == FOREIGN) == is_foreign);
+            chosen.map(|(_, time)| *time)
         };
         let has_gone_on = times(true).min().is_some_and(|first| times(false).max() > Some(first));
         let result = plan(&case, None, &Target::Latest);
+        let has_foreign_backup = case.backups.iter().any(|backup| backup.timeline == FOREIGN);
         if has_gone_on {
             prop_assert!(result.is_err());
-        } else if times(true).next().is_none() && case.backups.iter().all(|backup| backup.timeline != FOREIGN) {
+        } else if times(true).next().is_none() && !has_foreign_backup {
             prop_assert_eq!(result.is_ok(), plan(&case, Some(case.current()), &Target::Latest).is_ok());
         }
     }

@@ -40,8 +40,8 @@ impl Site<'_> {
         if last_archived.is_some_and(|last| time.as_second() <= last + CLOCK_MARGIN) {
             let Stanza { name, version, .. } = old;
             (self.progress)(&format!(
-                "warning: {target} is before a major upgrade, so the copy is of PostgreSQL {version}. For other targets in that \
-                 period, pass --stanza {name}"
+                "warning: {target} is before a major upgrade, so the copy is of PostgreSQL {version}. For \
+                 other targets in that period, pass --stanza {name}"
             ));
             self.tool.backup.stanza.clone_from(name);
         }
@@ -101,8 +101,8 @@ impl Site<'_> {
         }
         self.settings.postgres.find_programs(version, None).with_context(|| {
             format!(
-                "the backups are of PostgreSQL {version}; install that version, or restore them on another host with `primacy init \
-                 --from-backup REPOSITORY --stanza {} --to TARGET`",
+                "the backups are of PostgreSQL {version}; install that version, or restore them on another \
+                 host with `primacy init --from-backup REPOSITORY --stanza {} --to TARGET`",
                 stanza.name
             )
         })

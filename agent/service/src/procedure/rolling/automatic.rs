@@ -20,44 +20,59 @@ const STEP_TIMEOUT: u32 = 300;
 /// The pause after a rolling restart has stopped, unless the pending parameters change meanwhile.
 const RETRY_DELAY: Duration = Duration::from_secs(60);
 
+/// A rolling restart that has stopped.
+struct Stopped {
+    reason: String,
+    /// The pending parameters at that time.
+    pending: BTreeMap<String, Section>,
+    retry_at: Instant,
+}
+
 /// Starts rolling restarts until the agent exits.
 pub async fn run(agent: Handles) {
-    let (mut attempts, mut last_failure) = (BTreeMap::new(), String::new());
-    let mut retry = (BTreeMap::new(), Instant::now());
+    let mut attempts: BTreeMap<String, String> = BTreeMap::new();
+    let mut stopped: Option<Stopped> = None;
     loop {
         tick(POLL_INTERVAL).await;
         let pending = pending_parameters(&agent);
-        // A member keeps its entry until it runs without pending parameters, so that it is not restarted in a loop.
-        attempts.retain(|name: &String, _| pending.contains_key(name) || !is_running(&agent, name));
-        if pending.is_empty() || !is_in_charge(&agent) || (pending == retry.0 && Instant::now() < retry.1) {
+        // A member keeps its entry until it runs without pending parameters, so that it is not restarted in a
+        // loop.
+        attempts.retain(|name, _| pending.contains_key(name) || !is_running(&agent, name));
+        let must_wait =
+            stopped.as_ref().is_some_and(|last| last.pending == pending && Instant::now() < last.retry_at);
+        if pending.is_empty() || !is_in_charge(&agent) || must_wait {
             continue;
         }
-        let (settings, contents, mut goal) =
-            (agent.settings.get(), agent.directory.get(), Restart::default());
+        let settings = agent.settings.get();
+        let contents = agent.directory.get();
         if procedure::find(&contents).is_some_and(|procedure| !procedure.has_ended()) {
             continue;
         }
-        (goal.is_automatic, goal.timeout, goal.selection.pending) = (true, STEP_TIMEOUT, true);
+        let mut goal = Restart::default();
+        goal.is_automatic = true;
+        goal.timeout = STEP_TIMEOUT;
+        goal.selection.pending = true;
         goal.attempts.clone_from(&attempts);
+        let restart = command::run(&agent.client, &settings, &contents, goal, |step| report(&agent, step));
         let result = tokio::select! {
-            ended = command::run(&agent.client, &settings, &contents, goal, |step| report(&agent, step)) => {
+            ended = restart => {
                 attempts = ended.goal.attempts;
                 ended.result
             }
             () = switched_off(&agent) => Ok(()),
         };
-        match result {
-            Ok(()) => last_failure.clear(),
-            Err(Failure(_, reason)) => {
-                retry = (pending_parameters(&agent), Instant::now() + RETRY_DELAY);
-                if reason != last_failure {
-                    let message = format!("automatic restart stopped: {reason}");
-                    tracing::warn!("{message}");
-                    agent.status.events.emit("automatic_restart", &message, &json!({"stopped": true}));
-                    last_failure = reason;
-                }
-            }
+        let Err(Failure(_, reason)) = result else {
+            stopped = None;
+            continue;
+        };
+        if stopped.is_none_or(|last| last.reason != reason) {
+            report_stop(&agent, &reason);
         }
+        stopped = Some(Stopped {
+            reason,
+            pending: pending_parameters(&agent),
+            retry_at: Instant::now() + RETRY_DELAY,
+        });
     }
 }
 
@@ -88,4 +103,10 @@ fn report(agent: &Handles, step: &str) {
     let message = format!("automatic restart for pending parameters: {step}");
     tracing::info!("{message}");
     agent.status.events.emit("automatic_restart", &message, &json!({"stopped": false}));
+}
+
+fn report_stop(agent: &Handles, reason: &str) {
+    let message = format!("automatic restart stopped: {reason}");
+    tracing::warn!("{message}");
+    agent.status.events.emit("automatic_restart", &message, &json!({"stopped": true}));
 }

@@ -22,10 +22,25 @@ const REPORT_AFTER: Duration = Duration::from_secs(10);
 /// How long the members' pending parameters must stay the same before the first step. Members reload their
 /// configuration files at slightly different times, and the order depends on all of them.
 const SETTLE_TIME: Duration = Duration::from_secs(2);
-/// How long a switchover waits for the candidate's copies of the logical slots, which are verified again after its restart.
+/// How long a switchover waits for the candidate's copies of the logical slots, which are verified again
+/// after its restart.
 const COPY_WAIT: Duration = Duration::from_secs(20);
 /// The time within which the primary's status shows a new slot or unlogged table.
 const STATUS_AGE: Duration = Duration::from_secs(12);
+
+/// The members' pending parameters, and since when they are unchanged.
+struct Settled {
+    pending: Vec<BTreeMap<String, Value>>,
+    since: Instant,
+}
+
+/// The start time of the running primary, and a WAL position after that start.
+#[derive(Default)]
+struct PrimaryStart {
+    time: Option<String>,
+    position: Lsn,
+}
+
 /// The search for one step.
 pub(super) struct Chooser {
     /// The goal, with what has been learned so far.
@@ -35,25 +50,32 @@ pub(super) struct Chooser {
     /// When the procedure began.
     began: Instant,
     waiting_since: Instant,
-    /// The members' pending parameters, and since when they are unchanged; `None` after the first step.
-    settled: Option<(Vec<BTreeMap<String, Value>>, Instant)>,
-    /// The start time of the running primary, and a WAL position after that start.
-    primary_start: (Option<String>, Lsn),
+    /// `None` after the first step.
+    settled: Option<Settled>,
+    primary_start: PrimaryStart,
     reported: String,
 }
 
 impl Chooser {
     pub fn new(goal: Restart, began: Instant, is_first_step: bool) -> Chooser {
-        let (waiting_since, (log, primary_start, reported)) = (Instant::now(), Default::default());
-        let settled = is_first_step.then(|| (Vec::new(), waiting_since));
-        Chooser { goal, log, began, waiting_since, settled, primary_start, reported }
+        let now = Instant::now();
+        Chooser {
+            goal,
+            log: Vec::new(),
+            began,
+            waiting_since: now,
+            settled: is_first_step.then(|| Settled { pending: Vec::new(), since: now }),
+            primary_start: PrimaryStart::default(),
+            reported: String::new(),
+        }
     }
 
     fn timeout(&self) -> Duration {
         Duration::from_secs(self.goal.timeout.into())
     }
 
-    /// Looks at the cluster once, and returns the next stage if there is one. `settings` must include the dynamic configuration.
+    /// Looks at the cluster once, and returns the next stage if there is one. `settings` must include the
+    /// dynamic configuration.
     pub async fn poll(&mut self, store: &StoreClient, settings: &Settings) -> Option<Stage> {
         let obstacle = match Observation::read(store, &settings.rest).await {
             Ok(seen) => match self.decide(&seen, settings) {
@@ -84,7 +106,7 @@ impl Chooser {
             (Step::Wait(Obstacle::OnHold), _) => return Ok(Some(Stage::Complete)),
             (Step::Wait(obstacle), _) => return Err(describe(obstacle)),
             (_, Some(name)) => return Err(format!("{name} has not applied the dynamic configuration")),
-            _ if self.settled.as_ref().is_some_and(|(_, since)| since.elapsed() < SETTLE_TIME) => {
+            _ if self.settled.as_ref().is_some_and(|settled| settled.since.elapsed() < SETTLE_TIME) => {
                 return Ok(None);
             }
             (Step::Done, _) => return Ok(Some(Stage::Complete)),
@@ -97,10 +119,8 @@ impl Chooser {
                 (leader, Stage::Switchover { leader: leader.into(), candidate: candidate.into() })
             }
             (Step::Restart(name), _) => {
-                self.log.push(format!(
-                    "restarting the {} {name}",
-                    if name == leader { "primary" } else { "standby" }
-                ));
+                let role = if name == leader { "primary" } else { "standby" };
+                self.log.push(format!("restarting the {role} {name}"));
                 let started = seen.status(name).and_then(|status| status.postmaster_start_time.clone());
                 (name, Stage::Restart { member: name.into(), started, is_leader: name == leader })
             }
@@ -109,42 +129,41 @@ impl Chooser {
         Ok(Some(stage))
     }
 
-    /// Whether the switchover to `candidate` must be put off, because it would lose something that a restart in place keeps.
+    /// Whether the switchover to `candidate` must be put off, because it would lose something that a restart
+    /// in place keeps.
     fn spares_data(&mut self, seen: &Observation, candidate: &str) -> bool {
         let losses = seen.primary().and_then(MemberStatus::losses);
-        let unlogged = losses.as_ref().map(|it| it.databases.join(", ")).unwrap_or_default();
+        let unlogged = losses.as_ref().map(|losses| losses.databases.join(", ")).unwrap_or_default();
         if !unlogged.is_empty() {
-            self.log.push(format!(
-                "not switching over, because that would empty the unlogged tables of these databases: {unlogged}"
+            self.keep_primary(&format!(
+                "that would empty the unlogged tables of these databases: {unlogged}"
             ));
-            self.goal.keeps_primary = true;
             return true;
         }
-        let uncopied = losses.as_ref().map(|it| it.slots.clone()).unwrap_or_default();
-        let unready = seen.primary().map(|it| it.unready_copies(seen.status(candidate))).unwrap_or_default();
+        let uncopied = losses.as_ref().map(|losses| losses.slots.clone()).unwrap_or_default();
+        let unready = seen.primary().map(|primary| primary.unready_copies(seen.status(candidate)));
         let may_wait =
             uncopied.is_empty() && self.waiting_since.elapsed() < COPY_WAIT.min(self.timeout() / 2);
-        let lost = [uncopied, unready].concat();
+        let lost = [uncopied, unready.unwrap_or_default()].concat();
         if !lost.is_empty() && !may_wait {
-            self.log.push(format!(
-                "not switching over, because {candidate} lacks these slots: {}",
-                lost.join(", ")
-            ));
-            self.goal.keeps_primary = true;
+            self.keep_primary(&format!("{candidate} lacks these slots: {}", lost.join(", ")));
         } else if losses.is_none() && !may_wait {
-            self.log.push(
- "not switching over, because the primary has not found out which slots and tables that would lose".to_owned(),
-            );
-            self.goal.keeps_primary = true;
+            self.keep_primary("the primary has not found out which slots and tables that would lose");
         }
         !lost.is_empty() || losses.is_none() || self.began.elapsed() < STATUS_AGE
+    }
+
+    /// Makes the primary restart in place.
+    fn keep_primary(&mut self, reason: &str) {
+        self.log.push(format!("not switching over, because {reason}"));
+        self.goal.keeps_primary = true;
     }
 
     fn remember(&mut self, seen: &Observation) {
         let pending: Vec<_> =
             seen.statuses.values().flatten().map(|it| it.pending_restart_reason.clone()).collect();
-        if let Some(settled) = self.settled.as_mut().filter(|settled| settled.0 != pending) {
-            *settled = (pending, Instant::now());
+        if let Some(settled) = self.settled.as_mut().filter(|settled| settled.pending != pending) {
+            *settled = Settled { pending, since: Instant::now() };
         }
         for (name, status) in &seen.statuses {
             let first = self.goal.first_seen.entry(name.clone()).or_default();
@@ -152,10 +171,10 @@ impl Chooser {
                 *first = status.as_ref().and_then(|status| status.postmaster_start_time.clone());
             }
         }
-        if let Some(primary) = seen.primary().filter(|it| it.postmaster_start_time != self.primary_start.0)
+        if let Some(primary) = seen.primary().filter(|it| it.postmaster_start_time != self.primary_start.time)
             && let Some(position) = primary.written()
         {
-            self.primary_start = (primary.postmaster_start_time.clone(), position);
+            self.primary_start = PrimaryStart { time: primary.postmaster_start_time.clone(), position };
         }
     }
 
@@ -168,7 +187,7 @@ impl Chooser {
             lowers_limit: need.lowers_limit,
             raises: need.raises,
             attempted: self.goal.attempts.get(name) == Some(&self.reasons(seen, name)),
-            knows_limits: status.replayed() >= Some(self.primary_start.1),
+            knows_limits: status.replayed() >= Some(self.primary_start.position),
             ..seen.member(name)
         }
     }
@@ -189,7 +208,8 @@ impl Chooser {
         primary: Option<Member<'c>>,
         standbys: &'c [Member<'c>],
     ) -> Cluster<'c> {
-        let (core, postgres) = (&settings.core, &settings.postgres);
+        let core = &settings.core;
+        let postgres = &settings.postgres;
         let mode = match (core.acks, core.chosen) {
             (0, _) => Mode::Asynchronous,
             (count, true) => Mode::Fixed(count),
@@ -232,8 +252,8 @@ fn stuck(name: &str, status: Option<&MemberStatus>) -> String {
         )
     } else {
         format!(
-            "{name} still waits for a restart for {} after its restart; check its configuration, in which a limit such as \
-             max_connections must not be lower than on the primary",
+            "{name} still waits for a restart for {} after its restart; check its configuration, in which a \
+             limit such as max_connections must not be lower than on the primary",
             parameters.join(", ")
         )
     }

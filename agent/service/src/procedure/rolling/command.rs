@@ -9,8 +9,9 @@ use crate::procedure::command::{self, result};
 use crate::store::StoreClient;
 use crate::store::directory::Contents;
 use crate::store::procedure::too_old;
-use primacy_core::policy::procedure::{Goal, Restart, Stage};
-use serde_json::json;
+use primacy_core::Name;
+use primacy_core::policy::procedure::{Goal, Procedure, Restart, Stage};
+use serde_json::{Value, json};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
 
@@ -24,8 +25,8 @@ pub struct Outcome {
     pub result: Result<(), Failure>,
 }
 
-/// Runs a rolling restart, or follows the same one if that is in progress, and passes each step to `report`. `settings` must include
-/// the dynamic configuration.
+/// Runs a rolling restart, or follows the same one if that is in progress, and passes each step to `report`.
+/// `settings` must include the dynamic configuration.
 pub async fn run(
     store: &StoreClient,
     settings: &Settings,
@@ -33,28 +34,45 @@ pub async fn run(
     goal: Restart,
     report: impl Fn(&str),
 ) -> Outcome {
-    let is_same = |other: &Goal| matches!(other, Goal::Restart(it) if it.selection == goal.selection && !goal.is_automatic);
     if !too_old(contents).is_empty() {
         return match command::require_none(contents) {
             Ok(()) => run_over_rest(store, settings, contents, goal, report).await.0,
             Err(failure) => Outcome { goal, result: Err(failure) },
         };
     }
-    let ended = async {
-        let begun = command::begin(store, &Goal::Restart(goal.clone()), is_same).await?;
-        command::follow(store, &begun, report).await
+    let ended = match run_as_procedure(store, &goal, report).await {
+        Ok(ended) => ended,
+        Err(failure) => return Outcome { goal, result: Err(failure) },
     };
-    match ended.await {
-        Ok(ended) => {
-            let result = result(&ended.stage);
-            Outcome { goal: if let Goal::Restart(goal) = ended.goal { goal } else { goal }, result }
-        }
-        Err(failure) => Outcome { goal, result: Err(failure) },
+    let result = result(&ended.stage);
+    match ended.goal {
+        Goal::Restart(stored) => Outcome { goal: stored, result },
+        _ => Outcome { goal, result },
     }
 }
 
-/// Agents of release 0.2.0 and earlier ignore procedures. The caller then chooses each step, and sends it to the member. Also returns
-/// the number of steps.
+async fn run_as_procedure(
+    store: &StoreClient,
+    goal: &Restart,
+    report: impl Fn(&str),
+) -> Result<Procedure, Failure> {
+    let is_same = |other: &Goal| match other {
+        Goal::Restart(other) => other.selection == goal.selection && !goal.is_automatic,
+        _ => false,
+    };
+    let begun = command::begin(store, &Goal::Restart(goal.clone()), is_same).await?;
+    command::follow(store, &begun, report).await
+}
+
+/// One step of [`run_over_rest`].
+struct Request {
+    member: Name,
+    path: &'static str,
+    body: Value,
+}
+
+/// Agents of release 0.2.0 and earlier ignore procedures. The caller then chooses each step, and sends it to
+/// the member. Also returns the number of steps.
 pub(crate) async fn run_over_rest(
     store: &StoreClient,
     settings: &Settings,
@@ -62,19 +80,24 @@ pub(crate) async fn run_over_rest(
     goal: Restart,
     report: impl Fn(&str),
 ) -> (Outcome, usize) {
-    let (began, limit) = (Instant::now(), Duration::from_secs(goal.timeout.into()) + RESPONSE_MARGIN);
-    let (mut chooser, mut steps) = (Chooser::new(goal, began, true), 0);
+    let began = Instant::now();
+    let limit = Duration::from_secs(goal.timeout.into()) + RESPONSE_MARGIN;
+    let mut chooser = Chooser::new(goal, began, true);
+    let mut steps = 0;
     let last = loop {
         let stage = chooser.poll(store, settings).await;
-        chooser.log.drain(..).for_each(|line| report(&line));
-        let (name, path, body) = match stage {
+        for line in chooser.log.drain(..) {
+            report(&line);
+        }
+        let Request { member: name, path, body } = match stage {
             Some(Stage::Restart { member, is_leader, .. }) => {
                 let mut body = json!(conditions(&chooser.goal, is_leader));
                 body["timeout"] = json!(chooser.goal.timeout);
-                (member, "/restart", body)
+                Request { member, path: "/restart", body }
             }
             Some(Stage::Switchover { leader, candidate }) => {
-                (leader.clone(), "/switchover", json!({"leader": leader, "candidate": candidate}))
+                let body = json!({"leader": leader, "candidate": candidate});
+                Request { member: leader, path: "/switchover", body }
             }
             Some(last) => break last,
             None => {
@@ -100,7 +123,8 @@ pub(crate) async fn run_over_rest(
                 is_uncertain: outcome == http::Outcome::Unknown,
             };
         }
-        (chooser, steps) = (Chooser::new(chooser.goal, began, false), steps + 1);
+        chooser = Chooser::new(chooser.goal, began, false);
+        steps += 1;
     };
     (Outcome { goal: chooser.goal, result: result(&last) }, steps)
 }

@@ -79,8 +79,10 @@ impl Observation {
             .as_ref()
             .filter(|record| record.epoch == view.epoch() || is_standby_cluster(view))
             .map(|record| &record.quorum);
-        let (key, record) = (Name::from(name), view.members.get(&Name::from(name)));
-        // The leader may never list these members, so they are neither waited for nor chosen as its successor.
+        let key = Name::from(name);
+        let record = view.members.get(&Name::from(name));
+        // The leader may never list these members, so they are neither waited for nor chosen as its
+        // successor.
         let record = record.filter(|_| !status.is_detached_by_design() && !status.delayed_replay);
         Member {
             name,

@@ -14,7 +14,8 @@ pub(super) struct Need {
     pub raises: bool,
 }
 
-/// `status` is the member's `GET /patroni` document. `restarted` is set if it has restarted since the rollout began.
+/// `status` is the member's `GET /patroni` document. `restarted` is set if it has restarted since the rollout
+/// began.
 pub(super) fn need(selection: &Selection, name: &str, status: &MemberStatus, restarted: bool) -> Need {
     let counts_limits = selection.pending || selection.older_than.is_none();
     let lowered = if counts_limits { lowered_limits(&status.pending_restart_reason) } else { Vec::new() };
@@ -52,7 +53,8 @@ mod tests {
 
     fn selection(pending: bool, older_than: Option<&str>) -> Selection {
         let mut selection = Selection::default();
-        (selection.pending, selection.older_than) = (pending, older_than.map(str::to_owned));
+        selection.pending = pending;
+        selection.older_than = older_than.map(str::to_owned);
         selection
     }
 
@@ -68,7 +70,8 @@ mod tests {
     #[test]
     fn all_conditions_must_hold() {
         let idle = MemberStatus { server_version: Some(150_018), ..MemberStatus::default() };
-        let (lowered, mut older) = (status("max_connections", "100", "90"), selection(false, Some("15.19")));
+        let lowered = status("max_connections", "100", "90");
+        let mut older = selection(false, Some("15.19"));
         assert_eq!(need(&older, "a", &lowered, true), Need { due: true, lowers_limit: false, raises: true });
         assert!(!need(&selection(false, Some("15.18")), "a", &lowered, false).due);
         assert!(!need(&selection(true, Some("15.19")), "a", &idle, false).due);

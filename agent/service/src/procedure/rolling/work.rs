@@ -111,7 +111,8 @@ pub async fn restart(
 /// Switches over to `candidate`, unless another member leads already.
 pub async fn switch_over(agent: &Handles, candidate: &Name) -> Result<(), Answer> {
     let Handles { settings, status, directory, .. } = agent;
-    let (settings, candidate) = (settings.get(), Some(candidate.as_str()));
+    let settings = settings.get();
+    let candidate = Some(candidate.as_str());
     let me = Some(settings.name.as_str());
     if switchover::current_leader(status, directory).as_deref() != me {
         return Ok(());

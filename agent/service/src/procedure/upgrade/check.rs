@@ -4,7 +4,7 @@ use super::findings::{Findings, listed, listed_indexes};
 use super::transfer;
 use crate::backup::pgbackrest::PgBackRest;
 use crate::control::Handles;
-use crate::host::tasks::blocking;
+use crate::host::tasks::try_blocking;
 use crate::instance::environment;
 use crate::store::member_key::field;
 use anyhow::{Context as _, bail, ensure};
@@ -17,8 +17,10 @@ use std::time::Duration;
 /// The time limit for examining all databases.
 pub(super) const SURVEY_TIMEOUT: Duration = Duration::from_secs(600);
 
-/// The pause beyond `pg_upgrade`, rounded up from the measurements in docs/development/benchmarks.md: seconds, and a factor.
-const OVERHEAD: (f64, f64) = (5.0, 1.2);
+/// The pause in writes is this many seconds plus [`PAUSE_FACTOR`] times the duration of `pg_upgrade`. Both
+/// are rounded up from the measurements in docs/development/benchmarks.md.
+const PAUSE_SECONDS: f64 = 5.0;
+const PAUSE_FACTOR: f64 = 1.2;
 
 /// The most lines about collations from one member.
 const COLLATIONS_MAX: usize = 10;
@@ -33,8 +35,10 @@ pub(super) struct Member<'a> {
 
 impl Member<'_> {
     pub async fn check(&self, procedure: &Procedure, to: Version) -> anyhow::Result<Findings> {
-        let (Member { agent, upgrade, goal, .. }, settings) = (self, self.agent.settings.get());
-        let (me, is_source) = (&settings.name, settings.name == goal.source);
+        let Member { agent, upgrade, goal, .. } = self;
+        let settings = agent.settings.get();
+        let me = &settings.name;
+        let is_source = *me == goal.source;
         ensure!(
             !is_standby_cluster(&agent.status.view()),
             "a standby cluster has the version of its upstream; upgrade that, and create this cluster again"
@@ -46,39 +50,53 @@ impl Member<'_> {
         if let Some(backup) = settings.backup() {
             PgBackRest::of_member(&settings, backup).check_version(Some(to)).await?;
         }
+        let mut notes = Vec::new();
         let ignored = Vec::from_iter(upgrade.check(&survey, is_source).await?);
-        let mut notes = Vec::from_iter(listed(&ignored).map(|names| {
-            format!("warning: {me}: PostgreSQL {to} lacks these parameters, so they will be ignored: {names}")
-        }));
+        if let Some(names) = listed(&ignored) {
+            notes.push(format!(
+                "warning: {me}: PostgreSQL {to} lacks these parameters, so they will be ignored: {names}"
+            ));
+        }
         notes.extend(self.check_collations(&survey, is_source).await?);
         let losses = self.losses(&survey, from, is_source);
         if !goal.is_check && !goal.accepts_loss && !losses.is_empty() {
             bail!("the upgrade would not keep {}; pass --accept-loss", losses.join(", and "));
         }
         if is_source {
-            notes.extend(self.check_archive().await?);
-            notes.extend(listed(&survey.prepared).map(|names| {
-                format!("warning: the upgrade is aborted if prepared transactions remain, such as {names}")
-            }));
+            notes.extend(self.check_source(&survey).await?);
         } else {
-            transfer::fetch(agent, &goal.source, procedure.id, upgrade.bundle()).await?;
-            let is_delayed = agent
-                .directory
-                .get()
-                .members
-                .get(me.as_str())
-                .is_some_and(|key| key.is_set(field::DELAYED_REPLAY));
-            notes
-                .extend(is_delayed.then(|| format!("warning: {me} delays its replay, so it will be cloned")));
-        }
-        if is_source && goal.rehearses {
-            notes.push(rehearse(upgrade, &survey).await?);
+            notes.extend(self.check_standby(procedure).await?);
         }
         upgrade.reset().await?;
-        // The command has shown them before it has asked for confirmation.
-        notes.retain(|_| goal.is_check);
+        if !goal.is_check {
+            // The command has shown them before it has asked for confirmation.
+            notes.clear();
+        }
         notes.extend(self.check_debian().await?);
         Ok(Findings { notes, losses, has_checksums: Some(survey.has_checksums()), ..Findings::default() })
+    }
+
+    async fn check_source(&self, survey: &Survey) -> anyhow::Result<Vec<String>> {
+        let mut notes = Vec::from_iter(self.check_archive().await?);
+        if let Some(names) = listed(&survey.prepared) {
+            notes.push(format!(
+                "warning: the upgrade is aborted if prepared transactions remain, such as {names}"
+            ));
+        }
+        if self.goal.rehearses {
+            notes.push(rehearse(self.upgrade, survey).await?);
+        }
+        Ok(notes)
+    }
+
+    async fn check_standby(&self, procedure: &Procedure) -> anyhow::Result<Option<String>> {
+        // The source has no bundle yet, but its answer shows that this member could fetch one.
+        transfer::fetch(self.agent, &self.goal.source, procedure.id, self.upgrade.bundle()).await?;
+        let me = self.agent.settings.get().name.clone();
+        let contents = self.agent.directory.get();
+        let is_delayed =
+            contents.members.get(me.as_str()).is_some_and(|key| key.is_set(field::DELAYED_REPLAY));
+        Ok(is_delayed.then(|| format!("warning: {me} delays its replay, so it will be cloned")))
     }
 
     /// The standbys have the primary's indexes, but their hosts can have other libraries.
@@ -87,12 +105,14 @@ impl Member<'_> {
         let mut notes = Vec::new();
         for changed in self.upgrade.changed_collations(survey).await? {
             let mut note = format!(
-                "warning: {me}: PostgreSQL {} has version {} of the collation {}, but the data was sorted with {}",
+                "warning: {me}: PostgreSQL {} has version {} of the collation {}, but the data was sorted \
+                 with {}",
                 self.goal.to, changed.new_version, changed.name, changed.old_version
             );
             if is_source {
                 note += &format!(
-                    ". Until you run REINDEX after the upgrade, these indexes of database {} can miss rows and admit duplicates: {}",
+                    ". Until you run REINDEX after the upgrade, these indexes of database {} can miss rows \
+                     and admit duplicates: {}",
                     changed.database,
                     listed_indexes(&changed.indexes)
                 );
@@ -109,7 +129,8 @@ impl Member<'_> {
         Ok(notes)
     }
 
-    /// Removing the old version is the usual last step of an upgrade on Debian, and would delete the new version's data.
+    /// Removing the old version is the usual last step of an upgrade on Debian, and would delete the new
+    /// version's data.
     async fn check_debian(&self) -> anyhow::Result<Vec<String>> {
         let settings = self.agent.settings.get();
         let me = &settings.name;
@@ -117,21 +138,21 @@ impl Member<'_> {
         let base = self.postgres.current_settings().custom_conf.clone();
         let own = data_dir.clone();
         let mut notes = Vec::new();
-        let clusters =
-            blocking(move || anyhow::Ok(DebianCluster::find(&own))).await.map_err(anyhow::Error::msg)?;
+        let clusters = try_blocking(move || anyhow::Ok(DebianCluster::find(&own))).await?;
         for cluster in clusters {
             cluster.check_removable(data_dir, base.as_deref())?;
             let danger = cluster.danger();
             if self.goal.is_check {
                 notes.push(format!(
-                    "warning: {me}: {danger}. The upgrade unregisters it, even if it is then aborted, and keeps its settings"
+                    "warning: {me}: {danger}. The upgrade unregisters it, even if it is then aborted, and \
+                     keeps its settings"
                 ));
             } else if self.goal.unregisters {
                 let is_done = cluster.unregister(data_dir, base.as_deref()).await? == Unregistered::Now;
                 let when = if is_done { "" } else { " as of the next start of PostgreSQL" };
                 notes.push(format!(
-                    "{me}: unregistered Debian's cluster {}/{}{when}. Do not run pg_dropcluster, which would still delete pg_hba.conf and \
-                     pg_ident.conf in {}",
+                    "{me}: unregistered Debian's cluster {}/{}{when}. Do not run pg_dropcluster, which would \
+                     still delete pg_hba.conf and pg_ident.conf in {}",
                     cluster.version,
                     cluster.name,
                     cluster.directory.display()
@@ -155,25 +176,28 @@ impl Member<'_> {
             view.members.keys().any(|member| member.as_str() == *name || slot_name(member.as_str()) == **name)
         };
         let followers: Vec<_> = survey.followers.iter().filter(|name| !is_member(name)).cloned().collect();
-        let mut losses = vec![
-            ("the logical slots, whose consumers must be resynchronized", &survey.logical_slots),
-            (
-                "the standby clusters and other clients of physical replication, which must be created again",
-                &followers,
-            ),
-        ];
-        losses.extend(is_source.then_some((
-            "the contents of unlogged tables and sequences, even if it is aborted",
-            &survey.unlogged,
-        )));
+        let mut losses = Vec::new();
+        let mut add = |what: &str, names: &[String]| {
+            if let Some(names) = listed(names) {
+                losses.push(format!("{what} ({names})"));
+            }
+        };
+        add("the logical slots, whose consumers must be resynchronized", &survey.logical_slots);
+        add(
+            "the standby clusters and other clients of physical replication, which must be created again",
+            &followers,
+        );
+        if is_source {
+            add("the contents of unlogged tables and sequences, even if it is aborted", &survey.unlogged);
+            add("the replication origins that you have created", &survey.origins);
+        }
+        if is_source && !from.has(Feature::KeptSubscriptions) {
+            add(
+                "the state of subscriptions, which stay disabled until you resynchronize them",
+                &survey.subscriptions,
+            );
+        }
         losses
-            .extend(is_source.then_some(("the replication origins that you have created", &survey.origins)));
-        let forgets = is_source && !from.has(Feature::KeptSubscriptions);
-        losses.extend(forgets.then_some((
-            "the state of subscriptions, which stay disabled until you resynchronize them",
-            &survey.subscriptions,
-        )));
-        losses.into_iter().filter_map(|(what, names)| Some(format!("{what} ({})", listed(names)?))).collect()
     }
 
     /// The old version's WAL cannot be archived after the switch, and a restore is the only way back.
@@ -183,27 +207,28 @@ impl Member<'_> {
             bail!("archiving fails: {error}. Repair that first; see `primacy doctor`");
         }
         let archive = self.postgres.archive(environment(), Instant::now() + SURVEY_TIMEOUT).await?;
-        let has_backup = Option::as_ref(&self.agent.status.extra.backup.get())
-            .is_some_and(|report| report.newest.is_some());
-        Ok(match settings.backup() {
-            Some(_) if has_backup => None,
-            None if archive.is_enabled() && archive.command().contains("pgbackrest") => Some(format!(
-                "warning: afterwards, run `pgbackrest stanza-upgrade` and take a full backup; nothing is archived until then. Check that \
-                 your pgBackRest supports PostgreSQL {}",
+        let is_managed = settings.backup().is_some();
+        let report = self.agent.status.extra.backup.get();
+        if is_managed && Option::as_ref(&report).is_some_and(|report| report.newest.is_some()) {
+            return Ok(None);
+        }
+        let warning = if is_managed || !archive.is_enabled() {
+            "warning: no backup of this cluster is known, and a restore is the only way back".to_owned()
+        } else if archive.command().contains("pgbackrest") {
+            format!(
+                "warning: afterwards, run `pgbackrest stanza-upgrade` and take a full backup; nothing is \
+                 archived until then. Check that your pgBackRest supports PostgreSQL {}",
                 self.goal.to
-            )),
-            None if archive.is_enabled() => Some(
-                "warning: take a base backup afterwards; the earlier ones restore only the old version"
-                    .to_owned(),
-            ),
-            _ => Some(
-                "warning: no backup of this cluster is known, and a restore is the only way back".to_owned(),
-            ),
-        })
+            )
+        } else {
+            "warning: take a base backup afterwards; the earlier ones restore only the old version".to_owned()
+        };
+        Ok(Some(warning))
     }
 }
 
-/// Why this member cannot archive its pending WAL. An error without pending files is about an earlier gap, which nothing can repair.
+/// Why this member cannot archive its pending WAL. An error without pending files is about an earlier gap,
+/// which nothing can repair.
 pub(super) fn archiving_failure(agent: &Handles) -> Option<String> {
     let archive = agent.status.overview().archive.clone()?;
     archive.error.filter(|_| archive.pending_files > 0)
@@ -211,11 +236,13 @@ pub(super) fn archiving_failure(agent: &Handles) -> Option<String> {
 
 async fn rehearse(upgrade: &MajorUpgrade, survey: &Survey) -> anyhow::Result<String> {
     if !survey.allows_dump() {
-        return Ok("warning: the upgrade was not rehearsed, because a dump of the schema needs a higher max_locks_per_transaction".to_owned());
+        return Ok("warning: the upgrade was not rehearsed, because a dump of the schema needs a higher \
+                   max_locks_per_transaction"
+            .to_owned());
     }
     let took = upgrade.rehearse(survey).await.context("the rehearsal has failed")?.as_secs_f64();
     Ok(format!(
         "pg_upgrade took {took:.0} s in the rehearsal; expect writes to pause for about {:.0} s",
-        OVERHEAD.0 + OVERHEAD.1 * took
+        PAUSE_SECONDS + PAUSE_FACTOR * took
     ))
 }

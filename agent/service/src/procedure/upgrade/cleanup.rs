@@ -130,8 +130,8 @@ async fn check_data(
     }
 }
 
-/// Checks that the repository has a backup of the new version, from which the newest commits can be recovered. The check before the
-/// operator's confirmation `reads_files`, which takes as long as a restore.
+/// Checks that the repository has a backup of the new version, from which the newest commits can be
+/// recovered. The check before the operator's confirmation `reads_files`, which takes as long as a restore.
 async fn check_backup(agent: &Handles, reads_files: bool) -> anyhow::Result<()> {
     let settings = agent.settings.get();
     let backup =

@@ -27,11 +27,15 @@ pub(in crate::procedure) struct Findings {
 impl Findings {
     /// Adds them to the `procedure`, as the report of the member `me`.
     pub fn record(&self, procedure: &mut Procedure, me: &Name) {
-        self.notes.iter().for_each(|line| procedure.note(line));
+        for line in &self.notes {
+            procedure.note(line);
+        }
         match &mut procedure.goal {
             Goal::Upgrade(goal) => {
                 goal.losses.extend(self.losses.iter().cloned());
-                goal.checksums.extend(self.has_checksums.map(|has_checksums| (me.clone(), has_checksums)));
+                if let Some(has_checksums) = self.has_checksums {
+                    goal.checksums.insert(me.clone(), has_checksums);
+                }
             }
             Goal::Cleanup(goal) if self.has_old_directory => {
                 goal.members.insert(me.clone());

@@ -1,4 +1,5 @@
-//! The last stage of a major upgrade, on the new primary. The upgrade cannot be aborted any more, so its failures are warnings.
+//! The last stage of a major upgrade, on the new primary. The upgrade cannot be aborted any more, so its
+//! failures are warnings.
 
 use super::check::SURVEY_TIMEOUT;
 use super::findings::listed_indexes;
@@ -97,7 +98,8 @@ async fn indexes_to_rebuild(postgres: &Postgres) -> Vec<String> {
     warnings
 }
 
-/// Moves managed backups to a new stanza, in which the primary then takes a full backup. The old one stays as the way back.
+/// Moves managed backups to a new stanza, in which the primary then takes a full backup. The old one stays as
+/// the way back.
 async fn begin_backups(agent: &Handles, to: Version) -> Option<String> {
     let settings = agent.settings.get();
     let backup = settings.backup()?;

@@ -1,5 +1,6 @@
-//! Both ends of `GET /diagnostics?old-directories`: the paths of the old version's files, which the operator may delete after a major
-//! upgrade. A pattern would also match directories that were quarantined for other reasons, and can hold the only copy of some commits.
+//! Both ends of `GET /diagnostics?old-directories`: the paths of the old version's files, which the operator
+//! may delete after a major upgrade. A pattern would also match directories that were quarantined for other
+//! reasons, and can hold the only copy of some commits.
 
 use crate::config::Rest;
 use crate::http;

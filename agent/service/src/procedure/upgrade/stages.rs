@@ -21,7 +21,8 @@ use std::time::Duration;
 /// The time limit for archiving one file while the cluster has no primary.
 const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A member's work in one stage. It writes and deletes only in `DATA_DIR.upgrade`; the node moves the data directories.
+/// A member's work in one stage. It writes and deletes only in `DATA_DIR.upgrade`; the node moves the data
+/// directories.
 pub(in crate::procedure) enum Task {
     /// Each member checks that it can be upgraded.
     Check,
@@ -33,7 +34,8 @@ pub(in crate::procedure) enum Task {
     CatchUp { end: Position },
     /// The source builds its new data directory. If it cannot, the upgrade is aborted.
     LinkSource,
-    /// A standby fetches the new catalogs, and builds its new data directory. If its files are unfit, it is cloned after the switch.
+    /// A standby fetches the new catalogs, and builds its new data directory. If its files are unfit, it is
+    /// cloned after the switch.
     LinkStandby { end: Position },
     /// The new primary commits a transaction, begins new backups, and collects statistics.
     Finish,
@@ -113,7 +115,8 @@ pub(in crate::procedure) async fn run(
     Ok(findings)
 }
 
-/// Finds the new programs. They are recorded before the switch, so that the member finds them again whenever it starts.
+/// Finds the new programs. They are recorded before the switch, so that the member finds them again whenever
+/// it starts.
 async fn open(agent: &Handles, postgres: &Postgres, id: u64, goal: &Upgrade) -> anyhow::Result<MajorUpgrade> {
     let to = Version::parse(&goal.to)?;
     let settings = agent.settings.get();
@@ -132,7 +135,8 @@ async fn open(agent: &Handles, postgres: &Postgres, id: u64, goal: &Upgrade) -> 
     Ok(MajorUpgrade::new(postgres, id, to, bin_dir))
 }
 
-/// Runs `pg_upgrade`, and archives the old version's last WAL meanwhile. Returns whether extensions have later versions.
+/// Runs `pg_upgrade`, and archives the old version's last WAL meanwhile. Returns whether extensions have
+/// later versions.
 async fn convert(
     agent: &Handles,
     postgres: &Postgres,
@@ -152,7 +156,8 @@ async fn convert(
     Ok(has_updates)
 }
 
-/// A failure is ignored, because only the checkpoint in the control file decides whether this standby can link its files.
+/// A failure is ignored, because only the checkpoint in the control file decides whether this standby can
+/// link its files.
 async fn catch_up(upgrade: &MajorUpgrade, end: Position) {
     let _ = upgrade.flush_standby(end.lsn.0).await;
 }

@@ -11,7 +11,8 @@ use std::io::Write as _;
 use std::path::PathBuf;
 use tokio::time::timeout;
 
-/// Stores the bundle of the procedure `id` at `path`, and returns its size; `None` if `source` has no such bundle.
+/// Stores the bundle of the procedure `id` at `path`, and returns its size; `None` if `source` has no such
+/// bundle.
 pub(super) async fn fetch(
     agent: &Handles,
     source: &Name,
@@ -34,8 +35,8 @@ pub(super) async fn fetch(
             let reason =
                 timeout(RESPONSE_TIMEOUT, response.into_body().collect()).await.with_context(failed)??;
             bail!(
-                "{}: it refuses this member ({}); give all members the same restapi.authentication, or client certificates, and \
-                 check restapi.allowlist",
+                "{}: it refuses this member ({}); give all members the same restapi.authentication, or \
+                 client certificates, and check restapi.allowlist",
                 failed(),
                 String::from_utf8_lossy(&reason.to_bytes())
             )
@@ -43,7 +44,8 @@ pub(super) async fn fetch(
         code => bail!("{}: HTTP status {code}", failed()),
     }
     let unwritable = |why| anyhow::anyhow!("cannot store the new catalogs beside the data directory: {why}");
-    let (mut body, mut bytes) = (response.into_body(), 0);
+    let mut body = response.into_body();
+    let mut bytes = 0;
     let mut file = blocking(move || File::create(path)).await.map_err(unwritable)?;
     while let Some(frame) = timeout(RESPONSE_TIMEOUT, body.frame()).await.with_context(failed)? {
         let chunk = frame.with_context(failed)?.into_data().unwrap_or_default();

@@ -60,8 +60,8 @@ fn old_data(contents: &Contents) -> String {
         is_reported = true;
         if let Some(error) = archive.error {
             return format!(
-                "{kept}.\nArchiving fails on {name}: {error}.\nUnless you repair that first, no later restore \
-                 can get the unarchived commits back"
+                "{kept}.\nArchiving fails on {name}: {error}.\nUnless you repair that first, no later \
+                 restore can get the unarchived commits back"
             );
         }
     }
