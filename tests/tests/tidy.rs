@@ -11,4 +11,5 @@ mod tidy {
     mod repository;
     mod shell_blocks;
     mod sizes;
+    mod style;
 }

@@ -92,7 +92,8 @@ fn from_dynamic(name: &str, dcs: &raw::Dcs, tags: &raw::Tags, errors: &mut Error
     if let Some(seconds @ 1..) = dcs.primary_stop_timeout.or(dcs.master_stop_timeout) {
         config.stop_patience = Span::secs(seconds.clamp(STOP_SECONDS_MIN, SECONDS_PER_DAY));
     }
-    (config.priority, config.sync_priority) = (tags.priority(), tags.sync_priority());
+    config.priority = tags.priority();
+    config.sync_priority = tags.sync_priority();
     (config.acks, config.chosen) = acks(dcs, errors);
     config.health_age = config.default_health_age();
     config.sync_lag_max = dcs.maximum_lag_on_syncnode().max(0).unsigned_abs();

@@ -374,7 +374,9 @@ impl Etcd {
     /// Clears the hosts from the file, which would otherwise take precedence over those from an environment
     /// variable.
     pub fn without_hosts(&mut self) -> &mut Etcd {
-        (self.hosts, self.host, self.url) = (None, None, None);
+        self.hosts = None;
+        self.host = None;
+        self.url = None;
         self
     }
 

@@ -30,7 +30,8 @@ fn compare(path: &str, before: &Value, after: &Value, keys: &mut Vec<String>) {
     if before == after {
         return;
     }
-    let (sections, known) = ([before, after].map(Value::as_object), keys.len());
+    let sections = [before, after].map(Value::as_object);
+    let known = keys.len();
     let names: BTreeSet<&String> = sections.iter().flatten().flat_map(|section| section.keys()).collect();
     for name in names {
         let path = if path.is_empty() { name.clone() } else { format!("{path}.{name}") };

@@ -57,7 +57,8 @@ mod tests {
     use super::*;
 
     fn applied(ttl: u64, budget: Option<&str>) -> Result<Config, String> {
-        let (mut core, mut errors) = (Config::new("a".into(), Span::secs(ttl)), Errors::default());
+        let mut core = Config::new("a".into(), Span::secs(ttl));
+        let mut errors = Errors::default();
         apply(&mut core, budget, &mut errors);
         errors.0.pop().map_or(Ok(core), Err)
     }

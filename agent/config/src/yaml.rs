@@ -96,7 +96,8 @@ pub(super) fn check_unquoted_passwords(yaml: &str) -> Result<(), Invalid> {
     }
     for (index, line) in yaml.lines().enumerate().filter(|(_, line)| !line.trim_start().starts_with('#')) {
         for (at, key) in line.match_indices("password: ") {
-            let (before, value) = (&line[..at], line[at + key.len()..].trim());
+            let before = &line[..at];
+            let value = line[at + key.len()..].trim();
             let value =
                 if before.contains('{') { value.split([',', '}']).next().unwrap_or_default() } else { value };
             let suspect =

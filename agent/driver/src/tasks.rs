@@ -84,7 +84,8 @@ impl<'a, C: Clock, S: Store, P: Postgres, O: ExternalIo> Tasks<'a, C, S, P, O> {
             Request::Read => Response::Read(None),
             Request::Transact(_) => Response::Transact(TxnResult::Unknown),
         };
-        let (clock, store) = (self.clock, self.store);
+        let clock = self.clock;
+        let store = self.store;
         self.store_requests.push(Box::pin(async move {
             let answer = with_deadline(clock, until, store.ask(request, until)).await;
             (id, answer.unwrap_or(unknown))
@@ -93,7 +94,8 @@ impl<'a, C: Clock, S: Store, P: Postgres, O: ExternalIo> Tasks<'a, C, S, P, O> {
 
     pub(crate) fn start_operation(&mut self, id: OpId, operation: Operation) {
         self.report = None;
-        let (clock, postgres) = (self.clock, self.postgres);
+        let clock = self.clock;
+        let postgres = self.postgres;
         let until = operation.until + OPERATION_GRACE;
         // Drop the previous operation first, so that the two never overlap.
         self.operation = None;
@@ -139,7 +141,8 @@ impl<'a, C: Clock, S: Store, P: Postgres, O: ExternalIo> Tasks<'a, C, S, P, O> {
         else {
             return;
         };
-        let (clock, postgres) = (self.clock, self.postgres);
+        let clock = self.clock;
+        let postgres = self.postgres;
         self.arming = Some(Box::pin(async move {
             let answer = if is_suspension {
                 with_deadline(clock, ack_deadline, postgres.suspend(epoch, until)).await

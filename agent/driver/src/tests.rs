@@ -180,7 +180,8 @@ fn new_operation_cancels_the_previous_one() {
     world.guard.borrow_mut().push_back(Guard::Lost);
     step(running.as_mut());
     let operations = world.operations.borrow().join(", ");
-    let (probe, kill) = (Op::Look, Op::Kill);
+    let probe = Op::Look;
+    let kill = Op::Kill;
     assert_eq!(operations, format!("begin {probe}, end {probe}, begin {kill}"));
 }
 
@@ -248,7 +249,8 @@ fn stopped_node_ends_the_loop() {
 fn peer_results_are_delivered_repeatedly() {
     let world = World::default();
     let mut running = world.started();
-    let (epoch, asked) = (Epoch(2), Time(1));
+    let epoch = Epoch(2);
+    let asked = Time(1);
     for member in ["b", "c"] {
         let contact = ProbeResult { epoch, asked, answered: member == "b" };
         let grant = FailsafeGrant { member: member.into(), epoch, asked };

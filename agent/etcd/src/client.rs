@@ -217,7 +217,8 @@ impl Client {
     where
         F: Future<Output = Result<T, Status>>,
     {
-        let (end, fixed) = (self.attempt_deadline(deadline)?, self.shared.config.try_timeout);
+        let end = self.attempt_deadline(deadline)?;
+        let fixed = self.shared.config.try_timeout;
         // Each step's timeout is chosen when the step starts, because the previous step may have shown that
         // the cluster is slow.
         let handshake = || self.timeouts().map_or(fixed, |timeouts| timeouts.handshake(Instant::now()));
@@ -252,7 +253,8 @@ impl Client {
         let end = if self.strict { deadline.min(started + timeout) } else { started + timeout };
         let result = work(end).await;
         let Some(error) = result.as_ref().err().filter(|error| error.is_retriable()) else { return result };
-        let (in_use, endpoints) = (Arc::ptr_eq(&self.connection(), connection), self.rotation().len());
+        let in_use = Arc::ptr_eq(&self.connection(), connection);
+        let endpoints = self.rotation().len();
         if let Some(mut timeouts) = self.timeouts().filter(|_| in_use && Instant::now() >= end) {
             if end < started + timeout * 3 / 4 {
                 return result;
@@ -283,11 +285,13 @@ impl Client {
     where
         F: Future<Output = Result<T, Status>>,
     {
-        let (mut token, mut is_renewed) = (self.token(connection, end, None).await?, false);
+        let mut token = self.token(connection, end, None).await?;
+        let mut is_renewed = false;
         loop {
             match connection.send(end, call(token.on(connection.channel()))).await {
                 Err(error) if !is_renewed && self.shared.login.needs_new_token(&error) => {
-                    (token, is_renewed) = (self.token(connection, end, Some(&token)).await?, true);
+                    token = self.token(connection, end, Some(&token)).await?;
+                    is_renewed = true;
                 }
                 Err(error) if error.is_dropped_proposal() && Instant::now() + DELAY_AFTER_DROP < end => {
                     tokio::time::sleep(DELAY_AFTER_DROP).await;
@@ -430,8 +434,10 @@ impl Client {
     async fn choose_cluster(&self, end: Instant) -> Result<u64, Error> {
         let mut results = self.query_all_endpoints(end).await;
         results.sort_by_key(|(index, _)| *index);
-        let (earlier, count) = (self.shared.config.cluster, self.endpoints().len());
-        let (mut responses, mut failed) = (Vec::new(), None);
+        let earlier = self.shared.config.cluster;
+        let count = self.endpoints().len();
+        let mut responses = Vec::new();
+        let mut failed = None;
         for (index, result) in results {
             match result {
                 Ok(id) if index < count => responses.push((self.endpoints()[index].clone(), id)),
@@ -469,13 +475,14 @@ impl Client {
         for (index, endpoint) in endpoints.iter().enumerate() {
             // Using the current connection saves a handshake.
             let current = Some(self.connection()).filter(|current| current.endpoint() == endpoint);
-            let (connection, client) =
-                (current.unwrap_or_else(|| Arc::new(self.connection_to(index))), self.clone());
+            let connection = current.unwrap_or_else(|| Arc::new(self.connection_to(index)));
+            let client = self.clone();
             let end =
                 started + if self.shared.timeouts.is_some() { available * 9 / 10 } else { available / 2 };
             queries.spawn(async move { (index, connection.cluster(&client.shared.login, end).await) });
         }
-        let (mut results, mut cutoff) = (Vec::new(), None);
+        let mut results = Vec::new();
+        let mut cutoff = None;
         while let Ok(Some(Ok((index, result)))) = timeout_at(cutoff.unwrap_or(end), queries.join_next()).await
         {
             if result.is_ok() && cutoff.is_none() {

@@ -48,7 +48,8 @@ impl Service<Uri> for Connector {
     fn call(&mut self, uri: Uri) -> Self::Future {
         let Connector { once, tls } = self.clone();
         Box::pin(async move {
-            let (host, port) = (uri.host().unwrap_or_default(), uri.port_u16().unwrap_or_default());
+            let host = uri.host().unwrap_or_default();
+            let port = uri.port_u16().unwrap_or_default();
             // tonic keeps connecting after the caller has timed out, so the attempt needs its own time limit.
             let opened = timeout(CONNECT_TIMEOUT, open(host, port, tls.as_ref())).await;
             let (address, stream) = opened.map_err(|_| primacy_net::timed_out(host))??;
@@ -105,7 +106,8 @@ mod tests {
 
     #[test]
     fn a_channel_has_one_connection() {
-        let (once, address) = (Once::default(), ([127, 0, 0, 1], 1).into());
+        let once = Once::default();
+        let address = ([127, 0, 0, 1], 1).into();
         assert_eq!(once.address(), None);
         assert_eq!([once.take(address), once.take(address)], [true, false]);
         assert_eq!(once.address(), Some(address));

@@ -122,7 +122,8 @@ impl Connection {
 /// The first try carries no credentials. Older etcd versions answer it anyway, so the password is not sent to a
 /// foreign cluster.
 async fn cluster(connection: &Connection, login: &Login) -> Result<u64, Status> {
-    let (channel, mut token) = (connection.channel(), Token::default());
+    let channel = connection.channel();
+    let mut token = Token::default();
     for _ in 0..2 {
         match cluster_by(token.on(channel.clone())).await {
             // The member requires a token, or the current one has expired.

@@ -69,7 +69,9 @@ impl<'a> Tree<'a> {
 
     /// The keys and values below the page `root`, in order.
     fn entries(&self, root: &'a [u8]) -> Option<Vec<(&'a [u8], &'a [u8])>> {
-        let (mut entries, mut pending, mut visited) = (Vec::new(), vec![root], BTreeSet::new());
+        let mut entries = Vec::new();
+        let mut pending = vec![root];
+        let mut visited = BTreeSet::new();
         while let Some(page) = pending.pop() {
             let [kind, count] = [bytes_at(page, 8)?, bytes_at(page, 10)?].map(u16::from_ne_bytes);
             let elements = (1..=usize::from(count)).map(|index| page.get(index * HEADER_BYTES..));

@@ -85,7 +85,8 @@ impl Error {
         if let Some(reason) = connect_failure(&status) {
             return Error::NotSent { endpoint, reason };
         }
-        let (code, message) = (status.code(), status.message().to_owned());
+        let code = status.code();
+        let message = status.message().to_owned();
         if is_refusal(code, &message) {
             return Error::Refused { endpoint, code, message };
         }

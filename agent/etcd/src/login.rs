@@ -113,7 +113,8 @@ impl Login {
         let login = tokio::spawn(async move {
             let new = timeout(LOGIN_TIMEOUT, log_in(channel, user)).await;
             let new = new.unwrap_or_else(|_| Err(Status::deadline_exceeded("authentication timed out")));
-            let (mut state, now) = (lock(&state), Instant::now());
+            let mut state = lock(&state);
+            let now = Instant::now();
             match &new {
                 Ok(token) => (state.token, state.refused) = (Some((token.clone(), now)), None),
                 Err(reason) if rejects_credentials(reason) => state.refused = Some((reason.clone(), now)),

@@ -45,7 +45,8 @@ struct Request {
 /// # Errors
 /// If a file cannot be read. An incomplete record ends its file, because etcd may be writing it.
 pub fn replays_v2_request(files: impl IntoIterator<Item = impl Read>) -> io::Result<bool> {
-    let (mut last_v2, mut last_snapshot) = (0, 0);
+    let mut last_v2 = 0;
+    let mut last_snapshot = 0;
     for mut file in files {
         while let Some(Record { kind, data }) = next_record(&mut file)? {
             if kind == SNAPSHOT_RECORD {
@@ -63,7 +64,8 @@ pub fn replays_v2_request(files: impl IntoIterator<Item = impl Read>) -> io::Res
 
 /// A record follows its length, in the low 56 bits of a word, and is padded to whole words.
 fn next_record(file: &mut impl Read) -> io::Result<Option<Record>> {
-    let (mut word, mut bytes) = ([0; 8], Vec::new());
+    let mut word = [0; 8];
+    let mut bytes = Vec::new();
     match file.read_exact(&mut word) {
         Err(error) if error.kind() == ErrorKind::UnexpectedEof => return Ok(None),
         result => result?,

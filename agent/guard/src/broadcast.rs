@@ -61,7 +61,8 @@ impl Broadcast {
         let limit = maximum.unwrap_or(u64::MAX).min(DESCRIPTORS_MAX);
         setrlimit(Resource::Nofile, Rlimit { current: Some(limit), maximum })?;
         let highest = i32::try_from(limit).map_err(io::Error::other)? - 1;
-        let (stop, kill) = (Pipe::new(libc::SIGSTOP, highest)?, Pipe::new(libc::SIGKILL, highest - 1)?);
+        let stop = Pipe::new(libc::SIGSTOP, highest)?;
+        let kill = Pipe::new(libc::SIGKILL, highest - 1)?;
         Ok(Broadcast { stop, kill, readers: BTreeMap::new() })
     }
 
@@ -77,7 +78,8 @@ impl Broadcast {
         let pipe = |[writer, drain]: [RawFd; 2], signal| {
             io::Result::Ok(Pipe { writer: adopt(writer)?.into(), drain: adopt(drain)?.into(), signal })
         };
-        let (stop, kill) = (pipe(from.stop, libc::SIGSTOP)?, pipe(from.kill, libc::SIGKILL)?);
+        let stop = pipe(from.stop, libc::SIGSTOP)?;
+        let kill = pipe(from.kill, libc::SIGKILL)?;
         let mut broadcast = Broadcast { stop, kill, readers: BTreeMap::new() };
         for (pid, [stop, kill]) in from.readers {
             broadcast.readers.insert(pid, [adopt(stop)?, adopt(kill)?]);

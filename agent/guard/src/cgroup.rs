@@ -30,7 +30,8 @@ pub struct Group {
 /// Fails if cgroup v2 is not mounted.
 pub fn own() -> Result<PathBuf, String> {
     let read = |path| fs::read_to_string(path).map_err(|e| format!("could not read {path}: {e}"));
-    let (mounts, groups) = (read("/proc/self/mountinfo")?, read("/proc/self/cgroup")?);
+    let mounts = read("/proc/self/mountinfo")?;
+    let groups = read("/proc/self/cgroup")?;
     find(&mounts, &groups).ok_or_else(|| "cgroup v2 is not mounted".to_owned())
 }
 
@@ -39,7 +40,8 @@ fn find(mounts: &str, groups: &str) -> Option<PathBuf> {
     let mount = mounts.lines().find_map(|line| {
         let (left, right) = line.split_once(" - ")?;
         let mut fields = left.split(' ');
-        let (root, point) = (fields.nth(3)?, fields.next()?);
+        let root = fields.nth(3)?;
+        let point = fields.next()?;
         (right.starts_with("cgroup2 ") && root == "/").then_some(point)
     })?;
     Some(Path::new(mount).join(path.trim_start_matches('/')))

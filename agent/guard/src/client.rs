@@ -143,7 +143,8 @@ impl Client {
     /// Sets the watchdog's timing for all later requests. `kill_budget` is in microseconds.
     pub fn set_watchdog_timing(&self, kill_budget: u64, margin: Option<Margin>) {
         let mut shared = locked(&self.shared);
-        (shared.kill_budget, shared.margin) = (Some(kill_budget), margin);
+        shared.kill_budget = Some(kill_budget);
+        shared.margin = margin;
     }
 
     /// Sets, from the next request on, whether this client may ask for a [suspension](Client::suspend). If so, the guard waits a second
@@ -357,7 +358,8 @@ async fn listen(reader: OwnedReadHalf, shared: Arc<Mutex<Shared>>, events: mpsc:
         match serde_json::from_str(&line) {
             Ok(GuardMessage::Answer(id, reply)) => {
                 if let Response::Status { status, version } = &reply {
-                    (shared.armed, shared.version) = (status.armed, Some(*version));
+                    shared.armed = status.armed;
+                    shared.version = Some(*version);
                 }
                 // The caller may have timed out and dropped the receiver.
                 shared.waiting.remove(&id).map(|(_, sender)| sender.send(reply));

@@ -213,7 +213,8 @@ impl Instance {
         let mut stopped = self.stop_backends();
         let mut scans = 0;
         loop {
-            let (mut scan, known) = (self.scan(), stopped.len());
+            let mut scan = self.scan();
+            let known = stopped.len();
             for (pid, stat) in &scan.left {
                 if stopped.insert(*pid) {
                     let sent = self.signal(*pid, Signal::STOP, |now| now.started == stat.started);

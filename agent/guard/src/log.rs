@@ -35,18 +35,25 @@ pub(crate) fn emit(message: &str) {
 /// The current time in UTC, in the format of the agent's log.
 pub(crate) fn timestamp() -> String {
     let now = SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default();
-    let (mut days, seconds) = (now.as_secs() / 86_400, now.as_secs() % 86_400);
+    let mut days = now.as_secs() / 86_400;
+    let seconds = now.as_secs() % 86_400;
     // The C library would read the time zone file, and storage may hang.
-    let (mut year, mut month) = (1970, 1);
+    let mut year = 1970;
+    let mut month = 1;
     loop {
         let is_leap = year % 4 == 0 && (year % 100 != 0 || year % 400 == 0);
         let length = [31, 28 + u64::from(is_leap), 31, 30, 31, 30, 31, 31, 30, 31, 30, 31][month - 1];
         if days < length {
             break;
         }
-        (days, year, month) = (days - length, year + month / 12, month % 12 + 1);
+        days -= length;
+        year += month / 12;
+        month = month % 12 + 1;
     }
-    let (day, hour, minute, second) = (days + 1, seconds / 3_600, seconds / 60 % 60, seconds % 60);
+    let day = days + 1;
+    let hour = seconds / 3_600;
+    let minute = seconds / 60 % 60;
+    let second = seconds % 60;
     format!("{year}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{:03}Z", now.subsec_millis())
 }
 
@@ -188,7 +195,8 @@ mod tests {
     #[test]
     fn reports_lines_dropped_while_storage_hangs() {
         static LOG: Log = Log::new();
-        let ((writes, written), (answers, storage)) = (channel(), channel::<()>());
+        let (writes, written) = channel();
+        let (answers, storage) = channel::<()>();
         thread::spawn(move || {
             LOG.run(|line| {
                 // Blocks like hung storage until the sender is dropped.

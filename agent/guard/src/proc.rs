@@ -154,7 +154,8 @@ pub fn is_hidden(error: &io::Error) -> bool {
 
 /// Reads an already open file from its beginning to its end.
 pub(crate) fn read(file: &OwnedFd) -> rustix::io::Result<Vec<u8>> {
-    let (mut all, mut chunk) = (Vec::new(), [0; 8_192]);
+    let mut all = Vec::new();
+    let mut chunk = [0; 8_192];
     loop {
         match pread(file, &mut chunk, all.len() as u64) {
             Ok(0) => return Ok(all),

@@ -501,8 +501,10 @@ impl Guard {
     }
 
     fn forget_postmaster(&mut self) {
-        (self.postmaster, self.promotion_watch, self.started_manually, self.found_as_primary) =
-            (None, None, false, false);
+        self.postmaster = None;
+        self.promotion_watch = None;
+        self.started_manually = false;
+        self.found_as_primary = false;
         self.stage = Stage::Running;
         self.requested_suspension = None;
         self.tracer = Tracer::default();
@@ -777,8 +779,10 @@ impl Guard {
         command.args(arguments).env_clear().envs(start.env.iter().cloned()).current_dir(&self.data_dir);
         command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log);
         command.envs(oom_adjust_variables(&start.env));
-        let (own, group) = (rustix::process::getpid(), self.group.as_ref().ok().cloned());
-        let ((priority, open_files), realtime) = (self.inherited, self.load.is_none());
+        let own = rustix::process::getpid();
+        let group = self.group.as_ref().ok().cloned();
+        let (priority, open_files) = self.inherited;
+        let realtime = self.load.is_none();
         // SAFETY: between fork and exec only system calls are made: nothing allocates, no lock is taken.
         unsafe {
             command.pre_exec(move || {

@@ -194,7 +194,8 @@ impl Watchdog {
         let channel = Arc::new(Channel { shared: Mutex::new(shared), changed: Condvar::new() });
         let mut has_thread = false;
         if let Some(config) = config.clone() {
-            let (channel, state) = (channel.clone(), channel.shared().state.clone());
+            let state = channel.shared().state.clone();
+            let channel = channel.clone();
             let started = std::thread::Builder::new()
                 .name("watchdog".to_owned())
                 .spawn(move || channel.run(&config, device, state));
@@ -240,7 +241,8 @@ impl Watchdog {
     /// Records that the agent is running, and the margin that it wants from the next renewal on.
     pub(crate) fn note_agent(&self, margin: Option<Margin>) {
         let mut shared = self.channel.shared();
-        (shared.margin, shared.agent_seen) = (margin, now_us());
+        shared.margin = margin;
+        shared.agent_seen = now_us();
     }
 
     /// Whether the thread has completed all requests.
@@ -271,7 +273,8 @@ impl Shared {
 
     /// Requests that the device be disabled. Returns true, which makes the caller wait for the thread.
     fn close(&mut self) -> bool {
-        (self.reset_at, self.state) = (None, State::Off);
+        self.reset_at = None;
+        self.state = State::Off;
         true
     }
 }
@@ -323,7 +326,8 @@ impl Channel {
                         // The device's timeout exceeds a whole lease, for example because `ttl` was lowered.
                         // No further ping would be allowed, so disable the device before it resets the host.
                         open.disable();
-                        (device, state) = (None, State::failed(too_slow(&config.device)));
+                        device = None;
+                        state = State::failed(too_slow(&config.device));
                     }
                 }
                 (Some(reset_at), None) if !matches!(state, State::Failed(_)) => {
@@ -340,7 +344,8 @@ impl Channel {
                     state = State::Off;
                 }
             }
-            (leftover, done) = (false, requested);
+            leftover = false;
+            done = requested;
             let mut shared = self.shared();
             shared.done = done;
             shared.device = device.as_ref().map(|open| open.with(open.file.as_raw_fd()));

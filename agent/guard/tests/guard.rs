@@ -234,7 +234,8 @@ fn kills_at_deadline_without_agent() {
 /// Reads from the fake watchdog up to the byte `last`. Returns the preceding text and the length of the
 /// silence before `last`.
 fn read_until(device: &mut File, last: u8) -> (String, Duration) {
-    let (mut text, mut last_write) = (Vec::new(), Instant::now());
+    let mut text = Vec::new();
+    let mut last_write = Instant::now();
     let until = Instant::now() + Duration::from_secs(20);
     loop {
         let mut byte = [0];
@@ -470,7 +471,8 @@ fn kills_orphan_of_session() {
 fn deadline_only_moves_forward_within_its_epoch() {
     let fixture = Fixture::new();
     let mut agent = fixture.agent();
-    let (near, far) = (in_ms(30_000), in_ms(60_000));
+    let near = in_ms(30_000);
+    let far = in_ms(60_000);
     agent.request(Request::Arm { epoch: 2, until: far }).unwrap();
     assert_eq!(agent.request(Request::Arm { epoch: 2, until: near }).unwrap().armed, Some((2, far)));
     agent.request(fixture.start("sleep 64", Some(2))).unwrap();
@@ -539,7 +541,8 @@ fn extends_deadline_without_process_scan() {
     for wanted in [Request::Arm { epoch: 1, until: in_ms(60_000) }, Request::Status] {
         assert_eq!(agent.request(wanted).unwrap().left, None);
     }
-    let (orphan, end) = ("(cd /; exec sleep 70) & echo $! > orphan", "mv orphan result; sleep 70; :");
+    let orphan = "(cd /; exec sleep 70) & echo $! > orphan";
+    let end = "mv orphan result; sleep 70; :";
     agent.request(fixture.start(&format!("({orphan}); {end}"), Some(1))).unwrap();
     fixture.read_pid("result");
     assert_eq!(agent.request(Request::Arm { epoch: 1, until: in_ms(60_000) }).unwrap().left, None);
@@ -773,7 +776,8 @@ fn postgresql_has_a_lower_priority_than_the_agent_and_not_the_file_limit_of_the_
 #[tokio::test]
 async fn a_slow_guard_is_busy_and_a_stopped_one_is_not() {
     use primacy_guard::client::{self, Client, Error};
-    let (fixture, proc) = (Fixture::new(), Proc::open().unwrap());
+    let fixture = Fixture::new();
+    let proc = Proc::open().unwrap();
     drop(fixture.agent());
     let address = client::Location { program: PathBuf::new(), options: options(&fixture.dir) };
     let (client, _events) = Client::attach(&address).await.unwrap();

@@ -27,8 +27,11 @@ where
     F: Future<Output = io::Result<T>>,
 {
     resolve(host, port).await?;
-    let (mut tried, mut errors, mut attempts) = (Vec::new(), Vec::new(), FuturesUnordered::new());
-    let (mut name, mut due) = (entry(host).subscribe(), Instant::now());
+    let mut tried = Vec::new();
+    let mut errors = Vec::new();
+    let mut attempts = FuturesUnordered::new();
+    let mut name = entry(host).subscribe();
+    let mut due = Instant::now();
     loop {
         let next = known(host, port).into_iter().find(|address| !tried.contains(address));
         if let Some(address) = next.filter(|_| Instant::now() >= due) {

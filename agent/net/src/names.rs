@@ -58,7 +58,8 @@ fn finish(host: &str, outcome: Outcome) {
 /// Supplies addresses until the C library's answer replaces them. That waits 5 s for each lost name server and search domain.
 fn ask_name_servers(host: &str) {
     thread::sleep(DIRECT_QUERY_DELAY);
-    let (name, is_awaited) = (entry(host), |name: &Name| name.started.is_some() && name.addresses.is_empty());
+    let name = entry(host);
+    let is_awaited = |name: &Name| name.started.is_some() && name.addresses.is_empty();
     if !is_awaited(&name.borrow()) {
         return;
     }
@@ -66,7 +67,8 @@ fn ask_name_servers(host: &str) {
     let Some(found) = runtime.block_on(NameServers::system().addresses(host)) else { return };
     name.send_modify(|name| {
         if is_awaited(name) {
-            (name.addresses, name.error) = (found.into_iter().map(|ip| (ip, 0).into()).collect(), None);
+            name.addresses = found.into_iter().map(|ip| (ip, 0).into()).collect();
+            name.error = None;
         }
     });
 }

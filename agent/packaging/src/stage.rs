@@ -69,7 +69,8 @@ impl Stage {
 
     fn write_debian_changelog(&self, options: &Options) -> Result<()> {
         let date = run(Command::new("date").args(["-uR", &format!("--date=@{}", self.timestamp)]))?;
-        let (version, Options { revision, maintainer, .. }) = (self.package_version(), options);
+        let version = self.package_version();
+        let Options { revision, maintainer, .. } = options;
         let text = format!(
             "primacy ({version}-{revision}) unstable; urgency=medium\n\n  \
              * Primacy {version}. See changelog.gz for the changes.\n\n -- {maintainer}  {date}"

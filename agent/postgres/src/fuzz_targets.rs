@@ -41,7 +41,8 @@ pub fn upgrade_manifest(bytes: &[u8]) {
 fn checks_hold_for_valid_files() {
     history_file(b"1\t0/3000000\tno recovery target specified\n\n2\t0/5000060\treason\n");
     let mut slot = [0; 192];
-    (slot[0], slot[72]) = (5, 1);
+    slot[0] = 5;
+    slot[72] = 1;
     assert!(SlotFile::parse(SlotFile::with_header(&slot)).is_some());
     slot_file(&slot);
     upgrade_manifest(include_bytes!("../../fixtures/v1-0.3.0/data.upgrade/bundle"));

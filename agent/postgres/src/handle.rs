@@ -48,7 +48,8 @@ impl Postgres {
 
     /// Creates a handle. It neither starts nor changes the instance.
     pub fn with_options(settings: Settings, options: Options) -> Postgres {
-        let (settings, options) = (Arc::new(settings), Arc::new(options));
+        let settings = Arc::new(settings);
+        let options = Arc::new(options);
         let setup = LiveSetup::new(Arc::clone(&settings), Arc::clone(&options));
         let postmaster = Postmaster::new(Arc::clone(&settings));
         let sql = Sessions::new(setup.clone());

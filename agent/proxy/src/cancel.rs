@@ -31,10 +31,12 @@ pub async fn forward(port: &Arc<Port>, client: &Client) {
 }
 
 async fn deliver_or_cut(port: Arc<Port>, server: Arc<Server>, client: IpAddr, packet: Vec<u8>) {
-    let (limits, received) = (port.admission.limits(), boottime());
+    let limits = port.admission.limits();
+    let received = boottime();
     let delivery = timeout(limits.connect_timeout, deliver(&port, &server, &packet, &limits)).await;
     if !matches!(delivery, Ok(Ok(()))) && !port.may_cancel(&server) {
-        let (member, sessions) = (&server.backend.name, server.cut_waiting(client, received));
+        let member = &server.backend.name;
+        let sessions = server.cut_waiting(client, received);
         if sessions > 0 || port.admission.may_warn() {
             tracing::warn!(
                 port = %port.name, %member, %client, sessions,

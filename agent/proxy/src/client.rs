@@ -76,7 +76,8 @@ impl Client {
         if matches!(kind, Kind::SslRequest | Kind::GssRequest) {
             self.requests.push(kind);
         }
-        (self.kind, self.length) = (Some(kind), length);
+        self.kind = Some(kind);
+        self.length = length;
         Ok(kind)
     }
 

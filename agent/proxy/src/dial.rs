@@ -59,7 +59,8 @@ pub async fn establish(
     // A TLS alert has no text. The client learns the reason from its next attempt, which is not held again.
     let was_held = client.kind == Some(Kind::Startup) && port.negotiation.follows_alert(client.address.ip());
     let hold_timeout = if was_held { Duration::ZERO } else { limits.hold_timeout };
-    let (mut deadline, mut was_paused) = (Instant::now() + hold_timeout, false);
+    let mut deadline = Instant::now() + hold_timeout;
+    let mut was_paused = false;
     let mut held = None;
     let mut has_failed = false;
     let mut silent_closes = 0;

@@ -4,7 +4,8 @@ use crate::wire::{Answer, answer, packet};
 
 /// Parses the input as a client's and as a server's first bytes. The result must not depend on how TCP divides them.
 pub fn startup_packet(bytes: &[u8]) {
-    let (whole, start) = (packet(bytes), &bytes[..bytes.len() / 2]);
+    let whole = packet(bytes);
+    let start = &bytes[..bytes.len() / 2];
     assert!(packet(start) == Ok(None) || packet(start) == whole);
     if let Ok(Some((_, length))) = whole {
         assert_eq!((packet(&bytes[..length - 1]), packet(&bytes[..length])), (Ok(None), whole));

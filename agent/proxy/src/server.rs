@@ -120,7 +120,8 @@ impl Server {
         }
         let is_due = !*is_open && at.is_none_or(|at| at.elapsed() >= WARNING_INTERVAL);
         if is_due {
-            (*at, *is_open) = (Some(Instant::now()), true);
+            *at = Some(Instant::now());
+            *is_open = true;
         }
         is_due
     }

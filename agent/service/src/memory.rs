@@ -30,7 +30,8 @@ impl ServerMemory {
         let own = |file: &str| {
             fs::read(format!("/proc/{postmaster}/{file}")).map(|it| String::from_utf8_lossy(&it).into_owned())
         };
-        let (status, host) = (own("status")?, read_to_string("/proc/meminfo")?);
+        let status = own("status")?;
+        let host = read_to_string("/proc/meminfo")?;
         let is_own =
             |status: &String| ["Pid", "PPid"].iter().any(|key| field(status, key) == postmaster as u64);
         let tables: Vec<u64> = statuses().filter(is_own).map(|status| field(&status, "VmPTE")).collect();

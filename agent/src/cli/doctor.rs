@@ -61,9 +61,11 @@ fn text(scope: &str, outcomes: &[Outcome], verbose: bool) -> String {
     let mut lines = vec![summary(scope, outcomes)];
     for group in groups {
         let first = group[0];
-        let (ids, subjects) = (listed(&group, |it| Some(it.id)), listed(&group, |it| it.subject.as_deref()));
+        let ids = listed(&group, |it| Some(it.id));
+        let subjects = listed(&group, |it| it.subject.as_deref());
         let place = if subjects.is_empty() { String::new() } else { format!(" on {subjects}") };
-        let (label, message) = (first.status.label(), &first.message);
+        let label = first.status.label();
+        let message = &first.message;
         lines.extend((first.status > Verdict::Ok || lines.len() == 1).then(String::new));
         lines.push(match first.status {
             Verdict::Unknown => format!("{label:8} could not check {ids}{place}"),

@@ -136,7 +136,8 @@ fn open_editor(before: &Section) -> Result<Section, Failure> {
 
 /// A diff with a `-` line for each old value and a `+` line for each new one.
 fn differences(before: &Section, after: &Section) -> Vec<String> {
-    let (before, after) = (flat(before), flat(after));
+    let before = flat(before);
+    let after = flat(after);
     let mut lines = Vec::new();
     for (key, value) in &before {
         if after.get(key) != Some(value) {

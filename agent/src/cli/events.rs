@@ -56,7 +56,8 @@ pub async fn for_each(
     };
     let response = http::get_as_operator(rest, address, &format!("/events?{query}")).await.map_err(failed)?;
     let code = response.status();
-    let (mut body, mut lines) = (response.into_body(), Lines::default());
+    let mut body = response.into_body();
+    let mut lines = Lines::default();
     if !code.is_success() {
         let text = body.collect().await.map(|text| text.to_bytes()).unwrap_or_default();
         return Err(Failure::not_done(format!("{address}: {code}: {}", String::from_utf8_lossy(&text))));

@@ -29,7 +29,8 @@ pub fn run(args: &ExplainArgs) -> Result<(), Failure> {
         // A running agent may not have written the inputs up to that time yet.
         std::thread::sleep(WRITE_DELAY + WRITE_DELAY / 10);
     }
-    let (old, current) = (read("journal.old")?, read("journal.jsonl")?);
+    let old = read("journal.old")?;
+    let current = read("journal.jsonl")?;
     let around = SignedDuration::from_secs(args.around.into());
     let moment = moment(&[("journal.old", &old), ("journal.jsonl", &current)], at, around);
     if !moment.covered {
@@ -87,7 +88,9 @@ fn postgres(instance: &Instance) -> String {
 /// The leader according to this member's view of the store.
 fn leader(node: &Node, now: Time) -> String {
     let Some(lease) = &node.view().reign else { return "none recorded in the store".to_owned() };
-    let (leader, epoch, age) = (&lease.holder, lease.epoch, now.since(node.unchanged_since()));
+    let leader = &lease.holder;
+    let epoch = lease.epoch;
+    let age = now.since(node.unchanged_since());
     match &lease.released {
         Some(_) => format!("none; {leader} released the lease of epoch {epoch} {age} earlier"),
         None => format!("{leader} in epoch {epoch}; last heartbeat seen {age} earlier"),

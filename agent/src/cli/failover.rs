@@ -46,7 +46,8 @@ pub async fn run(args: &FailoverArgs) -> Result<(), Failure> {
 
 /// Reports the members' answers and the possible loss, and promotes the candidate if the operator accepts it.
 async fn force(args: &FailoverArgs, settings: &Settings, snapshot: &Snapshot) -> Result<(), Failure> {
-    let (contents, members) = (&snapshot.contents, contact_members(settings, snapshot, None).await);
+    let contents = &snapshot.contents;
+    let members = contact_members(settings, snapshot, None).await;
     let name = candidate(args, contents, &members)?;
     let loss = if contents.leader.is_some() {
         format!("failover to {name} may lose the transactions that only the unresponsive leader has")
@@ -119,7 +120,8 @@ mod tests {
 
     #[test]
     fn best_candidate_has_most_wal() {
-        let (mut contents, best) = (Contents::default(), |it: &Contents| best(it, &Contacts::default()));
+        let mut contents = Contents::default();
+        let best = |it: &Contents| best(it, &Contacts::default());
         for (name, timeline, lsn) in [("a", 2, 900), ("b", 3, 100), ("c", 3, 200)] {
             let member = json!({"timeline": timeline, "xlog_location": lsn}).to_string();
             contents.update_member(name, member.as_bytes());

@@ -126,7 +126,8 @@ fn document(server: &Value, host: &str, address: &str, etcd: &str) -> Section {
         Some(text) if !text.is_empty() => text.to_owned(),
         Some(_) | None => otherwise.to_owned(),
     };
-    let (port, listen) = (text("port", "5432"), text("listen", ""));
+    let port = text("port", "5432");
+    let listen = text("listen", "");
     let is_local = listen.split(',').all(|one| matches!(one.trim(), "" | "localhost" | "127.0.0.1" | "::1"));
     let listen = if is_local { format!("127.0.0.1,{address}") } else { listen };
     let lines = |key: &str| -> Vec<String> {

@@ -23,7 +23,8 @@ const LOSSES: [&str; 3] = ["Member", "Detected at", "Details"];
 pub async fn history(shown: &FormatArgs) -> Result<(), Failure> {
     let settings = settings(&shown.cluster)?;
     let snapshot = read_cluster(&settings).await?;
-    let (changes, losses) = (changes(&snapshot), losses(&snapshot));
+    let changes = changes(&snapshot);
+    let losses = losses(&snapshot);
     let text = match shown.output {
         Output::Pretty => tables(&changes, &losses),
         Output::Json => document(&changes, &losses).to_string(),
@@ -119,7 +120,8 @@ mod tests {
         let history = vec![json!([1, 83_886_176, "why", "then", "b"])];
         let contents = Contents { notes: notes.into(), history, ..Contents::default() };
         let snapshot = Snapshot { contents, ..Snapshot::default() };
-        let (changes, losses) = (changes(&snapshot), losses(&snapshot));
+        let changes = changes(&snapshot);
+        let losses = losses(&snapshot);
         let drawn = tables(&changes, &losses);
         assert!(drawn.contains("| 1  | 0/5000060 | unknown | then      | b          |"), "{drawn}");
         assert!(

@@ -66,13 +66,15 @@ pub async fn run(args: &InitArgs) -> Result<(), Failure> {
     if !args.etcd.is_empty() {
         let mut etcd = json!({"hosts": args.etcd});
         if let Some((user, file)) = args.etcd_user.as_ref().zip(args.etcd_password_file.as_ref()) {
-            (etcd["username"], etcd["password"]) = (json!(user), json!(read_secret(file)?));
+            etcd["username"] = json!(user);
+            etcd["password"] = json!(read_secret(file)?);
         }
         shared.insert("etcd3".to_owned(), etcd);
     }
     let cluster = NewCluster { scope: args.scope.clone(), locale: args.locale.clone(), shared };
     let sizing = if args.no_sizing { Sizing::Off } else { Sizing::ForHost };
-    let (repository, secrets) = (args.access.section(args.from_backup.as_deref()), args.access.secrets()?);
+    let repository = args.access.section(args.from_backup.as_deref());
+    let secrets = args.access.secrets()?;
     if args.from_backup.is_none() && !(repository.is_empty() && secrets.is_empty()) {
         return Err(Failure::not_done(
             "the options for a repository need --from-backup; for new backups, run `primacy backup setup` afterwards",

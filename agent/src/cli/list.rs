@@ -105,7 +105,8 @@ fn use_own_answer(row: &mut Value, snapshot: &Snapshot) {
         row["Role"] = json!("Unknown");
     }
     if snapshot.contents.leader.is_none() {
-        (row["Receive Lag"], row["Replay Lag"]) = (json!("unknown"), json!("unknown"));
+        row["Receive Lag"] = json!("unknown");
+        row["Replay Lag"] = json!("unknown");
     }
 }
 
@@ -160,7 +161,8 @@ fn rows(scope: &str, snapshot: &Snapshot, order: Order) -> Vec<Value> {
             Some("quorum_standby") => "Quorum Standby",
             _ => "Replica",
         };
-        let (name, state) = (&member["name"], &member["state"]);
+        let name = &member["name"];
+        let state = &member["state"];
         let mut row = json!({"Cluster": scope, "Member": name, "Host": host, "Role": role, "State": state});
         row["TL"] = member["timeline"].clone();
         for (field, title) in OPTIONAL_FIELDS {

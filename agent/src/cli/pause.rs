@@ -47,7 +47,8 @@ async fn wait_for_members(settings: &Settings, paused: bool) -> Result<(), Failu
             return Ok(());
         }
         if Instant::now() >= deadline {
-            let (mode, pending) = (if paused { "on" } else { "off" }, pending.join(", "));
+            let mode = if paused { "on" } else { "off" };
+            let pending = pending.join(", ");
             let message = format!(
                 "maintenance mode is set to {mode} in {STORE}, but these members have not confirmed it: {pending}; check \
                  their agents"

@@ -88,7 +88,8 @@ impl Provisioned<'_> {
     /// The member's state, or how to start it.
     pub fn summary(&self) -> String {
         let Installed { settings, config, account, is_new } = self.installed;
-        let (name, scope) = (&settings.name, &settings.scope);
+        let name = &settings.name;
+        let scope = &settings.scope;
         let command = match (&self.role, &self.unit) {
             (Some(role), _) if role == service::BLOCKED_PRIMARY => {
                 return format!(

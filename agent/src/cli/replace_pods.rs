@@ -100,7 +100,8 @@ pub async fn run(cluster: &Cluster) -> Result<(), Failure> {
 async fn replace(cluster: &Cluster) -> Result<(), Failure> {
     let settings = settings(cluster)?;
     let set = StatefulSet::of(&settings).map_err(Failure::not_done)?;
-    let (mut last, mut since) = (Step::Done, Instant::now());
+    let mut last = Step::Done;
+    let mut since = Instant::now();
     loop {
         let observed = timeout(REQUEST_TIMEOUT, observe(&settings, &set)).await;
         let step = match observed.unwrap_or_else(|_| Err("no answer in time".to_owned())) {
@@ -140,7 +141,8 @@ mod tests {
     fn step(pods: &str, obstacle: Option<&'static str>) -> String {
         let mut facts = Facts { obstacle, ..Facts::default() };
         for (number, flags) in pods.split(' ').enumerate() {
-            let (name, has) = (number.to_string(), |any: &str| flags.contains(|flag| any.contains(flag)));
+            let name = number.to_string();
+            let has = |any: &str| flags.contains(|flag| any.contains(flag));
             facts.leader = facts.leader.or(has("l").then(|| name.clone()));
             facts.healthy.extend((!has("suc")).then(|| name.clone()));
             facts.pods.push(Pod {

@@ -61,9 +61,10 @@ async fn roll(args: &RestartArgs, contents: &Contents, names: Vec<String>) -> Re
         Vec::from_iter(contents.members.keys().cloned()).join(", ")
     );
     let mut goal = Restart::default();
-    (goal.timeout, goal.selection.pending) = (args.timeout, args.pending);
-    (goal.selection.names, goal.selection.older_than) =
-        (Some(names.into_iter().collect()), args.pg_version.clone());
+    goal.timeout = args.timeout;
+    goal.selection.pending = args.pending;
+    goal.selection.names = Some(names.into_iter().collect());
+    goal.selection.older_than = args.pg_version.clone();
     // A failure to print must not interrupt the restart.
     let ended =
         rolling::run(&store_client(&settings)?, &settings, contents, goal, |step| drop(print_line(step)))
@@ -85,7 +86,8 @@ async fn restart_in_order(
 ) -> Result<(), Failure> {
     let body = body(args).to_string();
     let response_timeout = Duration::from_secs(args.timeout.into()) + Duration::from_secs(5);
-    let (mut previous, mut restarted_at) = (None, None);
+    let mut previous = None;
+    let mut restarted_at = None;
     for (name, address) in members {
         if let Some((restarted, address)) = previous.take() {
             // Wait until the previously restarted member is back, because synchronous commits may depend on

@@ -62,7 +62,9 @@ pub async fn run(args: &SetupProxyArgs) -> Result<(), Failure> {
             quoted(&config.to_string_lossy())
         ),
     };
-    let (libpq, uri, jdbc) = (target.libpq(), target.uri(), target.jdbc());
+    let libpq = target.libpq();
+    let uri = target.uri();
+    let jdbc = target.jdbc();
     print(&match args.output {
         Format::Json => {
             let started = unit.is_some() && !args.no_start;

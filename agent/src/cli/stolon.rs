@@ -95,7 +95,8 @@ pub fn convert(input: &str, keeper: &Keeper, name: &str, address: &str) -> anyho
     );
     let mut dropped = Vec::new();
     let dcs = dynamic(&mut spec, &mut dropped)?;
-    let (initdb, pg_hba) = (initdb(&mut spec)?, hba(&mut spec, keeper)?);
+    let initdb = initdb(&mut spec)?;
+    let pg_hba = hba(&mut spec, keeper)?;
     let unconverted = spec.0.iter().filter(|(_, value)| !value.is_null());
     dropped.extend(unconverted.map(|(key, _)| format!("{key}: {}", reason(key))));
 
@@ -103,7 +104,8 @@ pub fn convert(input: &str, keeper: &Keeper, name: &str, address: &str) -> anyho
     let own = databases
         .find(|db| keeper.uid.is_some() && db["spec"]["keeperUID"].as_str() == keeper.uid.as_deref());
     let status = |key: &str| own.and_then(|db| db["status"][key].as_str());
-    let (address, port) = (status("listenAddress").unwrap_or(address), status("port").unwrap_or("5432"));
+    let address = status("listenAddress").unwrap_or(address);
+    let port = status("port").unwrap_or("5432");
     let (address, any) =
         if address.contains(':') { (format!("[{address}]"), "[::]") } else { (address.into(), "0.0.0.0") };
     let name = keeper.uid.as_deref().unwrap_or(name);
@@ -156,7 +158,8 @@ fn dynamic(spec: &mut Spec, dropped: &mut Vec<String>) -> anyhow::Result<Section
     let slots: Section =
         slots.iter().map(|name| (format!("stolon_{name}"), json!({"type": "physical"}))).collect();
     set("slots", (!slots.is_empty()).then(|| slots.into()));
-    let (parameters, rewind) = (parameters(spec, dropped)?, spec.take("usePgrewind")?.unwrap_or(false));
+    let parameters = parameters(spec, dropped)?;
+    let rewind = spec.take("usePgrewind")?.unwrap_or(false);
     set("postgresql", Some(json!({"use_pg_rewind": rewind, "parameters": parameters})));
     Ok(dcs)
 }
@@ -253,7 +256,8 @@ mod tests {
         });
         let keeper = Keeper { uid: Some("k1".into()), ..Keeper::read(None).expect("defaults") };
         let (settings, dropped) = converted(&input, &keeper);
-        let (core, postgres) = (&settings.core, &settings.postgres);
+        let core = &settings.core;
+        let postgres = &settings.postgres;
         assert_eq!((core.ttl.0, core.lag_bytes_max, core.priority), (61_000_000, 5000, 0));
         assert_eq!((core.acks, core.strict, core.rewind), (2, true, true));
         assert_eq!((settings.name.as_str(), postgres.connect.to_string().as_str()), ("k1", "[fd00::1]:5433"));

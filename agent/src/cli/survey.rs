@@ -85,7 +85,8 @@ pub(super) async fn add_cut_off_leader(settings: &Settings, stored: &mut Snapsho
     let answer = tokio::time::timeout(LEADER_TIMEOUT, get(&settings.rest, &endpoint, "/leader")).await;
     let found = snapshot(&settings.scope, vec![(name, member, answer.ok().flatten())]);
     if found.contents.leader.is_some() {
-        (stored.contents.leader, stored.wal_end) = (found.contents.leader, found.wal_end);
+        stored.contents.leader = found.contents.leader;
+        stored.wal_end = found.wal_end;
         stored.contents.members.extend(found.contents.members);
     }
 }
@@ -112,8 +113,8 @@ async fn ask_agents(settings: &Settings, seeds: BTreeSet<Endpoint>) -> Snapshot 
     }
     // An agent that has started during the outage knows no members, not even itself.
     if settings.own_endpoint().is_some() && !settings.witness {
-        let (conn_url, api_url) =
-            (format!("postgres://{}/", settings.postgres.connect), settings.rest.url("/patroni"));
+        let conn_url = format!("postgres://{}/", settings.postgres.connect);
+        let api_url = settings.rest.url("/patroni");
         known.entry(settings.name.to_string()).or_insert(Member { conn_url, api_url, ..Member::default() });
     }
     let ask = async |(name, member): (String, Member)| {
@@ -128,9 +129,11 @@ async fn ask_agents(settings: &Settings, seeds: BTreeSet<Endpoint>) -> Snapshot 
 
 /// Takes only the name and the addresses of a member in `GET /cluster`, because the rest is as old as the outage.
 fn name_and_urls(member: &Value) -> Option<(String, Member)> {
-    let (host, port) = (member["host"].as_str()?, member["port"].as_u64()?);
+    let host = member["host"].as_str()?;
+    let port = member["port"].as_u64()?;
     let host = if host.contains(':') { format!("[{host}]") } else { host.to_owned() };
-    let (conn_url, api_url) = (format!("postgres://{host}:{port}/"), member["api_url"].as_str()?.to_owned());
+    let conn_url = format!("postgres://{host}:{port}/");
+    let api_url = member["api_url"].as_str()?.to_owned();
     Some((member["name"].as_str()?.to_owned(), Member { conn_url, api_url, ..Member::default() }))
 }
 
@@ -139,7 +142,8 @@ type Answer = (bool, Value);
 
 /// Combines the members' answers to `GET /leader`, which only a primary or a standby leader with a valid lease passes.
 fn snapshot(scope: &str, answers: Vec<(String, Member, Option<Answer>)>) -> Snapshot {
-    let (mut snapshot, mut primaries) = (Snapshot::default(), Vec::new());
+    let mut snapshot = Snapshot::default();
+    let mut primaries = Vec::new();
     for (name, mut member, answer) in answers {
         let is_own =
             |(_, status): &Answer| status["patroni"]["scope"] == scope && status["patroni"]["name"] == *name;

@@ -18,7 +18,8 @@ pub async fn run(args: &TokenArgs) -> Result<(), Failure> {
             "this cluster has no CA (primacy.tls), as `primacy init` creates it; add a member by writing its configuration file",
         )
     })?;
-    let (authority, store) = (Authority::load(&pki.dir)?, store_client(&settings)?);
+    let authority = Authority::load(&pki.dir)?;
+    let store = store_client(&settings)?;
     let snapshot = read_cluster(&settings).await?;
     let generation =
         hosts::raise_revocations(&store, revocation::load(&pki.dir)?).await.map_err(Failure::unreachable)?;

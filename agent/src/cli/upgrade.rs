@@ -47,7 +47,8 @@ pub async fn run(args: &UpgradeArgs) -> Result<(), Failure> {
 }
 
 async fn connect(run_dir: &Path) -> Result<UnixStream, Failure> {
-    let (shown, end) = (run_dir.display(), Instant::now() + START_WAIT);
+    let shown = run_dir.display();
+    let end = Instant::now() + START_WAIT;
     loop {
         let error = match try_connect(run_dir).await {
             Ok(stream) => return Ok(stream),

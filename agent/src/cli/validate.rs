@@ -37,7 +37,9 @@ pub async fn run(path: Option<&Path>, ignore_ports: bool, strict: bool) -> Resul
         return print(&format!("valid: witness {} of cluster {}", settings.name, settings.scope));
     }
     print_notes(&settings);
-    let (name, scope, postgres) = (&settings.name, &settings.scope, &settings.postgres);
+    let name = &settings.name;
+    let scope = &settings.scope;
+    let postgres = &settings.postgres;
     let bin_dir = postgres.find_bin_dir()?;
     print(&format!("valid: member {name} of cluster {scope}, PostgreSQL programs in {}", bin_dir.display()))
 }
@@ -63,7 +65,8 @@ fn print_notes(settings: &Settings) {
              operating system user can log in as the superuser; other users must connect over TCP",
         );
     }
-    let (postgres, run_dir) = (&settings.postgres, settings.postgres.run_dir());
+    let postgres = &settings.postgres;
+    let run_dir = settings.postgres.run_dir();
     if postgres.run_dir.is_none()
         && run_dir.parent() != directories::resolve(&postgres.data_dir).unwrap_or_default().parent()
     {

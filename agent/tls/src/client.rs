@@ -72,7 +72,8 @@ impl Files {
 fn config(
     (files, check, protocol): &(Files, ServerVerification, &'static str),
 ) -> Result<ClientConfig, Error> {
-    let (provider, identity) = (crate::verify::crypto_provider(), files.identity()?);
+    let provider = crate::verify::crypto_provider();
+    let identity = files.identity()?;
     let algorithms = provider.signature_verification_algorithms;
     let mut trusted = if *check == ServerVerification::Nothing { Vec::new() } else { files.trusted()? };
     let webpki = match roots(&trusted) {

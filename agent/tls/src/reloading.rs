@@ -139,7 +139,8 @@ mod tests {
         let next: fn(&Mutex<mpsc::Receiver<_>>) -> _ =
             |given| given.lock().expect("a single reload").recv().expect("a reload result");
         let reloading = Reloading::new(1, Mutex::new(given), next);
-        let (start, later) = (Instant::now(), |n: u32| Instant::now() + AGE_MAX * n + Duration::from_secs(1));
+        let start = Instant::now();
+        let later = |n: u32| Instant::now() + AGE_MAX * n + Duration::from_secs(1);
         assert_eq!(*reloading.current_at(start), 1);
         assert!(!reloading.shared.state().in_progress, "the value is still recent");
         let done = || {

@@ -117,8 +117,10 @@ async fn one_self_signed_certificate_serves_as_authority_server_and_client() {
 #[tokio::test]
 async fn accepts_only_certificates_of_the_trusted_authority() {
     let dir = TempDir::new("authority");
-    let (_, _) = (dir.own("authority"), dir.own("stranger"));
-    let (a, b) = (dir.signed("a", "authority"), dir.signed("b", "authority"));
+    dir.own("authority");
+    dir.own("stranger");
+    let a = dir.signed("a", "authority");
+    let b = dir.signed("b", "authority");
     let foreign = dir.signed("foreign", "stranger");
     let anonymous = Files { certificate: None, key: None, ..b.clone() };
     let required = server(&a, ClientAuth::MustProve);
@@ -159,7 +161,8 @@ async fn accepts_only_certificates_of_the_trusted_authority() {
 fn directly_trusted_certificate_must_be_within_its_validity_period() {
     let dir = TempDir::new("time");
     let certificate = &dir.own("one").trusted().expect("a certificate")[0];
-    let (now, days) = (UnixTime::now().as_secs(), 24 * 3600);
+    let now = UnixTime::now().as_secs();
+    let days = 24 * 3600;
     let at = |seconds| check_validity(certificate, UnixTime::since_unix_epoch(Duration::from_secs(seconds)));
     assert_eq!(at(now + 29 * days), Ok(()));
     assert_eq!(at(now + 31 * days), Err(CertificateError::Expired.into()));
@@ -186,7 +189,8 @@ fn decrypts_keys_with_each_openssl_cipher() {
 #[test]
 fn errors_name_the_file_and_the_reason() {
     let dir = TempDir::new("wrong");
-    let (good, other) = (dir.own("good"), dir.own("other"));
+    let good = dir.own("good");
+    let other = dir.own("other");
     dir.openssl("pkey -in good.key -aes256 -passout pass:x -out closed.key");
     fs::write(dir.file("empty"), "").expect("a file");
     let file = |name: &str| Some(dir.file(name));

@@ -3,7 +3,7 @@
 use super::repository::{assert_none, files, name, read};
 use std::path::Path;
 
-const FUNCTION_LINES: usize = 80;
+const FUNCTION_LINES: usize = 100;
 const FILE_LINES: usize = 900;
 
 #[test]

@@ -136,7 +136,8 @@ pub fn continues_stanza(name: &str, earlier: &str) -> bool {
 
 fn time_of_day(text: &str) -> Option<u32> {
     let (hours, minutes) = text.split_once(':')?;
-    let (hours, minutes) = (hours.parse::<u32>().ok()?, minutes.parse::<u32>().ok()?);
+    let hours = hours.parse::<u32>().ok()?;
+    let minutes = minutes.parse::<u32>().ok()?;
     (hours < 24 && minutes < 60).then(|| hours * 3_600 + minutes * 60)
 }
 
@@ -286,7 +287,9 @@ fn bootstrap_method(document: &Value, postgres: &Postgres, errors: &mut Errors) 
         }
         word.unwrap_or_default()
     };
-    let (stanza, label, config) = (word("stanza"), word("label"), config_path(postgres));
+    let stanza = word("stanza");
+    let label = word("label");
+    let config = config_path(postgres);
     let mut recovery = given["recovery_conf"].as_object().cloned().unwrap_or_default();
     let data_dir = crate::host::directories::resolve(&postgres.data_dir).unwrap_or(postgres.data_dir.clone());
     recovery.insert("restore_command".to_owned(), json!(strict_restore_command(&config, stanza, &data_dir)));

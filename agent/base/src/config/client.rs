@@ -81,8 +81,10 @@ pub(super) fn apply(
     stores.kubernetes.use_endpoints = None;
     file.name = Some("primacy-client".to_owned());
     file.primacy = raw::Primacy::default();
-    (file.restapi.listen, file.restapi.connect_address) = (Some("127.0.0.1:1".to_owned()), None);
-    (file.postgresql.listen, file.postgresql.connect_address) = (Some("127.0.0.1:2".to_owned()), None);
+    file.restapi.listen = Some("127.0.0.1:1".to_owned());
+    file.restapi.connect_address = None;
+    file.postgresql.listen = Some("127.0.0.1:2".to_owned());
+    file.postgresql.connect_address = None;
     file.postgresql.data_dir = Some("/dev/null/none".to_owned());
     Ok(true)
 }

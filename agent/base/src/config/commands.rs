@@ -9,7 +9,8 @@ pub type CallbackCommands = BTreeMap<String, Vec<String>>;
 
 /// Splits each command into words as a shell would. The member's own commands override the cluster-wide ones.
 pub(super) fn config(file: &raw::File, errors: &mut Errors) -> CallbackCommands {
-    let (all, own) = (&file.bootstrap.dcs.postgresql, &file.postgresql);
+    let all = &file.bootstrap.dcs.postgresql;
+    let own = &file.postgresql;
     let callbacks = all.callbacks.iter().chain(&own.callbacks);
     let mut given: BTreeMap<(&str, &str), Option<&String>> = callbacks
         .map(|(event, command)| (("postgresql.callbacks.", event.as_str()), command.as_ref()))

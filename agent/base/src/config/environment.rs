@@ -41,7 +41,8 @@ pub(super) fn apply(
     let mut given: Vec<(String, String)> = readable.filter(|(_, value)| !value.is_empty()).collect();
     // Of two names for one key, the former one sorts first, so that the current one takes precedence.
     given.sort();
-    let (mut applied, mut errors) = (Applied::default(), Vec::new());
+    let mut applied = Applied::default();
+    let mut errors = Vec::new();
     for prefix in PREFIXES {
         for (name, value) in &given {
             let Some(key) = name.strip_prefix(prefix).filter(|key| !SOURCE_VARIABLES.contains(key)) else {

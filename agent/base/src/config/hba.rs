@@ -30,7 +30,8 @@ pub fn access(text: &str, client: Option<IpAddr>) -> Access {
     for line in text.replace("\\\n", "").lines() {
         let fields = fields(line);
         if !decided[0] && fields.first().is_some_and(|kind| kind.starts_with("include")) {
-            (access.is_rejected, access.allows_plain) = (false, true);
+            access.is_rejected = false;
+            access.allows_plain = true;
         }
         let [kind, databases, users, address, rest @ ..] = &fields[..] else { continue };
         let mask = rest.first().and_then(|mask| mask.parse().ok());
@@ -70,7 +71,9 @@ fn contains(address: &str, mask: Option<IpAddr>, client: IpAddr) -> Option<bool>
 
 /// Splits a record at white space, except in double quotes and after the comma of a list.
 pub fn fields(record: &str) -> Vec<String> {
-    let (mut fields, mut is_quoted, mut has_ended) = (Vec::<String>::new(), false, true);
+    let mut fields = Vec::<String>::new();
+    let mut is_quoted = false;
+    let mut has_ended = true;
     for character in record.chars() {
         is_quoted ^= character == '"';
         match character {

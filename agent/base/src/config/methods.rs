@@ -147,7 +147,8 @@ impl BootstrapMethod {
     /// # Errors
     /// If one of them cannot be applied.
     pub fn recovery_conf(&self) -> Result<BTreeMap<String, String>, String> {
-        let (path, mut parameters) = (format!("bootstrap.{}.recovery_conf", self.0.name), BTreeMap::new());
+        let path = format!("bootstrap.{}.recovery_conf", self.0.name);
+        let mut parameters = BTreeMap::new();
         let given = match self.0.keys.get("recovery_conf") {
             None | Some(Value::Null) => return Ok(parameters),
             Some(Value::Object(given)) => given,

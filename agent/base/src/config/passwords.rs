@@ -63,7 +63,8 @@ pub(super) fn apply(
             ignored.push(format!("{section}.password (overridden by {dir}/{})", Passwords::FILE));
         }
     };
-    let (server, client) = (&mut file.restapi.authentication, &mut file.ctl.authentication);
+    let server = &mut file.restapi.authentication;
+    let client = &mut file.ctl.authentication;
     let rest = rotated.rest.as_ref().filter(|_| server.username.is_some());
     replace("restapi.authentication", &mut server.password, rest);
     replace("ctl.authentication", &mut client.password, rest.filter(|_| client.username == server.username));

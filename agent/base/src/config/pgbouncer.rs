@@ -48,7 +48,9 @@ impl PgBouncer {
 pub(super) fn config(given: Option<&raw::PgBouncer>, errors: &mut Errors) -> Option<PgBouncer> {
     let given = given?;
     let path = |text: &Option<String>| text.as_ref().filter(|text| !text.is_empty()).map(PathBuf::from);
-    let (trusted, certificate, key) = (path(&given.cacert), path(&given.certfile), path(&given.keyfile));
+    let trusted = path(&given.cacert);
+    let certificate = path(&given.certfile);
+    let key = path(&given.keyfile);
     if trusted.is_none() && (certificate.is_some() || key.is_some()) {
         errors.push(format!("{KEY}.cacert: missing; certfile and keyfile need TLS, which this key enables"));
     }

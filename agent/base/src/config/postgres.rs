@@ -173,7 +173,8 @@ impl Login {
 
     /// The libpq options, with the decrypted key in place of an encrypted one.
     pub fn libpq_options(&self, run_dir: &Path) -> Vec<(&'static str, String)> {
-        let (mut options, key) = (self.connection.clone(), self.decrypted_key(run_dir));
+        let mut options = self.connection.clone();
+        let key = self.decrypted_key(run_dir);
         if self.key_password.is_some() && key.exists() {
             options.retain(|(option, _)| *option != "sslkey");
             options.push(("sslkey", key.to_string_lossy().into_owned()));
@@ -402,7 +403,8 @@ fn login(
         false => Login { purpose: name, connection, key_password: None, direct_tls: false, ..default },
     };
     if let Some(username) = role.username {
-        (login.username, login.password) = (username, role.password);
+        login.username = username;
+        login.password = role.password;
     }
     login.key_password = role.sslpassword.filter(|text| !text.is_empty()).map(Secret).or(login.key_password);
     let requires_tls = |(key, mode): &(&str, String)| {

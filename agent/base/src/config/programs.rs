@@ -61,7 +61,9 @@ pub(super) fn config(own: &raw::Postgresql, all: &raw::DcsPostgresql, notes: &mu
     ] {
         notes.always_on(key, value);
     }
-    let (rewind, timeout, service) = (merged!(rewind), merged!(pg_ctl_timeout), merged!(krbsrvname));
+    let rewind = merged!(rewind);
+    let timeout = merged!(pg_ctl_timeout);
+    let service = merged!(krbsrvname);
     Programs {
         names: names(&own.bin_name, notes),
         rewind: rewind_options(rewind.0, rewind.1, notes),

@@ -76,7 +76,9 @@ impl ProxySettings {
         let mut read_only = ReadOnly::default();
         keys.set("max_lag", "a size such as 16MB", size, &mut read_only.max_lag);
         keys.set("fallback_to_primary", "true or false", flag, &mut read_only.fallback);
-        let (mut members, mut drain_timeout, mut embedded) = (Vec::new(), Duration::from_secs(30), true);
+        let mut members = Vec::new();
+        let mut drain_timeout = Duration::from_secs(30);
+        let mut embedded = true;
         keys.set("members", "a list of REST addresses as [https://]HOST:PORT", endpoints, &mut members);
         keys.set("drain_timeout", DURATION_SYNTAX, timeout, &mut drain_timeout);
         keys.set("embedded", "true or false", flag, &mut embedded);
@@ -272,7 +274,8 @@ mod tests {
         let addresses: Vec<_> = settings.ports.addresses().map(|(_, address)| address.to_string()).collect();
         assert_eq!(addresses, ["0.0.0.0:5000", "[::1]:5001", "localhost:8009"]);
         assert_eq!(settings.members.iter().map(|member| member.tls).collect::<Vec<_>>(), [false, true]);
-        let (limits, read_only) = (&settings.ports.limits, settings.read_only);
+        let limits = &settings.ports.limits;
+        let read_only = settings.read_only;
         assert_eq!((read_only.max_lag, read_only.fallback, settings.embedded), (2 << 20, false, false));
         assert_eq!((limits.max_connections, limits.threads, settings.ports.balance), (7, 2, Balance::Source));
         let timeouts = [limits.hold_timeout, limits.connect_timeout, settings.drain_timeout];

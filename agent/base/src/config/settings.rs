@@ -246,7 +246,8 @@ impl Settings {
         settings.warnings.extend(settings.methods.problems());
         settings.warnings.append(&mut settings.slots.warnings);
         settings.warnings.extend(literals::unusable_passwords(&settings.postgres));
-        (settings.unsupported, settings.client_only) = (unsupported, client_only);
+        settings.unsupported = unsupported;
+        settings.client_only = client_only;
         Ok((settings, document))
     }
 }

@@ -38,7 +38,8 @@ impl StandbyCluster {
             Value::Object(keys) => keys,
             _ => return Err(format!("{PATH}: expected a mapping with host, port or restore_command")),
         };
-        let (hosts, restore_command) = (hosts(section)?, text(section, "restore_command")?);
+        let hosts = hosts(section)?;
+        let restore_command = text(section, "restore_command")?;
         if hosts.is_empty() && restore_command.is_none() {
             return match keys.iter().find(|(key, value)| !KEYS.contains(&key.as_str()) && !value.is_null()) {
                 Some((key, _)) => Err(format!(

@@ -30,7 +30,8 @@ pub(super) fn config(section: &raw::Primacy, mut postgres: Postgres, errors: &mu
                 .push(format!("{key}: the path must not contain a line break or another control character"));
         }
     }
-    (postgres.run_dir, postgres.aside_dir) = (run_dir, aside_dir);
+    postgres.run_dir = run_dir;
+    postgres.aside_dir = aside_dir;
     postgres.delete_for_space = match section.aside.delete_for_space() {
         "never" => Consent::Never,
         "redundant" => Consent::Redundant,

@@ -207,7 +207,8 @@ impl StoreSettings {
     pub fn reloaded(&self, new: &StoreSettings) -> StoreSettings {
         let mut settings = self.clone();
         if let (StoreKind::Consul(consul), StoreKind::Consul(new)) = (&mut settings.kind, &new.kind) {
-            (consul.token, consul.service) = (new.token.clone(), new.service.clone());
+            consul.token = new.token.clone();
+            consul.service = new.service.clone();
         }
         settings
     }

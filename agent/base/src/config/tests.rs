@@ -127,7 +127,8 @@ fn reads_role_specific_settings() {
     let own = "  parameters_primary: {work_mem: 9MB}\n  pg_hba_replica: [x]\n  parameters: {log";
     let file = GOOD.replace("      parameters: {max", all).replace("  parameters: {log", own);
     let postgres = Settings::parse(&file).expect("a valid file").postgres;
-    let (primary, common) = (&postgres.primary.parameters, &postgres.parameters);
+    let primary = &postgres.primary.parameters;
+    let common = &postgres.parameters;
     assert_eq!((&*primary["work_mem"], &*primary["log_file_mode"]), ("9MB", "0600"));
     assert_eq!((&*common["work_mem"], &*common["log_file_mode"]), ("1_000", "0640"));
     assert!(postgres.replica.parameters.is_empty() && postgres.primary.hba.is_empty());
@@ -143,7 +144,8 @@ fn reads_role_specific_settings() {
 
 #[test]
 fn reads_restore_command_from_each_section() {
-    let (conf, parameters) = ("  recovery_conf:", "  parameters:");
+    let conf = "  recovery_conf:";
+    let parameters = "  parameters:";
     let cases = [
         (vec![(conf, "{restore_command: a %f, recovery_min_apply_delay: 1h}")], Some("a %f")),
         (vec![(conf, ""), (parameters, "{restore_command: b}")], Some("b")),
@@ -169,7 +171,9 @@ fn reads_restore_command_from_each_section() {
 
 #[test]
 fn reads_hooks_like_callbacks() {
-    let (own, all, new) = ("  parameters: {log", "      parameters: {max", "  initdb:");
+    let own = "  parameters: {log";
+    let all = "      parameters: {max";
+    let new = "  initdb:";
     let file = GOOD.replace(own, &format!("  pre_promote: fence 'b c'\n{own}"));
     let file = file.replace(all, &format!("      pre_promote: x\n      before_stop: drain\n{all}"));
     let file = file.replace(new, &format!("  post_init: fill\n{new}"));
@@ -182,7 +186,8 @@ fn reads_hooks_like_callbacks() {
 
 #[test]
 fn splits_callbacks_and_local_ones_win() {
-    let (own, all) = ("  parameters: {log", "      parameters: {max");
+    let own = "  parameters: {log";
+    let all = "      parameters: {max";
     let own_too = |callbacks: &str| GOOD.replace(own, &format!("  callbacks: {callbacks}\n{own}"));
     let file = own_too("{on_start: \"/bin/vip 'eth 0' up\", on_stop: ''}");
     let file =
@@ -561,7 +566,8 @@ fn connection_options_default_to_superusers() {
         Settings::parse(&file.replace("    ignored: {", "    # {"))
     };
     let settings = read("verify-full", "username: x, sslmode: require").expect("good");
-    let (all, own) = (&settings.postgres.replication.connection, &settings.postgres.rewind.connection);
+    let all = &settings.postgres.replication.connection;
+    let own = &settings.postgres.rewind.connection;
     assert_eq!(all[..], [("sslmode", "verify-full".to_owned()), ("sslrootcert", "/ca".to_owned())]);
     assert_eq!(own[..], [("sslmode", "require".to_owned())]);
     let Invalid(errors) = read("full", "").expect_err("no such mode");
@@ -709,7 +715,9 @@ fn unknown_with(line: &str, by: &str) -> Vec<(String, bool)> {
 
 #[test]
 fn unknown_keys_are_warnings_and_likely_misspellings_are_marked() {
-    let (top, dcs, own) = ("scope: batman", "    loop_wait: 2", "  data_dir: /data/pg0");
+    let top = "scope: batman";
+    let dcs = "    loop_wait: 2";
+    let own = "  data_dir: /data/pg0";
     for (line, added, message, is_mistake) in [
         (top, "zzz: 1", "zzz: unknown key", false),
         (top, "ttl: 5", "ttl: unknown key; move it to bootstrap.dcs", false),
@@ -741,7 +749,8 @@ fn misspelled_tag_is_a_mistake_and_a_custom_one_is_not() {
 
 #[test]
 fn last_value_of_a_repeated_key_applies_with_a_warning() {
-    let (line, by) = ("max_connections: 200", "max_connections: 200, max_connections: 300");
+    let line = "max_connections: 200";
+    let by = "max_connections: 200, max_connections: 300";
     assert_eq!(settings_with(line, by).postgres.parameters["max_connections"], "300");
     let [(message, true)] = &unknown_with(line, by)[..] else { panic!("one mistake") };
     assert!(message.starts_with("line 23 ") && message.contains("repeated"), "{message}");
@@ -782,7 +791,8 @@ fn name_may_be_in_the_postgresql_section() {
 fn only_a_misspelled_dynamic_key_is_rejected_on_write() {
     let path = std::env::temp_dir().join(format!("primacy-judged-{}.yml", std::process::id()));
     std::fs::write(&path, GOOD).expect("a file");
-    let (source, section) = (Source::of(Some(&path)), |text| read::<Section>(text).expect("a section"));
+    let source = Source::of(Some(&path));
+    let section = |text| read::<Section>(text).expect("a section");
     let (settings, _) =
         source.read(Some(&section("{synchronous_mode: on, pauze: x}"))).expect("the other keys apply");
     assert_eq!((settings.core.acks, &*settings.unknown[0].key), (1, "bootstrap.dcs.pauze"));
@@ -829,8 +839,8 @@ fn a_name_cannot_add_a_line_to_a_configuration_file() {
 #[test]
 fn keys_that_decide_the_data_are_found_in_each_source() {
     let keys = |more: &str, dynamic: &str, variable: &str| {
-        let (dynamic, variables) =
-            (read::<Section>(dynamic).expect("a section"), [(variable.into(), "x".into())]);
+        let dynamic = read::<Section>(dynamic).expect("a section");
+        let variables = [(variable.into(), "x".into())];
         let (settings, _) =
             Settings::read(&format!("{GOOD}\n{more}"), Some(&dynamic), variables.into_iter()).expect("valid");
         settings.unsupported.into_iter().map(|found| found.key).collect::<Vec<_>>()

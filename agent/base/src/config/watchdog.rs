@@ -97,7 +97,8 @@ mod tests {
 
     /// The margin for a lease of `ttl` seconds, and all warnings and errors.
     fn parse(section: &str, ttl: u64) -> (Option<Margin>, String) {
-        let (mut warnings, mut errors) = (Vec::new(), Errors::default());
+        let mut warnings = Vec::new();
+        let mut errors = Errors::default();
         let policy = policy(&read(section).expect("valid YAML"), &mut warnings, &mut errors);
         (policy.margin(Span::secs(ttl)), [warnings, errors.0].concat().join("\n"))
     }

@@ -19,7 +19,8 @@ pub(super) fn config(given: raw::ZooKeeper, errors: &mut Errors) -> StoreSetting
     }
     let hosts = hosts.split(',').filter(|host| !host.is_empty() && !host.ends_with(':'));
     let endpoints = hosts.map(|host| endpoint("zookeeper.hosts", host, DEFAULT_PORT, errors)).collect();
-    let (is_encrypted, verifies_names) = (given.use_ssl(), given.verify());
+    let is_encrypted = given.use_ssl();
+    let verifies_names = given.verify();
     let some = |text: Option<String>| text.filter(|text| !text.is_empty());
     let tls_files = is_encrypted.then(|| Files {
         trusted: some(given.cacert).map(Into::into),

@@ -125,7 +125,8 @@ mod tests {
 
     #[tokio::test(flavor = "current_thread")]
     async fn sleeps_end_in_order_whichever_start_or_are_cancelled_first() {
-        let (start, ended) = (now(), std::cell::RefCell::new(Vec::new()));
+        let start = now();
+        let ended = std::cell::RefCell::new(Vec::new());
         let sleep = async |millis| {
             sleep_until(start + Span::millis(millis)).await;
             assert!(now() >= start + Span::millis(millis));
@@ -151,7 +152,9 @@ mod tests {
     fn runtimes_on_one_thread_have_their_own_timers() {
         let runtime =
             || tokio::runtime::Builder::new_current_thread().enable_all().build().expect("a runtime");
-        let (first, second, interval) = (runtime(), runtime(), Duration::from_millis(5));
+        let first = runtime();
+        let second = runtime();
+        let interval = Duration::from_millis(5);
         for runtime in [&first, &second, &first] {
             let before = now();
             runtime.block_on(tick(interval));

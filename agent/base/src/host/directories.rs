@@ -88,7 +88,8 @@ fn check_layout(data_dir: &Path, configured: Option<&Path>) -> anyhow::Result<(P
     let data_dir = resolve(data_dir)?;
     check_owner(&data_dir)?;
     check_writable("postgresql.data_dir", &data_dir)?;
-    let (run_dir, default) = (locate_run_dir(&data_dir, configured), layout::run_dir(&data_dir));
+    let run_dir = locate_run_dir(&data_dir, configured);
+    let default = layout::run_dir(&data_dir);
     check_writable("primacy.run_dir", &run_dir)?;
     check_files_writable(
         "primacy.run_dir",
@@ -135,7 +136,8 @@ fn check_nothing_beside(data_dir: &Path) -> anyhow::Result<()> {
 
 /// Checks that this user can write in `dir`, or can create it. `key` is the setting that names it.
 pub fn check_writable(key: &str, dir: &Path) -> anyhow::Result<()> {
-    let (shown, user) = (dir.display(), geteuid().as_raw());
+    let shown = dir.display();
+    let user = geteuid().as_raw();
     let existing = dir.ancestors().find(|path| path.exists()).unwrap_or(dir);
     if !existing.is_dir() {
         bail!("{key}: {} is not a directory", existing.display());
@@ -154,7 +156,8 @@ pub fn check_writable(key: &str, dir: &Path) -> anyhow::Result<()> {
 pub fn check_files_writable(key: &str, paths: impl IntoIterator<Item = PathBuf>) -> anyhow::Result<()> {
     match paths.into_iter().find(|path| path.exists() && access(path, Access::WRITE_OK).is_err()) {
         Some(path) => {
-            let (shown, user) = (path.display(), geteuid().as_raw());
+            let shown = path.display();
+            let user = geteuid().as_raw();
             bail!("{key}: user {user} cannot write {shown}; run as root: chown {user} {shown}")
         }
         None => Ok(()),
@@ -173,7 +176,8 @@ pub fn check_user() -> anyhow::Result<()> {
 
 /// Checks the owner and mode that PostgreSQL requires of a data directory.
 pub fn check_owner(data_dir: &Path) -> anyhow::Result<()> {
-    let (shown, user) = (data_dir.display(), geteuid().as_raw());
+    let shown = data_dir.display();
+    let user = geteuid().as_raw();
     if let Ok(metadata) = data_dir.metadata() {
         if metadata.uid() != user {
             bail!(
@@ -398,7 +402,8 @@ mod tests {
     #[test]
     fn a_configured_run_directory_must_be_private_short_and_hold_the_state() {
         let dir = scratch("configured");
-        let (data, run) = (dir.join("pg"), dir.join("link/run"));
+        let data = dir.join("pg");
+        let run = dir.join("link/run");
         let refusal = |run: &Path| check(&data, Some(run), 5432).expect_err("a refusal").to_string();
         assert!(refusal(&dir.join("r".repeat(99))).contains("too long for PostgreSQL's socket"));
         assert!(refusal(&dir.join("real")).contains("chmod 0700"));

@@ -50,7 +50,8 @@ async fn run(arguments: &[OsString]) -> anyhow::Result<ExitCode> {
     let mut program =
         primacy_process::this_program().context("could not find this executable; is /proc mounted?")?;
     program.arg0(&arguments[0]).args(&arguments[1..]);
-    let (mut restarted_at, mut is_stopping) = (None, false);
+    let mut restarted_at = None;
+    let mut is_stopping = false;
     let status = loop {
         let agent = Pid::from_child(&program.spawn().context("could not start the agent")?);
         let status = loop {

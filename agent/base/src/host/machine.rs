@@ -81,7 +81,8 @@ mod tests {
     #[test]
     fn another_run_directory_is_another_machine() {
         let dir = std::env::temp_dir().join(format!("primacy-machine-{}", std::process::id()));
-        let (one, other) = (dir.join("one"), dir.join("other"));
+        let one = dir.join("one");
+        let other = dir.join("other");
         for path in [&one, &other] {
             std::fs::create_dir_all(path).expect("a folder");
         }

@@ -11,7 +11,8 @@ const PROCESS_NAME_MAX: usize = 15;
 
 /// Returns the usable ones of `names`, and a message about each of the others.
 pub fn usable(bin_dir: &Path, names: &BTreeMap<String, String>) -> (BTreeMap<String, String>, Vec<String>) {
-    let (mut usable, mut problems) = (BTreeMap::new(), Vec::new());
+    let mut usable = BTreeMap::new();
+    let mut problems = Vec::new();
     for (program, name) in names {
         match check(&bin_dir.join(name), program) {
             Ok(()) => drop(usable.insert(program.clone(), name.clone())),

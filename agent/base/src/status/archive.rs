@@ -57,7 +57,8 @@ impl ArchiveStatus {
     /// The same fields as a struct.
     pub fn report(&self) -> super::member::Archive {
         let ArchiveStatus { pending_files, pending_bytes, failures, unreadable, .. } = *self;
-        let (lag_seconds, error) = (self.lag_seconds(), self.error.clone());
+        let lag_seconds = self.lag_seconds();
+        let error = self.error.clone();
         super::member::Archive { pending_files, pending_bytes, lag_seconds, failures, error, unreadable }
     }
 

@@ -67,7 +67,8 @@ impl Elections {
 
     /// Publishes the note that `event` completes, if any.
     pub fn observe(&self, event: &Event, status: &StatusHandle) {
-        let (mut seen, node) = (self.0.borrow_mut(), status.node());
+        let mut seen = self.0.borrow_mut();
+        let node = status.node();
         seen.remember(event, node.as_deref());
         if let Some((key, note)) = seen.complete(event, node.as_deref()) {
             status.note(key, note);
@@ -128,7 +129,8 @@ impl Seen {
         match event {
             Event::Took { epoch, .. } => {
                 let (_, election) = self.claim.take().filter(|(claimed, _)| claimed == epoch)?;
-                (self.trigger, self.ending) = (None, None);
+                self.trigger = None;
+                self.ending = None;
                 Some((key(*epoch), json!(Election { at: Some(calendar_now()), ..election })))
             }
             Event::Released { .. } | Event::LeaseEnds { .. } => {
@@ -209,7 +211,8 @@ mod tests {
 
     #[test]
     fn only_a_successful_claim_is_recorded() {
-        let (elections, (status, _commands)) = (Elections::default(), StatusHandle::new());
+        let elections = Elections::default();
+        let (status, _commands) = StatusHandle::new();
         let claim =
             |epoch, right| Event::Stands { epoch: Epoch(epoch), right, position: Position::default() };
         let silent = Event::HolderIsSilent { holder: "a".into() };

@@ -218,8 +218,8 @@ mod tests {
         events.emit("a", &"1", &json!({}));
         let mut listener = listen(&events, None);
         assert_eq!(kinds(listener.next().await.expect("not too slow")), [("a".into(), "1".into())]);
-        let (emitter, received) =
-            (events.clone(), tokio::spawn(async move { (listener.next().await, listener) }));
+        let emitter = events.clone();
+        let received = tokio::spawn(async move { (listener.next().await, listener) });
         tokio::task::yield_now().await;
         emitter.emit("b", &"2", &json!({}));
         let (next, mut listener) = received.await.expect("it ends");

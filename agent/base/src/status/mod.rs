@@ -187,7 +187,8 @@ impl Topics {
     /// All topics, as they were between two consecutive inputs of the node.
     pub fn overview(&self) -> Overview {
         loop {
-            let (before, overview) = (self.node.get(), self.copy());
+            let before = self.node.get();
+            let overview = self.copy();
             if Arc::ptr_eq(&before, &self.node.get()) {
                 return overview;
             }
@@ -404,7 +405,8 @@ impl StatusHandle {
     /// Like [`Topics::overview`], but the fields also have the findings of the [extra topics](ExtraTopics).
     pub fn overview(&self) -> Overview {
         let mut overview = self.topics.overview();
-        let (Overview { node, work, kept_wal, .. }, extra) = (&mut overview, &self.extra);
+        let Overview { node, work, kept_wal, .. } = &mut overview;
+        let extra = &self.extra;
         if kept_wal.commits.is_none() {
             kept_wal.commits.clone_from(&extra.replay_conflict.get());
         }
@@ -473,7 +475,8 @@ mod tests {
 
     #[test]
     fn the_overview_has_the_findings_of_the_extra_topics() {
-        let (status, config) = (StatusHandle::new().0, Config::new("a".into(), Span::secs(5)));
+        let status = StatusHandle::new().0;
+        let config = Config::new("a".into(), Span::secs(5));
         let node = Node::new(Arc::new(config), Incarnation(1), Default::default());
         let own = node.persistent_state().copy;
         status.node.writer().set(Some(Arc::new(node)));

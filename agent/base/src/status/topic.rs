@@ -27,14 +27,16 @@ impl<T: Clone> Shared<T> {
 
     /// Replaces the value, and returns the previous one.
     pub fn set(&self, value: T) -> Arc<T> {
-        let (_writing, value) = (lock(&self.0.writing), Arc::new(value));
+        let _writing = lock(&self.0.writing);
+        let value = Arc::new(value);
         std::mem::replace(&mut lock(&self.0.value), value)
     }
 
     /// Changes a copy of the value, which then replaces it.
     pub fn update<R>(&self, change: impl FnOnce(&mut T) -> R) -> R {
         // `before` outlives the lock on the value, so that it is not freed under that lock.
-        let (_writing, before) = (lock(&self.0.writing), self.get());
+        let _writing = lock(&self.0.writing);
+        let before = self.get();
         let mut value = Arc::new(T::clone(&before));
         let result = change(Arc::make_mut(&mut value));
         *lock(&self.0.value) = value;
@@ -136,7 +138,8 @@ mod tests {
     #[test]
     fn each_field_has_one_owner() {
         let topic = Topic::<(u8, Option<String>)>::default();
-        let (number, text) = (topic.field_writer(|it| &mut it.0), topic.field_writer(|it| &mut it.1));
+        let number = topic.field_writer(|it| &mut it.0);
+        let text = topic.field_writer(|it| &mut it.1);
         assert_eq!((number.set(1), text.set(Some("a".to_owned())), number.set(2)), (0, None, 1));
         assert_eq!(*topic.get(), (2, Some("a".to_owned())));
         assert!(std::panic::catch_unwind(|| drop(topic.field_writer(|it| &mut it.1))).is_err());

@@ -15,8 +15,8 @@ pub fn wait_reason(node: &Node, now: Time, prefix: &str) -> Option<String> {
     if let Some(source) = primacy_core::policy::restore::awaited_source(node.view())
         .filter(|it| node.is_replaced() && **it != node.config().me)
     {
-        let (own, cluster) =
-            (node.instance().data().map(|data| data.system), node.view().initialize.as_ref()?.system);
+        let own = node.instance().data().map(|data| data.system);
+        let cluster = node.view().initialize.as_ref()?.system;
         let has_copy = node.view().rule.as_ref()?.quorum.members.contains_key(&node.config().me);
         if own != cluster {
             return (!has_copy).then(|| format!("the cluster has been upgraded; waiting to clone {source}, or another member that has the new version"));
@@ -105,7 +105,8 @@ fn kept_objects(prefix: &str) -> String {
 
 /// Whether the local WAL continues beyond the last leader's history.
 fn has_more_wal(node: &Node) -> Option<bool> {
-    let (view, data) = (node.view(), node.instance().data()?);
+    let view = node.view();
+    let data = node.instance().data()?;
     let record = view.rule.as_ref()?;
     let is_leaders = view.epochs.get(&data.position.epoch).is_some_and(|it| it.holder == record.leader);
     // A forced claim publishes the end of its WAL, and has no timeline until its promotion.
@@ -199,7 +200,9 @@ mod tests {
         let reason = |electable: &[&str], acks, seals: &[(&str, u64)], after| {
             let (mut node, at) = node(standby.clone(), "a", electable, acks, true);
             let seals = seals.iter().map(|(name, lsn)| {
-                let (member, epoch, copy) = ((*name).into(), Epoch(1), DataDirId(4));
+                let member = (*name).into();
+                let epoch = Epoch(1);
+                let copy = DataDirId(4);
                 Record::Pledge(WalSeal { member, epoch, held: true, position: position(*lsn), copy })
             });
             drop(node.handle(at, Input::News(WatchEvent::Changed(Revision(10), seals.collect()))));

@@ -65,8 +65,11 @@ impl<S: Subscriber + for<'a> LookupSpan<'a>> FormatEvent<S, JsonFields> for Line
     ) -> fmt::Result {
         let settings = self.settings();
         let (log, zone) = &*settings;
-        let (metadata, member, started) = (event.metadata(), self.member.as_str(), self.started);
-        let (time, date_format) = (Timestamp::now().to_zoned(zone.clone()), log.date_format.as_deref());
+        let metadata = event.metadata();
+        let member = self.member.as_str();
+        let started = self.started;
+        let time = Timestamp::now().to_zoned(zone.clone());
+        let date_format = log.date_format.as_deref();
         let record = Record { metadata, message: "", member, time, started, date_format };
         if !log.json {
             let mut plain = PlainFields::default();

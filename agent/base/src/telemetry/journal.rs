@@ -208,7 +208,8 @@ mod tests {
     #[tokio::test(flavor = "current_thread")]
     async fn inputs_are_written_with_the_next_event_or_after_a_delay() {
         let dir = tempfile::tempdir().expect("a directory");
-        let (path, config) = (dir.path().join("journal.jsonl"), Config::new("a".into(), Span::secs(5)));
+        let path = dir.path().join("journal.jsonl");
+        let config = Config::new("a".into(), Span::secs(5));
         let saved = PersistentState::default();
         let journal =
             Journal::open(&path, &config, &Options::default(), Incarnation(1), &saved).expect("a file");

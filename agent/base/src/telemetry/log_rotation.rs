@@ -23,9 +23,11 @@ pub async fn run(log: PathBuf) {
 
 /// Like [`run`]. While `forwards` holds, new lines are also written to standard output.
 pub async fn run_forwarding(log: PathBuf, forwards: impl Fn() -> bool) {
-    let (warnings, mut position) = (LogRateLimiter::default(), None);
+    let warnings = LogRateLimiter::default();
+    let mut position = None;
     loop {
-        let (path, is_forwarded) = (log.clone(), forwards());
+        let path = log.clone();
+        let is_forwarded = forwards();
         let work = move || {
             let position = is_forwarded.then(|| forward(&path, position, &mut io::stdout()).ok()).flatten();
             let rotated = rotate(&path, SIZE_MAX);

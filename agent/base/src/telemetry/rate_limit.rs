@@ -63,7 +63,8 @@ mod tests {
 
     #[test]
     fn repeats_once_a_minute_with_count() {
-        let (limiter, at) = (LogRateLimiter::default(), |seconds| Time(1) + Span::secs(seconds));
+        let limiter = LogRateLimiter::default();
+        let at = |seconds| Time(1) + Span::secs(seconds);
         assert_eq!(limiter.is_due(at(0), "no"), Some(0));
         assert_eq!((limiter.is_due(at(1), "no"), limiter.is_due(at(59), "no")), (None, None));
         assert_eq!(limiter.is_due(at(60), "no"), Some(2));

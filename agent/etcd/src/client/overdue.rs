@@ -59,7 +59,8 @@ impl Client {
     where
         F: Future<Output = Result<T, Error>>,
     {
-        let (started, patience) = (Instant::now(), self.patience());
+        let started = Instant::now();
+        let patience = self.patience();
         if patience <= timeout || !Arc::ptr_eq(&self.connection(), connection) {
             return self.step(connection, deadline, timeout, work).await;
         }
@@ -108,7 +109,8 @@ impl Client {
         if let Some(mut timeouts) = self.timeouts() {
             timeouts.record_timeout(Instant::now(), endpoints);
         }
-        let (client, connection) = (self.clone(), connection.clone());
+        let client = self.clone();
+        let connection = connection.clone();
         tokio::spawn(async move {
             let mut is_suspected = connection.is_suspected.subscribe();
             let found = tokio::select! {
@@ -124,13 +126,15 @@ impl Client {
 
     /// Connects to the next endpoints in turn, and to the current one last, without abandoning the earlier attempts.
     async fn find_member(&self) -> Option<Current> {
-        let (first, count) = (self.current().index + 1, self.rotation().len());
-        let (end, mut attempts) =
-            (Instant::now() + self.patience().max(self.request_timeout()), JoinSet::new());
+        let first = self.current().index + 1;
+        let count = self.rotation().len();
+        let end = Instant::now() + self.patience().max(self.request_timeout());
+        let mut attempts = JoinSet::new();
         let mut indexes = (first..first + count).map(|index| index % count);
         loop {
             let has_started = indexes.next().map(|index| {
-                let (client, connection) = (self.clone(), Arc::new(self.connection_to(index)));
+                let client = self.clone();
+                let connection = Arc::new(self.connection_to(index));
                 attempts.spawn(async move {
                     client.check(&connection, client.pinned(end).await?, end).await?;
                     Ok::<_, Error>(Current { index, connection })

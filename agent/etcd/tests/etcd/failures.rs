@@ -175,7 +175,8 @@ async fn a_write_that_the_leader_drops_during_a_handover_is_sent_again() {
     let target = client.status(cluster.endpoint(successor), soon()).await.expect("a status").header.member_id;
     // The leader drops all writes until it gives up on its successor, after one election timeout.
     cluster.freeze(successor);
-    let (admin, end) = (client.admin(cluster.endpoint(leader)), Instant::now() + Duration::from_secs(2));
+    let admin = client.admin(cluster.endpoint(leader));
+    let end = Instant::now() + Duration::from_secs(2);
     let write = async {
         let mut count = 0;
         while Instant::now() < end {

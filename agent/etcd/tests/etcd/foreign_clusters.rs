@@ -29,7 +29,8 @@ fn assert_wrong_cluster(error: Error, foreign: &Cluster, ids: [u64; 2]) {
 
 #[tokio::test]
 async fn nothing_is_sent_to_a_member_of_another_cluster() {
-    let (ours, foreign) = (Cluster::start(1).await, Cluster::start(1).await);
+    let ours = Cluster::start(1).await;
+    let foreign = Cluster::start(1).await;
     let ids = [id_of(&foreign).await, id_of(&ours).await];
     let client = client_of(&[&ours, &foreign], None);
     foreign.freeze(0);
@@ -76,7 +77,8 @@ async fn rejects_member_recreated_as_another_cluster() {
 
 #[tokio::test]
 async fn endpoints_that_disagree_at_the_start_are_not_used() {
-    let (a, b) = (Cluster::start(1).await, Cluster::start(1).await);
+    let a = Cluster::start(1).await;
+    let b = Cluster::start(1).await;
     let ids = [id_of(&a).await, id_of(&b).await];
     let client = client_of(&[&a, &b], None);
     for _ in 0..4 {
@@ -97,7 +99,8 @@ async fn endpoints_that_disagree_at_the_start_are_not_used() {
 
 #[tokio::test]
 async fn keeps_earlier_cluster_despite_foreign_endpoint() {
-    let (ours, foreign) = (Cluster::start(1).await, Cluster::start(1).await);
+    let ours = Cluster::start(1).await;
+    let foreign = Cluster::start(1).await;
     let id = id_of(&ours).await;
     let client = client_of(&[&foreign, &ours], Some(id));
     assert_eq!(client.cluster(soon()).await, Ok(id));

@@ -73,7 +73,8 @@ impl Options {
         let watchdog = value("--watchdog").and_then(|device| {
             let number = |name| value(name)?.to_str()?.parse().ok();
             let required = arguments.iter().any(|argument| argument == "--watchdog-required");
-            let (authority, beyond) = (number("--authority")?, number("--beyond")?);
+            let authority = number("--authority")?;
+            let beyond = number("--beyond")?;
             Some(WatchdogConfig { device: device.into(), authority, beyond, required })
         });
         Some(Options { run_dir: value("--run-dir")?.into(), data_dir: value("--data-dir")?.into(), watchdog })

@@ -44,7 +44,8 @@ impl SessionWatch {
     /// The descriptor to wait for, and the longest wait in microseconds. Shortly after a report there is no descriptor, so
     /// that a burst of connections causes one listing per interval.
     pub(super) fn wait_for(&self, intervals: Intervals) -> (Option<&OwnedFd>, u64) {
-        let (now, resumes) = (now_us(), self.reported + intervals.busy);
+        let now = now_us();
+        let resumes = self.reported + intervals.busy;
         match &self.inotify {
             None => (None, intervals.busy),
             Some(_) if now < resumes => (None, resumes - now),
@@ -55,7 +56,8 @@ impl SessionWatch {
     /// Consumes the reports, and makes a listing due. Any event other than an opening may mean that the file was
     /// replaced, which ends the watch.
     pub(super) fn read(&mut self) {
-        (self.reported, self.is_requested) = (now_us(), true);
+        self.reported = now_us();
+        self.is_requested = true;
         let Some(inotify) = &self.inotify else { return };
         let mut buffer = [MaybeUninit::uninit(); 1024];
         let mut reader = inotify::Reader::new(inotify, &mut buffer);
@@ -80,7 +82,8 @@ impl SessionWatch {
         let now = now_us();
         let is_due = self.is_requested || self.inotify.is_none() || now >= self.listed + intervals.quiet;
         if is_due {
-            (self.listed, self.is_requested) = (now, false);
+            self.listed = now;
+            self.is_requested = false;
         }
         is_due
     }

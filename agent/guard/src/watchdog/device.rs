@@ -125,7 +125,8 @@ impl Device {
         if self.supports_margin == Some(false) {
             return false;
         }
-        let (before, untried) = (self.timeout, self.supports_margin.is_none() && is_device(&self.file));
+        let before = self.timeout;
+        let untried = self.supports_margin.is_none() && is_device(&self.file);
         let supported =
             self.accepts(seconds) && (!untried || self.accepts(POSTPONE_LEAD) && self.accepts(seconds));
         self.supports_margin = Some(supported);

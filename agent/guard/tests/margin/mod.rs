@@ -58,7 +58,8 @@ fn monitored_agent_that_only_cannot_renew_causes_no_reset() {
 #[test]
 fn margin_never_moves_the_reset_beyond_the_lease() {
     let (fixture, mut device) = Fixture::with_watchdog();
-    let (mut agent, margin) = (fixture.agent(), Margin::new(99, true));
+    let mut agent = fixture.agent();
+    let margin = Margin::new(99, true);
     send(&mut agent, Request::Arm { epoch: 3, until: in_ms(9_300) }, margin);
     send(&mut agent, fixture.start("sleep 0.1", Some(3)), margin);
     skip_probe(&mut device);

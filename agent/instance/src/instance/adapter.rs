@@ -106,10 +106,12 @@ pub fn desired_config(common: &config::Postgres) -> DesiredConfig {
         let mut parameters = common.parameters.clone();
         parameters.extend(role.parameters.clone());
         let or = |own: &[String], default: &[String]| if own.is_empty() { default } else { own }.to_vec();
-        let (pg_hba, pg_ident) = (or(&role.hba, &common.hba), or(&role.ident, &common.ident));
+        let pg_hba = or(&role.hba, &common.hba);
+        let pg_ident = or(&role.ident, &common.ident);
         DesiredConfig { parameters, pg_hba, pg_ident, primary: None }
     };
-    let (primary, standby) = (for_role(&common.primary), for_role(&common.replica));
+    let primary = for_role(&common.primary);
+    let standby = for_role(&common.replica);
     DesiredConfig { primary: (primary != standby).then(|| Arc::new(primary)), ..standby }
 }
 

@@ -148,13 +148,19 @@ mod tests {
         let mut view = View::default();
         let at = |epoch, lsn| primacy_core::Position { epoch: Epoch(epoch), lsn: Lsn(lsn) };
         for (epoch, fork) in [(1, Some(at(0, 0))), (2, None), (3, Some(at(1, 100)))] {
-            let (epoch, holder, nonce) = (Epoch(epoch), "a".into(), Nonce(1));
+            let epoch = Epoch(epoch);
+            let holder = "a".into();
+            let nonce = Nonce(1);
             let record = EpochRecord { epoch, holder, nonce, fork, checkpointed: false };
             view.put(Record::Epoch(record), Revision(1));
         }
         assert_eq!(history(&view, view.epoch()), TimelineHistory::new());
-        let (epoch, holder, ttl) = (Epoch(3), "a".into(), Span::secs(5));
-        let (boot, machine, nonce) = (Incarnation(1), MachineId(0), Nonce(1));
+        let epoch = Epoch(3);
+        let holder = "a".into();
+        let ttl = Span::secs(5);
+        let boot = Incarnation(1);
+        let machine = MachineId(0);
+        let nonce = Nonce(1);
         let suspect_after = Span::ZERO;
         let lease = LeaseRecord { epoch, holder, boot, machine, nonce, ttl, suspect_after, released: None };
         view.put(Record::Reign(lease), Revision(2));

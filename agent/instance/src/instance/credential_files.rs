@@ -27,7 +27,8 @@ pub async fn start(live: LiveSettings, directory: Directory, run_dir: PathBuf) {
     spawn_permanent(async move {
         let mut reported = Vec::new();
         loop {
-            let (settings, run_dir) = (live.get(), run_dir.clone());
+            let settings = live.get();
+            let run_dir = run_dir.clone();
             let has_key_password =
                 settings.postgres.logins().iter().any(|login| login.key_password.is_some());
             if has_key_password || settings.postgres.programs.pgpass.is_some() {
@@ -48,7 +49,8 @@ pub async fn start(live: LiveSettings, directory: Directory, run_dir: PathBuf) {
 
 /// Writes or removes the decrypted keys. The task of [`start`] reports any failure.
 pub(super) async fn refresh_keys(settings: &Settings, run_dir: &Path) {
-    let (settings, run_dir) = (Arc::new(settings.clone()), run_dir.to_owned());
+    let settings = Arc::new(settings.clone());
+    let run_dir = run_dir.to_owned();
     let _ = spawn_blocking(move || write_keys(&settings, &run_dir)).await;
 }
 
@@ -92,7 +94,8 @@ fn write_key(login: &Login, copy: &Path) -> anyhow::Result<()> {
 
 /// Puts the replication role's password for each server into the file, and keeps all other lines.
 fn write_pgpass(path: &Path, settings: &Settings, mut servers: BTreeSet<Address>) -> anyhow::Result<()> {
-    let (postgres, login) = (&settings.postgres, &settings.postgres.replication);
+    let postgres = &settings.postgres;
+    let login = &settings.postgres.replication;
     let Some(password) = &login.password else { return Ok(()) };
     servers.insert(postgres.connect.clone());
     servers.insert(Address { host: "localhost".to_owned(), port: postgres.port });
@@ -150,7 +153,8 @@ mod tests {
             .expect("valid")
         };
         let dir = tempfile::tempdir().expect("a directory");
-        let (path, link) = (dir.path().join("pgpass"), dir.path().join("link"));
+        let path = dir.path().join("pgpass");
+        let link = dir.path().join("link");
         fs::write(&path, "other:1:*:u:p").expect("a file");
         write_pgpass(&path, &settings("old"), BTreeSet::new()).expect("written");
         write_pgpass(&path, &settings("a:b"), [Address { host: "::1".to_owned(), port: 7 }].into())

@@ -27,10 +27,12 @@ struct Stored {
 
 /// Follows the node's role for as long as the agent runs.
 pub async fn run(ctx: Context) {
-    let (path, mut changes) = (ctx.run_dir.join(names::ROUTED), ctx.status.node_changed.subscribe());
+    let path = ctx.run_dir.join(names::ROUTED);
+    let mut changes = ctx.status.node_changed.subscribe();
     let source = path.clone();
     let mut stored = spawn_blocking(move || load(&source)).await.unwrap_or_default();
-    let (mut tracker, errors) = (Tracker::resume(stored), LogRateLimiter::default());
+    let mut tracker = Tracker::resume(stored);
+    let errors = LogRateLimiter::default();
     while changes.changed().await.is_ok() {
         let Some(node) = ctx.status.node() else { continue };
         let wall = WallTime(span(UNIX_EPOCH.elapsed().unwrap_or_default()).0.cast_signed());

@@ -168,7 +168,8 @@ impl InstanceManager {
 
     /// Starts the periodic checks of the superuser role and the agent's sessions, without waiting for them.
     fn check_sessions(&self, is_primary: bool) {
-        let (postgres, check_login) = (self.postgres(), is_primary && !self.ctx.in_maintenance());
+        let postgres = self.postgres();
+        let check_login = is_primary && !self.ctx.in_maintenance();
         if postgres.has_session_checks_due(check_login) {
             tokio::spawn(async move { postgres.check_sessions(check_login, probe_deadline()).await });
         }

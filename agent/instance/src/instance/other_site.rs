@@ -74,8 +74,8 @@ impl OtherSite {
     }
 
     async fn server(&self, address: &Address) -> Server {
-        let (server, by) =
-            (Upstream { host: address.host.clone(), port: address.port }, Instant::now() + TIMEOUT);
+        let server = Upstream { host: address.host.clone(), port: address.port };
+        let by = Instant::now() + TIMEOUT;
         let ask = async {
             let is_primary = self.postgres.is_source_primary(&server, by).await?;
             let history = self.postgres.source_history(&server, by).await?;

@@ -86,7 +86,8 @@ fn snapshot(instances: &[Instance]) -> Snapshot {
 /// compared.
 fn compare_ends(one: &Instance, other: &Instance) -> Option<Ordering> {
     let writes = [one, other].iter().any(|either| matches!(either, Instance::Primary { .. }));
-    let (one, other) = (one.data()?, other.data()?);
+    let one = one.data()?;
+    let other = other.data()?;
     let timeline = one.position.epoch;
     let left = other.forks.values().find(|fork| fork.epoch == timeline);
     let end = if other.position.epoch == timeline { Some(&other.position).filter(|_| !writes) } else { left };
@@ -111,7 +112,8 @@ impl Simulated {
     }
 
     fn perform(&mut self, host: HostId, op: Op, epoch: Epoch) {
-        let (far, id) = (Time(u64::MAX / 2), OpId(1));
+        let far = Time(u64::MAX / 2);
+        let id = OpId(1);
         let saved = PersistentState { highest: epoch, ..PersistentState::default() };
         let one = self.world.host(host);
         if op.enables_writes() {
@@ -215,7 +217,8 @@ impl Real {
             Step::Stop(host) => node(host).postgres.stop(&node(host).runner, soon()).await.unwrap(),
             Step::Rewind(host, from) => {
                 let timeline = node(from).position().await.timeline;
-                let (one, source) = (node(host), node(from).upstream());
+                let one = node(host);
+                let source = node(from).upstream();
                 one.postgres.rewind(&source, timeline, || Ok(()), soon()).await.unwrap();
             }
         }
@@ -234,7 +237,8 @@ impl Real {
 async fn unconfirmed(node: &Node) {
     let mut client = node.psql("INSERT INTO t VALUES (1)");
     let client = client.stderr(Stdio::piped()).spawn().unwrap();
-    let (waits, until) = ("SELECT pid FROM pg_stat_activity WHERE wait_event = 'SyncRep'", soon());
+    let waits = "SELECT pid FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
+    let until = soon();
     while node.query(waits).is_empty() {
         assert!(Instant::now() < until, "the commit does not wait for a standby");
         tokio::time::sleep(Duration::from_millis(10)).await;
@@ -284,7 +288,8 @@ async fn run_on_both(steps: &[Step]) {
     for step in steps {
         simulated.take(*step);
         real.take(*step).await;
-        let (expected, until) = (simulated.snapshot(), Instant::now() + Duration::from_secs(20));
+        let expected = simulated.snapshot();
+        let until = Instant::now() + Duration::from_secs(20);
         let mut matches = 0;
         while matches < 3 {
             let found = real.snapshot().await;

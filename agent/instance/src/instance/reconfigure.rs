@@ -78,7 +78,8 @@ impl Reconfigurer {
     /// synchronous mode throughout. If the call is cancelled, the next one completes the work.
     pub async fn apply(&self) {
         self.update_watchdog();
-        let (old, new) = (self.applied.borrow().clone(), self.ctx.settings());
+        let old = self.applied.borrow().clone();
+        let new = self.ctx.settings();
         if !Arc::ptr_eq(&old, &new) {
             if let Err(error) = adapter::reload_postgres(&self.ctx.postgres, &new).await {
                 tracing::warn!(%error, "could not update the password file or pg_hba.conf; run `primacy reload` to retry");
@@ -98,7 +99,8 @@ impl Reconfigurer {
     }
 
     async fn switch_sync_mode(&self, settings: &Settings) {
-        let (current, configured) = (self.sync_mode.get(), settings.core.acks > 0);
+        let current = self.sync_mode.get();
+        let configured = settings.core.acks > 0;
         let active = configured || current.active && adapter::is_synchronous(settings, &self.ctx.data_dir);
         let wanted = SyncMode { configured, active, fixed_standbys: settings.core.chosen };
         if wanted == current && self.retry_switch_at.get().is_none_or(|at| now() < at) {
@@ -120,7 +122,8 @@ impl Reconfigurer {
 
 /// Whether a standby's `primary_conninfo` or `restore_command` may differ between two configurations.
 fn affects_upstream(old: &Settings, new: &Settings) -> bool {
-    let (old, new) = (&old.postgres, &new.postgres);
+    let old = &old.postgres;
+    let new = &new.postgres;
     old.replication != new.replication
         || old.restore_command != new.restore_command
         // The parameters determine the default timeouts in `primary_conninfo`.

@@ -29,7 +29,8 @@ impl Delivery {
     /// Unless it follows the sender, and the sender still holds the lease.
     pub async fn accept(self, settings: &Settings, status: StatusHandle) -> Result<(), Error> {
         let is_recipient = self.scope == settings.scope && self.member == settings.name;
-        let (epoch, nonce) = (Epoch(self.wal.timeline), self.nonce);
+        let epoch = Epoch(self.wal.timeline);
+        let nonce = self.nonce;
         let follows_sender = move || is_recipient && status.node_is(|node| follows(node, epoch, nonce));
         self.wal.write(settings.postgres.data_dir.clone(), follows_sender).await
     }

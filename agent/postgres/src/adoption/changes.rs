@@ -73,7 +73,8 @@ impl Postgres {
         };
         let mut changes = Vec::new();
         for name in old.keys().chain(new.keys()).collect::<BTreeSet<_>>() {
-            let (old, new) = (old.get(name).cloned(), new.get(name).cloned());
+            let old = old.get(name).cloned();
+            let new = new.get(name).cloned();
             if old == new || is_managed(name) {
                 continue;
             }
@@ -93,11 +94,12 @@ impl Postgres {
             // The first start renames this file to the base file.
             settings.custom_conf = Some(settings.data_dir.join("postgresql.conf"));
         }
-        let (base, primary) = (settings.base_conf(), !settings.is_standby()?);
+        let base = settings.base_conf();
+        let primary = !settings.is_standby()?;
         let this = Postgres::with_options(settings, self.options().clone());
         this.requested.set_primary(primary);
-        let (settings, config) =
-            (this.setup(), this.binaries.without_unknown(&this.requested.for_role()).await);
+        let settings = this.setup();
+        let config = this.binaries.without_unknown(&this.requested.for_role()).await;
         let sockets = this.sockets.directories(&config).await;
         let leftovers = self.leftovers()?.map(|found| found.parameters).unwrap_or_default();
         let retained = |path: &Path| {

@@ -62,7 +62,8 @@ impl Postgres {
                 ROLE_PARAMETERS.contains(&&**name)
                     || file == AUTO_CONF && AUTO_FAILOVER_ALTERED.contains(&&**name)
             };
-            let (path, text) = (data_dir.join(file), files::read_bytes(&data_dir.join(file))?);
+            let path = data_dir.join(file);
+            let text = files::read_bytes(&data_dir.join(file))?;
             let names = text.split(|byte| *byte == b'\n').filter_map(name_in).filter(is_managed);
             parameters.extend(names.map(|name| (path.clone(), name)));
         }

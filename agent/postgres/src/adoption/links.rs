@@ -103,7 +103,8 @@ mod tests {
     fn redirect_can_be_repeated_and_undone_without_losing_a_file() {
         let dir = std::env::temp_dir().join(format!("primacy-links-{}", std::process::id()));
         fs::create_dir_all(&dir).unwrap();
-        let (used, own) = (dir.join("etc.conf"), dir.join("data.conf"));
+        let used = dir.join("etc.conf");
+        let own = dir.join("data.conf");
         let read = |name: &str| fs::read_to_string(dir.join(name)).unwrap();
         fs::write(&used, "in use").unwrap();
         fs::write(&own, "stale").unwrap();

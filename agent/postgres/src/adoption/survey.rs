@@ -155,7 +155,8 @@ impl Setup {
 
     /// Runs a query with `psql`, because the server's own `pg_hba.conf` may admit the superuser only over TLS.
     pub(super) async fn query_unconfigured(&self, query: &str, deadline: Instant) -> Result<String, Error> {
-        let (settings, listeners) = (self, self.listeners());
+        let settings = self;
+        let listeners = self.listeners();
         let socket = listeners.socket_dir.map(|directory| directory.to_string_lossy().into_owned());
         let mut last_error = Error::Unfit("PostgreSQL listens on no socket and no address".to_owned());
         for host in socket.into_iter().chain([listeners.address]).filter(|host| !host.is_empty()) {

@@ -25,7 +25,9 @@ const RECONNECT_WAIT: Duration = Duration::from_secs(2);
 impl Postgres {
     /// The reasons why the agent could not manage this server before its next restart.
     pub fn takeover_obstacles(&self, server: &RunningServer) -> Vec<String> {
-        let (settings, listeners, mut found) = (self.setup(), self.setup().listeners(), Vec::new());
+        let settings = self.setup();
+        let listeners = self.setup().listeners();
+        let mut found = Vec::new();
         if listeners.port != settings.port.to_string() {
             found.push(format!("PostgreSQL listens on port {}; correct postgresql.listen", listeners.port));
         }

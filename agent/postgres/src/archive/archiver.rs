@@ -136,7 +136,8 @@ impl Archive {
         deadline: Instant,
     ) -> Result<(), Error> {
         let path = self.postgres.setup().wal_dir().join(name);
-        let (ready, done) = (self.marker(name, "ready"), self.marker(name, "done"));
+        let ready = self.marker(name, "ready");
+        let done = self.marker(name, "done");
         let queued = ready.clone();
         blocking(move || {
             files::remove(&done)?;

@@ -45,7 +45,8 @@ impl Archive {
     /// If the command fails, or is killed at the deadline.
     pub async fn push(&self, name: &str, deadline: Instant) -> Result<(), Error> {
         let stage = self.stage().await?;
-        let (spooled, staged) = (self.postgres.unarchived_dir()?.join(name), stage.directory.join(name));
+        let spooled = self.postgres.unarchived_dir()?.join(name);
+        let staged = stage.directory.join(name);
         let is_staged = blocking(move || {
             let exists = files::exists(&spooled)?;
             if exists && fs::hard_link(&spooled, &staged).is_err() {
@@ -62,8 +63,10 @@ impl Archive {
     /// # Errors
     /// As [`Archive::push`].
     pub async fn push_as_partial(&self, segment: &str, deadline: Instant) -> Result<(), Error> {
-        let (stage, name) = (self.stage().await?, format!("{segment}.partial"));
-        let (local, staged) = (self.postgres.setup().wal_dir().join(segment), stage.directory.join(&name));
+        let stage = self.stage().await?;
+        let name = format!("{segment}.partial");
+        let local = self.postgres.setup().wal_dir().join(segment);
+        let staged = stage.directory.join(&name);
         blocking(move || copy_durably(&local, &staged, &|| false)).await?;
         self.push_from(&stage, &stage.relative, &name, deadline).await
     }
@@ -78,8 +81,11 @@ impl Archive {
         switches: &[Position],
         deadline: Instant,
     ) -> Result<(), Error> {
-        let (stage, name, switches) = (self.stage().await?, history_name(timeline), switches.to_vec());
-        let (local, staged) = (self.postgres.setup().wal_dir().join(&name), stage.directory.join(&name));
+        let stage = self.stage().await?;
+        let name = history_name(timeline);
+        let switches = switches.to_vec();
+        let local = self.postgres.setup().wal_dir().join(&name);
+        let staged = stage.directory.join(&name);
         let settings = self.postgres.setup();
         let generated = switches.iter().map(|at| settings.history_line(*at)).collect::<Vec<_>>().join("\n");
         blocking(move || {

@@ -44,7 +44,8 @@ impl Postgres {
         environment: Vec<(String, String)>,
         deadline: Instant,
     ) -> Result<Archive, Error> {
-        let (postgres, path) = (self.clone(), self.setup().run_dir.join(ARCHIVE_CONF));
+        let postgres = self.clone();
+        let path = self.setup().run_dir.join(ARCHIVE_CONF);
         let option = format!("config_file={}", path.display());
         let origin = blocking(move || {
             let origin = postgres.archive_origin();
@@ -63,7 +64,9 @@ impl Postgres {
         let library =
             self.setup().has(Feature::ArchiveLibrary) && !show("archive_library").await?.trim().is_empty();
         let control = self.setup().control(deadline).await?;
-        let (postgres, segment, system_id) = (self.clone(), control.segment, control.system_id);
+        let postgres = self.clone();
+        let segment = control.segment;
+        let system_id = control.system_id;
         let restore_command = None;
         Ok(Archive {
             postgres,
@@ -88,7 +91,8 @@ impl Postgres {
     }
 
     fn archive_origin(&self) -> Origin {
-        let (wanted, mut base) = (self.desired_config(), self.setup().base_conf());
+        let wanted = self.desired_config();
+        let mut base = self.setup().base_conf();
         if !base.exists() {
             // An adopted data directory has no `postgresql.base.conf` until the agent first starts it.
             base = self.setup().data_dir.join("postgresql.conf");

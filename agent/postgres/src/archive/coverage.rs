@@ -52,7 +52,8 @@ impl Postgres {
         let row = self.sql.row("read the archive settings", QUERY, deadline).await?;
         let text = |column: usize| row.get(column).and_then(Option::as_deref);
         let number = |column| text(column)?.parse::<u64>().ok();
-        let (command, role) = (text(1).unwrap_or_default().trim(), text(2));
+        let command = text(1).unwrap_or_default().trim();
+        let role = text(2);
         let mut coverage = Coverage { timeout_seconds: number(3).unwrap_or(0), ..Coverage::default() };
         if text(0) != Some("t") || DISCARDING.contains(&command) {
             return Ok(Coverage { ended: role.map(str::to_owned), ..coverage });
@@ -70,7 +71,8 @@ impl Postgres {
         let start = Position { timeline, lsn: end - end % size };
         coverage.segment = Some(start);
         if previous.segment == coverage.segment && end > start.lsn {
-            (coverage.unarchived_since, coverage.searched) = (previous.unarchived_since, end);
+            coverage.unarchived_since = previous.unarchived_since;
+            coverage.searched = end;
             if previous.unarchived_since.is_none() && previous.searched != end {
                 let dump = self.setup().dump_transactions(&self.setup().wal_dir(), start, end, size);
                 // The exit status is ignored, because the last record may be incomplete.

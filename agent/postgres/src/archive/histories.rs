@@ -75,7 +75,9 @@ impl Archive {
         promoted: u32,
         deadline: Instant,
     ) -> Result<(), Error> {
-        let (stage, name, text) = (self.stage().await?, history_name(timeline), skipped(switches, promoted));
+        let stage = self.stage().await?;
+        let name = history_name(timeline);
+        let text = skipped(switches, promoted);
         let staged = stage.directory.join(&name);
         blocking(move || fs::write(&staged, text).map_err(Error::io(format!("write {}", staged.display()))))
             .await?;

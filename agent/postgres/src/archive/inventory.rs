@@ -75,11 +75,13 @@ impl Archive {
     }
 
     fn list(&self, examine: impl Fn(u64) -> bool) -> Result<Inventory, Error> {
-        let (wal, spool) = (self.postgres.setup().wal_dir(), self.postgres.unarchived_dir()?);
+        let wal = self.postgres.setup().wal_dir();
+        let spool = self.postgres.unarchived_dir()?;
         // List the spool last. A file is spooled before it is marked as done, so this order never shows the
         // mark without the spooled copy.
-        let (present, status, spooled) =
-            (file_names(&wal)?, file_names(&wal.join("archive_status"))?, file_names(&spool)?);
+        let present = file_names(&wal)?;
+        let status = file_names(&wal.join("archive_status"))?;
+        let spooled = file_names(&spool)?;
         let mut files = Vec::new();
         for name in present.union(&spooled) {
             let Some((timeline, kind)) = parse(name, self.segment) else { continue };
@@ -99,7 +101,8 @@ impl Archive {
         }
         let space = rustix::fs::statvfs(&wal)
             .map_err(|why| Error::io("read the free space of pg_wal")(why.into()))?;
-        let (wal_free, spool_free) = (space.f_bavail * space.f_frsize, self.postgres.disk_space()?.free);
+        let wal_free = space.f_bavail * space.f_frsize;
+        let spool_free = self.postgres.disk_space()?.free;
         Ok(Inventory { files, wal_free: wal_free / self.segment, spool_free: spool_free / self.segment })
     }
 
@@ -125,7 +128,8 @@ impl Archive {
     /// # Errors
     /// If its status file cannot be renamed.
     pub async fn dequeue(&self, name: &str) -> Result<(), Error> {
-        let (ready, done) = (self.marker(name, "ready"), self.marker(name, "done"));
+        let ready = self.marker(name, "ready");
+        let done = self.marker(name, "done");
         blocking(move || match fs::rename(&ready, &done) {
             Ok(()) => files::sync_parent(&done),
             Err(why) if why.kind() == ErrorKind::NotFound => Ok(()),
@@ -139,7 +143,8 @@ impl Archive {
     /// # Errors
     /// If its status file cannot be written.
     pub async fn requeue(&self, name: &str) -> Result<(), Error> {
-        let (ready, done) = (self.marker(name, "ready"), self.marker(name, "done"));
+        let ready = self.marker(name, "ready");
+        let done = self.marker(name, "done");
         let file = self.postgres.setup().wal_dir().join(name);
         blocking(move || {
             if !file.exists() {

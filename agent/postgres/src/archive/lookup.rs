@@ -89,7 +89,8 @@ impl Archive {
         else {
             return;
         };
-        let (archived, local) = (directory.join(name), spool.join(name));
+        let archived = directory.join(name);
+        let local = spool.join(name);
         let aside = directory.join(format!("{name}.truncated"));
         let rename = tokio::task::spawn_blocking(move || {
             let file = archived.metadata()?;
@@ -221,7 +222,8 @@ fn starts_with(first: &Path, second: &Path) -> io::Result<bool> {
 /// Advances both readers to their first difference, or to the end of one of them.
 fn skip_common_prefix(first: &mut impl BufRead, second: &mut impl BufRead) -> io::Result<()> {
     loop {
-        let (left, right) = (first.fill_buf()?, second.fill_buf()?);
+        let left = first.fill_buf()?;
+        let right = second.fill_buf()?;
         let length = left.len().min(right.len());
         let same = if left[..length] == right[..length] {
             length

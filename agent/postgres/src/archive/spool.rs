@@ -37,11 +37,15 @@ struct Retained {
 impl Postgres {
     /// Spools unarchived WAL before `pg_rewind` deletes it or a standby recycles it.
     pub(crate) async fn spool_unarchived(&self, deadline: Instant) -> Result<(), Error> {
-        let (wal, spool, postgres) = (self.setup().wal_dir(), self.unarchived_dir()?, self.clone());
+        let wal = self.setup().wal_dir();
+        let spool = self.unarchived_dir()?;
+        let postgres = self.clone();
         let names = blocking(move || postgres.at_risk()).await?;
         let mut tracker = self.track("keep WAL that is not archived");
         for name in names {
-            let (from, to, stop) = (wal.join(&name), spool.join(&name), CancelOnDrop::default());
+            let from = wal.join(&name);
+            let to = spool.join(&name);
+            let stop = CancelOnDrop::default();
             let stopped = stop.flag();
             let bytes =
                 blocking(move || copy_durably(&from, &to, &|| stopped() || Instant::now() >= deadline))
@@ -59,14 +63,17 @@ impl Postgres {
     /// # Errors
     /// If a file can be neither linked nor copied.
     pub async fn spool_before_removal(&self, diverged: Option<Position>) -> Result<(), Error> {
-        let (wal, spool, postgres) = (self.setup().wal_dir(), self.unarchived_dir()?, self.clone());
+        let wal = self.setup().wal_dir();
+        let spool = self.unarchived_dir()?;
+        let postgres = self.clone();
         let last = format!("{:08X}", diverged.map_or(u32::MAX, |at| at.timeline));
         blocking(move || {
             for name in postgres.at_risk()?.iter().filter(|name| name.get(..8) <= Some(&last)) {
                 create_directory(&spool)?;
                 // A hard link is safe here, because no server will run on this directory and overwrite the
                 // file.
-                let (from, to) = (wal.join(name), spool.join(name));
+                let from = wal.join(name);
+                let to = spool.join(name);
                 if fs::hard_link(&from, &to).is_err() {
                     copy_durably(&from, &to, &|| false)?;
                 }
@@ -79,7 +86,8 @@ impl Postgres {
 
     /// The unarchived files in `pg_wal` that are neither spooled nor retained by a running server's slot.
     fn at_risk(&self) -> Result<BTreeSet<String>, Error> {
-        let (settings, spool) = (&self.setup(), self.unarchived_dir()?);
+        let settings = &self.setup();
+        let spool = self.unarchived_dir()?;
         clear_unfinished(&spool)?;
         let text = files::read(&settings.run_dir.join(ARCHIVE_RETAINED))?.unwrap_or_default();
         let retained: Retained = format::decode(text.as_bytes()).unwrap_or_default();
@@ -147,8 +155,8 @@ impl Archive {
     /// # Errors
     /// If it cannot be copied.
     pub async fn spool(&self, name: &str) -> Result<(), Error> {
-        let (from, to) =
-            (self.postgres.setup().wal_dir().join(name), self.postgres.unarchived_dir()?.join(name));
+        let from = self.postgres.setup().wal_dir().join(name);
+        let to = self.postgres.unarchived_dir()?.join(name);
         blocking(
             move || if files::exists(&to)? { Ok(()) } else { copy_durably(&from, &to, &|| false).map(drop) },
         )
@@ -169,7 +177,8 @@ impl Archive {
     /// # Errors
     /// If it cannot be moved.
     pub async fn quarantine(&self, name: &str) -> Result<PathBuf, Error> {
-        let (spool, name) = (self.postgres.unarchived_dir()?, name.to_owned());
+        let spool = self.postgres.unarchived_dir()?;
+        let name = name.to_owned();
         blocking(move || {
             let directory = spool.join(SPOOL_DIVERGED);
             create_directory(&directory)?;
@@ -211,7 +220,8 @@ fn copy_bytes(from: &Path, to: &Path, is_cancelled: &impl Fn() -> bool) -> io::R
     let mut source = File::open(from)?;
     let written = source.metadata()?.modified()?;
     let mut target = File::options().write(true).create_new(true).mode(0o600).open(to)?;
-    let (mut chunk, mut bytes) = (vec![0; CHUNK_BYTES], 0);
+    let mut chunk = vec![0; CHUNK_BYTES];
+    let mut bytes = 0;
     loop {
         let read = source.read(&mut chunk)?;
         if read == 0 {
@@ -267,7 +277,8 @@ mod tests {
     #[test]
     fn concurrent_copies_of_one_file_do_not_conflict() {
         let directory = scratch("two");
-        let (from, to) = (directory.join("wal"), directory.join("kept/wal"));
+        let from = directory.join("wal");
+        let to = directory.join("kept/wal");
         let content: Vec<u8> = (0..3 * CHUNK_BYTES).map(|at| (at / 7) as u8).collect();
         fs::write(&from, &content).unwrap();
         // A second copy runs to completion while the first one is half done.
@@ -287,7 +298,8 @@ mod tests {
     #[test]
     fn incomplete_copies_are_hidden_and_removed() {
         let directory = scratch("over");
-        let (from, kept) = (directory.join("wal"), directory.join("kept"));
+        let from = directory.join("wal");
+        let kept = directory.join("kept");
         fs::write(&from, vec![1; 2 * CHUNK_BYTES]).unwrap();
         assert_eq!(copy_durably(&from, &kept.join("wal"), &|| true).unwrap(), None);
         assert_eq!(file_names(&kept), Vec::<String>::new());

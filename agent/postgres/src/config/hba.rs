@@ -159,7 +159,8 @@ impl Hba {
         const REJECT: &str = "local all all reject\nhost all all all reject\n\
                               local replication all reject\nhost replication all all reject\n";
         let before = file::split(&self.render(&self.rules()?)).len() + 1 + REJECT.lines().count();
-        let (this, trial) = (self.clone(), format!("{TRIAL}\n{REJECT}{}\n", lines.join("\n")));
+        let this = self.clone();
+        let trial = format!("{TRIAL}\n{REJECT}{}\n", lines.join("\n"));
         let append = move |text: &[u8]| [this.render(&this.parse(text)), trial.into_bytes()].concat();
         files::update(self.setup.get().hba_path(), append).await.map(|_| before)
     }
@@ -194,8 +195,8 @@ impl Hba {
     /// edited.
     fn parse(&self, text: &[u8]) -> Rules {
         let Some(found) = file::parse_unmarked(text) else { return Rules::parse(text) };
-        let (wanted, mut bootstrap) =
-            (self.requested.desired(), to_lines(&self.setup.get().options.bootstrap_hba));
+        let wanted = self.requested.desired();
+        let mut bootstrap = to_lines(&self.setup.get().options.bootstrap_hba);
         let configured =
             [&wanted, wanted.primary.as_deref().unwrap_or(&wanted)].map(|role| to_lines(&role.pg_hba));
         if configured.contains(&found) {
@@ -226,7 +227,8 @@ impl Hba {
 
     /// The lines before the user's. The first matching line decides, and `all` does not match physical replication.
     pub(crate) fn head(&self) -> String {
-        let (user, method) = (identifier(&self.setup.get().superuser.name), self.setup.get().local_method());
+        let user = identifier(&self.setup.get().superuser.name);
+        let method = self.setup.get().local_method();
         let agent =
             format!("local all {user} {method}{GENERATED}\nlocal replication {user} {method}{GENERATED}\n");
         let header = if self.rejects_clients() { CLOSED } else { OPEN };

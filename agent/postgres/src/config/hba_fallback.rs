@@ -15,7 +15,8 @@ const LOGGER: &str = "primacy_postgres::server::config::hba_fallback";
 impl Hba {
     /// Saves the configured lines as accepted, after the server has loaded them.
     pub(crate) async fn save_accepted(&self) {
-        let (desired, current) = (self.requested.desired(), self.requested.for_role());
+        let desired = self.requested.desired();
+        let current = self.requested.for_role();
         if !self.has_lines(&current.pg_hba) {
             // The server has not loaded the configured lines: it started with the fallback lines, or the
             // configuration changed during the start.
@@ -29,7 +30,8 @@ impl Hba {
             tracing::warn!(target: LOGGER, %error, "could not remove the replaced lines from pg_hba.conf");
         }
         for (primary, config) in roles {
-            let (path, lines) = (self.accepted_path(primary), config.pg_hba.join("\n"));
+            let path = self.accepted_path(primary);
+            let lines = config.pg_hba.join("\n");
             if config.pg_hba == current.pg_hba
                 && !files::has_content(&path, &lines)
                 && let Err(error) = files::write(path, lines.into_bytes()).await

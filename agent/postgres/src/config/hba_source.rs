@@ -58,7 +58,8 @@ struct Survey {
 impl Hba {
     /// Applies the changes that another program has made to `pg_hba.conf` or to its source, once the server has been reloaded after them.
     pub(crate) async fn follow(&self, deadline: Instant) -> Result<Option<String>, Error> {
-        let (config, began) = (self.requested.for_role(), SystemTime::now());
+        let config = self.requested.for_role();
+        let began = SystemTime::now();
         let settled = self.settled.lock().take().filter(|it| Arc::ptr_eq(&it.config, &config));
         if let Some(settled) = settled.filter(|it| it.files.iter().all(|(path, known)| stamp(path) == *known))
         {
@@ -135,7 +136,8 @@ impl Hba {
 
     /// Replaces the rules, unless they have changed since they were read.
     async fn swap(&self, old: &Rules, new: &Rules) -> Result<(), Error> {
-        let (old, new) = (old.clone(), new.clone());
+        let old = old.clone();
+        let new = new.clone();
         let swap = move |rules: &mut Rules| {
             if *rules == old {
                 *rules = new;
@@ -174,7 +176,8 @@ impl Hba {
 
     /// The file that the server would read without the agent, unless that is the one in the data directory.
     fn source(&self, rules: &Rules) -> Result<Option<Source>, Error> {
-        let (settings, own) = (self.setup.get(), self.setup.get().hba_path());
+        let settings = self.setup.get();
+        let own = self.setup.get().hba_path();
         let explicit = self.requested.for_role().parameters.get("hba_file").cloned();
         let replaces_initial = explicit.is_some() || settings.options.bootstrap_hba.is_empty();
         let named = explicit.filter(|name| !name.is_empty()).map(|name| settings.data_dir.join(name));
@@ -294,7 +297,9 @@ fn lines_of(text: &[u8], dir: &Path) -> Vec<Line> {
 fn with_absolute_paths(line: &[u8], dir: &Path) -> Line {
     let prefix = format!("\"{}/\"", dir.to_string_lossy().replace('"', "\"\""));
     let is_relative = |path: &[u8]| !path.is_empty() && !path.starts_with(b"/") && !path.starts_with(b"\"/");
-    let (mut result, mut is_quoted, mut starts_field) = (Line::new(), false, true);
+    let mut result = Line::new();
+    let mut is_quoted = false;
+    let mut starts_field = true;
     for (index, byte) in line.iter().copied().enumerate() {
         if byte == b'#' && !is_quoted {
             result.extend(&line[index..]);

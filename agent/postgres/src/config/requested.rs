@@ -67,17 +67,20 @@ impl Requested {
     /// Replaces the configuration. It is deferred until a server accepts it.
     pub fn request(&self, config: Arc<DesiredConfig>) {
         let mut state = self.state.lock();
-        (state.desired, state.deferred) = (config, true);
+        state.desired = config;
+        state.deferred = true;
     }
 
     pub fn accept(&self, config: Arc<DesiredConfig>) {
         let mut state = self.state.lock();
-        (state.accepted, state.deferred) = (config, false);
+        state.accepted = config;
+        state.deferred = false;
     }
 
     /// Returns to the configuration that a server last accepted.
     pub fn revert(&self) {
         let mut state = self.state.lock();
-        (state.desired, state.deferred) = (Arc::clone(&state.accepted), false);
+        state.desired = Arc::clone(&state.accepted);
+        state.deferred = false;
     }
 }

@@ -33,7 +33,8 @@ const READ_TIMEOUT: Duration = Duration::from_secs(3);
 /// Whether this process runs as the operating system user of this name, according to `/etc/passwd`. Users
 /// from a directory service do not count, because an outage of that service would lock the agent out.
 pub fn runs_as(name: &str) -> bool {
-    let (users, own) = (fs::read_to_string("/etc/passwd"), geteuid().as_raw().to_string());
+    let users = fs::read_to_string("/etc/passwd");
+    let own = geteuid().as_raw().to_string();
     let entry =
         users.iter().flat_map(|users| users.lines()).find(|line| line.split(':').nth(2) == Some(&own));
     entry.is_some_and(|entry| entry.split(':').next() == Some(name))

@@ -135,7 +135,9 @@ impl Postgres {
         deadline: Instant,
     ) -> Result<(), Error> {
         self.make_room(deadline).await?;
-        let (settings, identity, stop) = (self.setup(), identity.to_string(), CancelOnDrop::default());
+        let settings = self.setup();
+        let identity = identity.to_string();
+        let stop = CancelOnDrop::default();
         let cancelled = stop.flag();
         let installed = spawn_blocking(move || {
             let _installing = INSTALLING.lock().unwrap_or_else(PoisonError::into_inner);
@@ -163,7 +165,8 @@ impl Setup {
                 copies.display()
             ))
         })?;
-        let (data, suffix) = (copy.join("data"), format!("{ACCEPTED_SUFFIX}{id}"));
+        let data = copy.join("data");
+        let suffix = format!("{ACCEPTED_SUFFIX}{id}");
         let new = layout::side_path(&self.data_dir, &suffix);
         if files::exists(&data.join("pg_tblspc"))? {
             let opened = fs::set_permissions(data.join("pg_tblspc"), Permissions::from_mode(0o700));
@@ -171,7 +174,8 @@ impl Setup {
         }
         relocate(&data, &new, cancelled)?;
         for (oid, to) in &accepted.tablespaces {
-            let (link, location) = (Path::new("pg_tblspc").join(oid), to.parent().unwrap_or(to));
+            let link = Path::new("pg_tblspc").join(oid);
+            let location = to.parent().unwrap_or(to);
             let target = fs::read_link(new.join(&link));
             // The operator may have dropped the tablespace in the copy.
             let Some(from) = target.ok().filter(|target| target != location) else { continue };

@@ -56,7 +56,8 @@ pub(crate) fn remove_inherited(dir: &Path) -> Result<(), Error> {
 impl Settings {
     /// The line of a history file for a switch point, exactly as a promotion writes it. Archives compare files byte by byte.
     pub(crate) fn history_line(&self, fork: Position) -> String {
-        let (high, low) = (fork.lsn >> 32, fork.lsn & 0xffff_ffff);
+        let high = fork.lsn >> 32;
+        let low = fork.lsn & 0xffff_ffff;
         let digits = if self.has(Feature::PaddedLsns) { 8 } else { 1 };
         format!("{}\t{high:X}/{low:0digits$X}\tno recovery target specified\n", fork.timeline)
     }

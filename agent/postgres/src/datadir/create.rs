@@ -143,7 +143,8 @@ impl Setup {
 async fn remove_staging_dirs(parent: &Path, prefix: &str, deadline: Instant) -> Result<(), Error> {
     let entries = fs::read_dir(parent).map_err(Error::io(format!("read {}", parent.display())))?;
     for entry in entries.flatten() {
-        let (name, directory) = (entry.file_name(), entry.path());
+        let name = entry.file_name();
+        let directory = entry.path();
         let Some(number) = name.to_str().and_then(|name| name.strip_prefix(prefix)) else { continue };
         let is_directory = entry.file_type().is_ok_and(|kind| kind.is_dir());
         // A crash or a full disk can come before the marker is complete.

@@ -31,8 +31,11 @@ impl Postgres {
         if !files::exists(&target)? {
             let partial = with_suffix(&target, PARTIAL_SUFFIX);
             remove_all(partial.clone(), deadline).await?;
-            let (stop, from, to) = (CancelOnDrop::default(), quarantined.path.clone(), target.clone());
-            let (stopped, text) = (stop.flag(), serde_json::json!(format::versioned(&manifest)));
+            let stop = CancelOnDrop::default();
+            let from = quarantined.path.clone();
+            let to = target.clone();
+            let stopped = stop.flag();
+            let text = serde_json::json!(format::versioned(&manifest));
             let copied = spawn_blocking(move || {
                 copy_data_dir(&from, &partial, &|| stopped() || Instant::now() >= deadline)?;
                 files::replace(&manifest_path(&to), format!("{text:#}").as_bytes())?;
@@ -67,7 +70,8 @@ impl Postgres {
 
 impl Quarantine<'_> {
     fn evacuated_path(&self, quarantined: &QuarantinedDir, dir: &Path) -> PathBuf {
-        let (settings, number) = (self.settings, quarantined.seconds);
+        let settings = self.settings;
+        let number = quarantined.seconds;
         dir.join(format!("{}.{}{QUARANTINE_SUFFIX}{number}", settings.scope, settings.name))
     }
 }

@@ -232,7 +232,8 @@ pub(crate) fn move_tablespace(dir: &Path, from: &Path, to: &Path) -> Result<(), 
 
 /// Atomically points a symbolic link of a data directory at another target.
 pub(crate) fn relink(data_dir: &Path, link: &Path, target: &Path) -> Result<(), Error> {
-    let (new, link) = (data_dir.join(NEW_LINK), data_dir.join(link));
+    let new = data_dir.join(NEW_LINK);
+    let link = data_dir.join(link);
     files::remove(&new)?;
     let linked = symlink(target, &new).and_then(|()| fs::rename(&new, &link));
     linked.map_err(Error::io(format!(

@@ -63,7 +63,8 @@ impl Inode {
 /// The tablespaces and the separate WAL directory that `dir` uses.
 fn parts_of(dir: &Path) -> Result<Vec<Part>, Error> {
     let version = super::external::version_prefix(dir);
-    let (mut found, wal) = (links(dir)?, dir.join("pg_wal"));
+    let mut found = links(dir)?;
+    let wal = dir.join("pg_wal");
     found.retain(|(_, location)| !location.starts_with(dir));
     found.extend(is_mount_point(&wal).then(|| ("pg_wal".into(), wal)));
     let part = |(link, location): (PathBuf, PathBuf)| {
@@ -120,7 +121,8 @@ impl Postgres {
     /// # Errors
     /// If a file in the run directory cannot be written.
     pub fn take_inventory(&self, is_intact: bool) -> Result<(), Error> {
-        let (settings, dir) = (self.setup(), &self.setup().data_dir);
+        let settings = self.setup();
+        let dir = &self.setup().data_dir;
         let is_replaced = [REWIND_MARKER_SUFFIX, HOST_SUFFIX].iter().any(|it| side_path(dir, it).exists());
         if is_replaced || self.identity().is_none() || !dir.join("PG_VERSION").exists() {
             return Ok(());
@@ -158,7 +160,8 @@ impl Postgres {
         aside: &QuarantineInfo,
         deadline: Instant,
     ) -> Result<Option<PathBuf>, Error> {
-        let (mut parts, dir) = (self.setup().inventory().parts, &self.setup().data_dir);
+        let mut parts = self.setup().inventory().parts;
+        let dir = &self.setup().data_dir;
         parts.retain(|part| part.subdirectory.exists());
         if parts.is_empty() || !is_vacant(dir)? {
             return Ok(None);

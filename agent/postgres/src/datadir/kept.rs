@@ -45,11 +45,13 @@ pub(crate) fn unmark(dir: &Path, new: &Path) -> Result<(), Error> {
     if !marker.is_dir() {
         return Ok(());
     }
-    let (own, source) = (HostFiles::of(dir), HostFiles::of(new));
+    let own = HostFiles::of(dir);
+    let source = HostFiles::of(new);
     // A host that has lost its configuration takes that of the source, with all files that it may refer to.
     let is_configured = dir.join("postgresql.conf").exists();
     for name in entry_names(new)? {
-        let (present, copied) = (dir.join(&name), new.join(&name));
+        let present = dir.join(&name);
+        let copied = new.join(&name);
         if present.symlink_metadata().is_err() {
             let is_sources = match copied.is_dir() {
                 true => [&own, &source].iter().any(|host| host.names(&name) && host.has(&name)),
@@ -101,7 +103,8 @@ fn move_entry(from: &Path, to: &Path) -> Result<(), Error> {
 pub(crate) fn copy_settings(dir: &Path, quarantined: &Path) {
     let host = HostFiles::of(dir);
     for name in host.setting_entries() {
-        let (from, to) = (dir.join(name), quarantined.join(name));
+        let from = dir.join(name);
+        let to = quarantined.join(name);
         if from.symlink_metadata().is_ok()
             && to.symlink_metadata().is_err()
             && let Err(error) = copy_entry(&from, &to, &|| false)

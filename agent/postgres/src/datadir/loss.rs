@@ -143,7 +143,8 @@ impl Postgres {
         if from >= end.lsn {
             return Ok(from);
         }
-        let (segment, mut last) = (self.setup().control(deadline).await?.segment, from);
+        let segment = self.setup().control(deadline).await?.segment;
+        let mut last = from;
         // PostgreSQL 14 accepts only one --rmgr.
         for manager in ["--rmgr=Transaction", "--rmgr=LogicalMessage"] {
             let dump = self.setup().dump(Position { lsn: from, ..end }, end.lsn, segment).arg(manager);
@@ -168,7 +169,8 @@ impl Settings {
         let foreign = || {
             Error::Unfit(format!("{fork} is not in the history of the data directory, which ends at {end}"))
         };
-        let (mut wal_ranges, mut at) = (Vec::new(), end);
+        let mut wal_ranges = Vec::new();
+        let mut at = end;
         while at.timeline != fork.timeline {
             let begins = forks.get(&at.timeline).copied().filter(|begins| begins.timeline > 0);
             let begins = begins.ok_or_else(foreign)?;
@@ -193,7 +195,8 @@ impl Settings {
         totals: &mut Totals,
         deadline: Instant,
     ) -> Result<(), Error> {
-        let (timeline, segment) = (range.from.timeline, control.segment);
+        let timeline = range.from.timeline;
+        let segment = control.segment;
         let mut from = range.from;
         while from.lsn < range.to {
             let exists = self.has_segment(timeline, from.lsn, segment)?;

@@ -106,7 +106,8 @@ impl Postgres {
     /// # Errors
     /// If a rename fails.
     pub fn unquarantine(&self, quarantined: &QuarantinedDir) -> Result<bool, Error> {
-        let (dir, parts) = (&self.setup().data_dir, &quarantined.manifest.elsewhere);
+        let dir = &self.setup().data_dir;
+        let parts = &quarantined.manifest.elsewhere;
         let is_movable = parts.iter().all(|part| part.to.is_dir() && !part.from.exists());
         if !is_movable || !is_vacant(dir)? || !quarantined.path.join("PG_VERSION").exists() {
             return Ok(false);
@@ -211,10 +212,12 @@ impl Quarantine<'_> {
     /// because it is a mount point or its parent is read-only. An interrupted move resumes at the next call.
     pub(crate) async fn vacate_wal_dir(&self) -> Result<(), Error> {
         let Some(quarantined) = self.scan()?.dirs.pop() else { return Ok(()) };
-        let (link, moving) = (quarantined.path.join("pg_wal"), quarantined.path.join(MOVING_WAL));
+        let link = quarantined.path.join("pg_wal");
+        let moving = quarantined.path.join(MOVING_WAL);
         if let Some(dir) = self.occupied_wal_dir(&quarantined)? {
             tracing::info!(from = %dir.display(), to = %link.display(), "moving old WAL out of the WAL directory");
-            let (stop, to) = (CancelOnDrop::default(), moving.clone());
+            let stop = CancelOnDrop::default();
+            let to = moving.clone();
             let cancelled = stop.flag();
             let moved = spawn_blocking(move || move_contents(&dir, &to, &cancelled)).await;
             moved.unwrap_or_else(|panic| Err(Error::io("move WAL")(panic.into())))?;

@@ -53,7 +53,8 @@ impl Postgres {
     /// directory is from now on reported, and handled, like that of a standby promoted by hand.
     pub(crate) async fn refuse_local_wal(&self, deadline: Instant) -> Result<(), Error> {
         let Some(received) = self.end_before_recovery()? else { return Ok(()) };
-        let (settings, dir) = (&self.setup(), &self.setup().data_dir);
+        let settings = &self.setup();
+        let dir = &self.setup().data_dir;
         // If `standby.signal` is already gone, the caller has seen the directory reported as promoted and has
         // decided to start it anyway.
         if !settings.is_standby()?

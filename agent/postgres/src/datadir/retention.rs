@@ -110,7 +110,8 @@ impl Postgres {
         };
         let settings = self.setup();
         let location = settings.data_dir.display();
-        let (needed, free) = (Bytes(bytes), Bytes(free));
+        let needed = Bytes(bytes);
+        let free = Bytes(free);
         Ok(Some(format!("a clone to {location} needs {needed}, but only {free} are free. {aside}")))
     }
 

@@ -116,7 +116,8 @@ impl Postgres {
     /// # Errors
     /// If a slot's state file is unreadable or damaged.
     pub fn stored_slots(&self) -> Result<Vec<StoredSlot>, Error> {
-        let (directory, mut slots) = (self.setup().data_dir.join("pg_replslot"), Vec::new());
+        let directory = self.setup().data_dir.join("pg_replslot");
+        let mut slots = Vec::new();
         for entry in entry_names(&directory)? {
             let name = entry.to_string_lossy().into_owned();
             // PostgreSQL ignores files here, and deletes the directories of incomplete slots.

@@ -61,7 +61,8 @@ pub(crate) fn is_vacant(dir: &Path) -> Result<bool, Error> {
 
 /// Moves the database to `to`, which must not exist. The host's files stay.
 pub(crate) fn move_out(data_dir: &Path, to: &Path) -> Result<(), Error> {
-    let (host, mut staying) = (HostFiles::of(data_dir), entry_names(data_dir)?);
+    let host = HostFiles::of(data_dir);
+    let mut staying = entry_names(data_dir)?;
     // The configuration in a directory that was emptied is only what the agent has written since.
     let is_configured = data_dir.join(VERSION).exists() || data_dir.join(KEPT).exists();
     // While the host's files are set apart, everything in the data directory comes from a restore command.
@@ -177,7 +178,8 @@ impl<'a> Transit<'a> {
         shared.retain(|(_, location)| {
             entry_names(location).is_ok_and(|all| !all.iter().all(|name| is_version_dir(data_dir, name)))
         });
-        let (host, mut staying) = (HostFiles::of(data_dir), entry_names(data_dir)?);
+        let host = HostFiles::of(data_dir);
+        let mut staying = entry_names(data_dir)?;
         // A tablespace inside the data directory is rewound through its link.
         staying.retain(|name| host.has(name) || host.is_storage(name));
         let transit = Transit::enter(data_dir, &host, &staying)?;
@@ -272,7 +274,8 @@ fn move_entries(from: &Path, to: &Path, is_wanted: impl Fn(&OsStr) -> bool) -> R
     for name in
         entry_names(from)?.iter().filter(|name| !is_reserved(name) && *name != KEPT && is_wanted(name))
     {
-        let (from, to) = (from.join(name), to.join(name));
+        let from = from.join(name);
+        let to = to.join(name);
         let failed = Error::io(format!("move {} to {}", from.display(), to.display()));
         let is_mounted = name == WAL && is_mount_point(&from);
         if is_mounted { symlink(&from, &to) } else { rename_no_replace(&from, &to) }.map_err(failed)?;

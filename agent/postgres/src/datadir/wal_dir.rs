@@ -119,7 +119,8 @@ pub(crate) fn move_contents(from: &Path, to: &Path, cancelled: &impl Fn() -> boo
     fs::create_dir_all(to).map_err(Error::io(format!("create {}", to.display())))?;
     files::sync_parent(to)?;
     for name in entry_names(from)?.into_iter().filter(|name| name != LOST_AND_FOUND) {
-        let (from, to) = (from.join(&name), to.join(&name));
+        let from = from.join(&name);
+        let to = to.join(&name);
         let failed = || Error::io(format!("move {} to {}", from.display(), to.display()));
         if cancelled() {
             return Err(failed()(io::ErrorKind::Interrupted.into()));

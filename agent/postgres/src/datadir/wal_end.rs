@@ -42,7 +42,8 @@ impl Settings {
         control: &ControlData,
         deadline: Instant,
     ) -> Result<Option<Position>, Error> {
-        let (start, segment) = (control.checkpoint, control.segment);
+        let start = control.checkpoint;
+        let segment = control.segment;
         let end = (start.lsn / segment + 1) * segment;
         if !control.clean_primary || self.segments_end(start, segment)? != end {
             return Ok(None);
@@ -85,7 +86,8 @@ impl Settings {
         deadline: Instant,
     ) -> Result<Position, Error> {
         let end = self.segments_end(start, segment)?;
-        let (mut from, mut segments) = (end, 1);
+        let mut from = end;
+        let mut segments = 1;
         while from > start.lsn {
             from = end.saturating_sub(segments * segment).max(start.lsn);
             if let Some(lsn) =
@@ -116,7 +118,8 @@ impl Settings {
             return if none { Ok(None) } else { Err(read.into_error()) };
         }
         // No error means that complete records fill the segment to its end.
-        let (mut at, mut pages) = (end, 1);
+        let mut at = end;
+        let mut pages = 1;
         while at > from.lsn {
             at = end.saturating_sub(pages * PAGE).max(from.lsn);
             if let Some(last) =
@@ -198,7 +201,9 @@ impl Settings {
     /// has an old address, and the first segment of a timeline may start with a page of its parent.
     fn has_wal(&self, timeline: u32, lsn: u64, segment: u64) -> Result<bool, Error> {
         let path = self.wal_dir().join(segment_name(timeline, lsn, segment));
-        let (mut magic_and_flags, mut owner, mut address) = ([0; 4], [0; 4], [0; 8]);
+        let mut magic_and_flags = [0; 4];
+        let mut owner = [0; 4];
+        let mut address = [0; 8];
         let read = File::open(&path).and_then(|mut file| {
             file.read_exact(&mut magic_and_flags)?;
             file.read_exact(&mut owner)?;
@@ -268,7 +273,8 @@ impl Settings {
             let ends = async |timeline| {
                 self.last_record(Position { timeline, lsn: begin }, begin + segment, segment, deadline).await
             };
-            let (new, old) = (ends(child).await?, ends(fork.timeline).await?);
+            let new = ends(child).await?;
+            let old = ends(fork.timeline).await?;
             if new < Some(fork.lsn) && new < old {
                 tracing::warn!(
                     timeline = child,
@@ -314,7 +320,8 @@ pub(crate) fn record(line: &str, segment: u64) -> Option<u64> {
 /// The end of a record, including the page headers that it crosses; `None` if that overflows the address
 /// space.
 fn record_end(start: u64, length: u64, segment: u64) -> Option<u64> {
-    let (mut at, mut left) = (start, length);
+    let mut at = start;
+    let mut left = length;
     loop {
         let room = PAGE - at % PAGE;
         if left <= room {

@@ -25,7 +25,7 @@ const RELATIONS: &str = "\
 SELECT json_agg(json_build_object('name', oid::regclass::text, 'path', path, 'is_index', indisvalid IS TRUE,
                 'is_users', oid >= 16384 AND relkind <> 'S' AND relnamespace <> 'pg_catalog'::regnamespace))
   FROM pg_class LEFT JOIN pg_index ON indexrelid = oid, pg_relation_filepath(oid) AS path
-      WHERE relpersistence = 'p' AND path IS NOT NULL";
+ WHERE relpersistence = 'p' AND path IS NOT NULL";
 
 /// How often a problem must be found. The catalogs and the files are read at different moments, between which
 /// a relation can be dropped.

@@ -44,35 +44,37 @@ const FIRST_USER_OID: u32 = 16384;
 const CLUSTER: &str = "\
 SELECT json_build_object(
   'superuser', (SELECT rolname FROM pg_roles WHERE oid = 10),
-  'settings', (SELECT jsonb_object_agg(name, setting) FROM pg_settings WHERE name ~ '^max_' OR name IN
-                 ('block_size', 'data_checksums', 'wal_segment_size', 'shared_preload_libraries',
-                     'dynamic_library_path', 'extension_control_path'))
-    || (SELECT jsonb_strip_nulls(jsonb_build_object('encoding', pg_encoding_to_char(encoding),
-        'collate', datcollate, 'ctype', datctype,
+  'settings', (SELECT jsonb_object_agg(name, setting) FROM pg_settings
+                WHERE name ~ '^max_'
+                   OR name IN ('block_size', 'data_checksums', 'wal_segment_size', 'shared_preload_libraries',
+                               'dynamic_library_path', 'extension_control_path'))
+    || (SELECT jsonb_strip_nulls(jsonb_build_object(
+                 'encoding', pg_encoding_to_char(encoding), 'collate', datcollate, 'ctype', datctype,
                  'rules', fields -> 'daticurules', 'provider', fields -> 'datlocprovider',
-                     'locale', coalesce(fields ->> 'datlocale', fields ->> 'daticulocale')))
+                 'locale', coalesce(fields ->> 'datlocale', fields ->> 'daticulocale')))
           FROM pg_database, to_jsonb(pg_database) AS fields WHERE datname = 'template0'),
-  'databases', (SELECT json_object_agg(datname, datallowconn AND datconnlimit <> -2) FROM pg_database
-      WHERE datname <> 'template0'),
-  'logical_slots', ARRAY(SELECT slot_name FROM pg_replication_slots WHERE slot_type = 'logical'
-      AND NOT temporary),
-  'followers', ARRAY(SELECT application_name FROM pg_stat_replication WHERE state <> 'backup'
+  'databases', (SELECT json_object_agg(datname, datallowconn AND datconnlimit <> -2)
+                  FROM pg_database WHERE datname <> 'template0'),
+  'logical_slots', ARRAY(SELECT slot_name FROM pg_replication_slots
+                          WHERE slot_type = 'logical' AND NOT temporary),
+  'followers', ARRAY(SELECT application_name FROM pg_stat_replication
+                      WHERE state <> 'backup'
                         AND pid NOT IN (SELECT active_pid FROM pg_replication_slots
-                            WHERE slot_type = 'logical' AND active)),
-  'problems',
-      ARRAY(SELECT 'template0 accepts connections; use ALTER DATABASE template0 ALLOW_CONNECTIONS false'
-                      FROM pg_database WHERE datname = 'template0' AND datallowconn
-                    UNION ALL
-                    SELECT
-                        format('pg_upgrade refuses the line break in the name of the database %s; use ALTER DATABASE ... RENAME', to_json(datname))
-                      FROM pg_database WHERE datname ~ '[\\n\\r]'
-                    UNION ALL
-                    SELECT
-                        format('pg_upgrade connects as %1$I, which initdb has created; use ALTER ROLE %1$I LOGIN SUPERUSER', rolname)
-                      FROM pg_roles WHERE oid = 10 AND NOT (rolcanlogin AND rolsuper)),
+                                         WHERE slot_type = 'logical' AND active)),
+  'problems', ARRAY(
+    SELECT 'template0 accepts connections; use ALTER DATABASE template0 ALLOW_CONNECTIONS false'
+      FROM pg_database WHERE datname = 'template0' AND datallowconn
+    UNION ALL
+    SELECT format('pg_upgrade refuses the line break in the name of the database %s; \
+                   use ALTER DATABASE ... RENAME', to_json(datname))
+      FROM pg_database WHERE datname ~ '[\\n\\r]'
+    UNION ALL
+    SELECT format('pg_upgrade connects as %1$I, which initdb has created; \
+                   use ALTER ROLE %1$I LOGIN SUPERUSER', rolname)
+      FROM pg_roles WHERE oid = 10 AND NOT (rolcanlogin AND rolsuper)),
   'rewrites_catalog', EXISTS (SELECT FROM pg_locks WHERE relation < 16384 AND mode = 'AccessExclusiveLock'),
   'preloaded', ARRAY(SELECT entry FROM pg_db_role_setting, unnest(setconfig) AS entry
-      WHERE entry ~* '^session_preload_libraries='),
+                      WHERE entry ~* '^session_preload_libraries='),
   'origins', ARRAY(SELECT roname FROM pg_replication_origin WHERE roname !~ '^pg_'),
   'subscriptions', ARRAY(SELECT subname FROM pg_subscription),
   'prepared', ARRAY(SELECT gid FROM pg_prepared_xacts))";
@@ -81,18 +83,20 @@ SELECT json_build_object(
 /// dumped. `pg_upgrade` transfers neither invalid indexes nor the tables in the system's schemas.
 const DATABASE: &str = "\
 WITH heaps AS (
-  SELECT oid, reltoastrelid, oid IN (SELECT objid FROM pg_depend WHERE classid = 'pg_class'::regclass
-      AND deptype = 'e') AS of_extension,
-         relpersistence = 'p' AND (oid < 16384 OR relnamespace NOT IN (SELECT oid FROM pg_namespace
-           WHERE nspname IN ('pg_catalog', 'information_schema', 'binary_upgrade', 'pg_toast')
+  SELECT oid, reltoastrelid,
+         oid IN (SELECT objid FROM pg_depend
+                  WHERE classid = 'pg_class'::regclass AND deptype = 'e') AS of_extension,
+         relpersistence = 'p' AND (oid < 16384 OR relnamespace NOT IN (
+           SELECT oid FROM pg_namespace
+            WHERE nspname IN ('pg_catalog', 'information_schema', 'binary_upgrade', 'pg_toast')
                OR nspname ~ '^pg_(toast_)?temp_')) AS is_kept
-    FROM pg_class WHERE relkind IN ('r', 'm') AND relpersistence <> 't'
-        AND (oid >= 16384 OR relname = 'pg_largeobject')),
-tables AS (SELECT oid, of_extension, is_kept FROM heaps UNION SELECT reltoastrelid, of_extension, is_kept
-    FROM heaps),
+    FROM pg_class
+   WHERE relkind IN ('r', 'm') AND relpersistence <> 't' AND (oid >= 16384 OR relname = 'pg_largeobject')),
+tables AS (SELECT oid, of_extension, is_kept FROM heaps
+           UNION SELECT reltoastrelid, of_extension, is_kept FROM heaps),
 relations AS (SELECT * FROM tables
-              UNION SELECT indexrelid, of_extension, is_kept AND indisvalid AND indisready FROM pg_index
-                  JOIN tables ON oid = indrelid),
+              UNION SELECT indexrelid, of_extension, is_kept AND indisvalid AND indisready
+                      FROM pg_index JOIN tables ON oid = indrelid),
 files AS (SELECT path, is_kept, CASE WHEN of_extension THEN (pg_stat_file(path, true)).size END AS size
             FROM relations, pg_relation_filepath(oid) AS path WHERE path IS NOT NULL)
 SELECT json_build_object(
@@ -102,13 +106,12 @@ SELECT json_build_object(
   'examined', ARRAY(SELECT oid::text FROM pg_database WHERE datname = current_database()),
   'tables', (SELECT count(*) FROM pg_class WHERE oid >= 16384 AND relkind IN ('r', 'p', 'S')),
   'catalog_bytes', (SELECT coalesce(sum(size), 0) FROM files WHERE size <= 16 << 20)
-    + (SELECT sum(pg_total_relation_size(oid)) FROM pg_class WHERE oid < 16384 AND relkind = 'r'
-        AND relname <> 'pg_largeobject'),
+    + (SELECT sum(pg_total_relation_size(oid)) FROM pg_class
+        WHERE oid < 16384 AND relkind = 'r' AND relname <> 'pg_largeobject'),
   'synchronizing', ARRAY(SELECT format('%s in database %s', srrelid::regclass, current_database())
-      FROM pg_subscription_rel
-                          WHERE srsubstate NOT IN ('i', 'r')),
-'unlogged', ARRAY(SELECT format('%s in database %s', oid::regclass, current_database()) FROM pg_class
-                     WHERE relpersistence = 'u' AND relkind IN ('r', 'S')),
+                           FROM pg_subscription_rel WHERE srsubstate NOT IN ('i', 'r')),
+  'unlogged', ARRAY(SELECT format('%s in database %s', oid::regclass, current_database())
+                      FROM pg_class WHERE relpersistence = 'u' AND relkind IN ('r', 'S')),
   'extensions', ARRAY(SELECT extname FROM pg_extension),
   'libraries', ARRAY(SELECT DISTINCT probin FROM pg_proc WHERE oid >= 16384 AND probin <> ''))";
 

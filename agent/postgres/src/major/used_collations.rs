@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 /// types within its columns. The default collation has the OID 100; `jsonb` compares its strings with it.
 pub(super) const COLLATIONS: &str = r"
 WITH RECURSIVE keys AS (
-  SELECT indexrelid, atttypid AS root FROM pg_index JOIN pg_attribute ON attrelid = indexrelid
-      AND attnum <= indnkeyatts
+  SELECT indexrelid, atttypid AS root
+    FROM pg_index JOIN pg_attribute ON attrelid = indexrelid AND attnum <= indnkeyatts
    WHERE indexrelid >= 16384),
 parts (root, part, id) AS (
   SELECT root, root, 0::oid FROM keys
@@ -16,8 +16,8 @@ parts (root, part, id) AS (
   SELECT root, contained.* FROM parts, LATERAL (
     SELECT greatest(typbasetype, typelem), 0::oid FROM pg_type WHERE oid = part
     UNION ALL
-    SELECT atttypid, attcollation FROM pg_type JOIN pg_attribute ON attrelid = typrelid WHERE oid = part
-        AND attnum > 0
+    SELECT atttypid, attcollation FROM pg_type JOIN pg_attribute ON attrelid = typrelid
+     WHERE oid = part AND attnum > 0
     UNION ALL
     SELECT rngsubtype, rngcollation FROM pg_range WHERE part IN (rngtypid, rngmultitypid)) AS contained),
 used AS (
@@ -26,19 +26,19 @@ used AS (
   SELECT indexrelid, CASE WHEN part = 'jsonb'::regtype THEN 100 ELSE id END FROM keys JOIN parts USING (root)
   UNION
   SELECT indexrelid, id::oid
-    FROM pg_index, regexp_matches(concat(indexprs, indpred), ':inputcollids? (?:\(o )?(\d+(?: \d+)*)',
-        'g') AS found,
+    FROM pg_index,
+         regexp_matches(concat(indexprs, indpred), ':inputcollids? (?:\(o )?(\d+(?: \d+)*)', 'g') AS found,
          string_to_table(found[1], ' ') AS id),
 collations AS (
   SELECT oid AS id, collname::text AS name, collprovider::text AS provider,
          coalesce(fields ->> 'colllocale', fields ->> 'colliculocale', fields ->> 'collcollate') AS locale,
          coalesce(collversion, pg_collation_actual_version(oid)) AS version
-    FROM pg_collation, to_jsonb(pg_collation) AS fields WHERE collprovider <> 'd'
-        AND oid IN (SELECT id FROM used)
+    FROM pg_collation, to_jsonb(pg_collation) AS fields
+   WHERE collprovider <> 'd' AND oid IN (SELECT id FROM used)
   UNION ALL
   SELECT 100, locale, fields ->> 'datlocprovider', locale, fields ->> 'datcollversion'
     FROM pg_database, to_jsonb(pg_database) AS fields,
-        coalesce(fields ->> 'datlocale', fields ->> 'daticulocale', datcollate) AS locale
+         coalesce(fields ->> 'datlocale', fields ->> 'daticulocale', datcollate) AS locale
    WHERE datname = current_database())
 SELECT coalesce(json_agg(found), '[]')
   FROM (SELECT name, provider = 'i' AS is_icu, locale, version, current_database() AS database,

@@ -42,7 +42,8 @@ impl Process {
 
     /// A duplicate of this backend's connection to its client. That needs the permission to trace the backend.
     pub fn client_socket(self, port: u16) -> Option<OwnedFd> {
-        let (process, name) = (self.pidfd()?, format!(".s.PGSQL.{port}"));
+        let process = self.pidfd()?;
+        let name = format!(".s.PGSQL.{port}");
         (3..INHERITED_FDS).find_map(|number| {
             let tcp = TcpStream::from(pidfd_getfd(&process, number, PidfdGetfdFlags::empty()).ok()?);
             if let Ok(address) = tcp.local_addr() {

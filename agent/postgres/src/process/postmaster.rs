@@ -148,7 +148,9 @@ mod tests {
     #[test]
     fn reused_process_id_is_not_taken_for_the_postmaster() {
         let dir = std::env::temp_dir().join(format!("primacy-postmaster-{}", std::process::id()));
-        let (data, elsewhere, program) = (dir.join("data"), dir.join("elsewhere"), dir.join("postgres"));
+        let data = dir.join("data");
+        let elsewhere = dir.join("elsewhere");
+        let program = dir.join("postgres");
         fs::create_dir_all(&data).unwrap();
         fs::create_dir_all(&elsewhere).unwrap();
         // With `fs::copy`, another test's fork could inherit the open file and make the exec fail with ETXTBSY.

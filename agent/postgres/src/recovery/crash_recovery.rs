@@ -30,7 +30,8 @@ impl Postgres {
 
     /// Recovers to the end of the local WAL and shuts down cleanly.
     pub(crate) async fn recover(&self, deadline: Instant) -> Result<(), Error> {
-        let (settings, dir) = (&self.setup(), &self.setup().data_dir);
+        let settings = &self.setup();
+        let dir = &self.setup().data_dir;
         let is_standby = settings.is_standby()?;
         permissions::restrict(dir);
         // An adopted data directory with Debian's layout has no configuration until the agent first starts it.

@@ -62,8 +62,8 @@ impl Postgres {
         const REJECTS_WAL: &str = "SELECT count(*) > 0 FROM pg_stat_activity WHERE backend_type = 'startup' \
             AND wait_event = 'RecoveryRetrieveRetryInterval' AND pg_last_wal_receive_lsn() > pg_last_wal_replay_lsn()";
         let own = self.probe(deadline).await?;
-        let ((system, end), replayed) =
-            (self.setup().identify(source, deadline).await?, format_lsn(own.replayed));
+        let (system, end) = self.setup().identify(source, deadline).await?;
+        let replayed = format_lsn(own.replayed);
         if system != own.system_id {
             return Ok(None);
         }

@@ -69,7 +69,8 @@ impl Setup {
         deadline: Instant,
     ) -> Result<Option<Relay>, Error> {
         let host = HostFiles::of(&self.data_dir);
-        let (mut shown, mut hides) = (Vec::new(), false);
+        let mut shown = Vec::new();
+        let mut hides = false;
         for name in self.query(source, &entries_query(), deadline).await?.lines() {
             if host.has(name.as_ref()) || layout::is_reserved(name.as_ref()) || host.is_storage(name.as_ref())
             {
@@ -115,7 +116,8 @@ impl Relay {
         // The startup packet needs no answer other than that the login has succeeded.
         read_body(&mut client).await?;
         send(&mut client, b'R', &[0; 4]).await?;
-        let (mut statements, mut bound) = (Vec::<(String, String)>::new(), (String::new(), 0));
+        let mut statements = Vec::<(String, String)>::new();
+        let mut bound = (String::new(), 0);
         let mut is_idle = true;
         loop {
             if is_idle {
@@ -128,7 +130,8 @@ impl Relay {
             };
             let body = read_body(&mut client).await?;
             let mut fields = body.split(|byte| *byte == 0).map(|it| String::from_utf8_lossy(it).into_owned());
-            let (first, second) = (fields.next().unwrap_or_default(), fields.next().unwrap_or_default());
+            let first = fields.next().unwrap_or_default();
+            let second = fields.next().unwrap_or_default();
             is_idle = matches!(kind, b'Q' | b'S');
             match kind {
                 b'Q' => self.simple_query(&mut client, &first).await?,
@@ -213,7 +216,8 @@ async fn bind(sql: &str, mut message: &[u8]) -> io::Result<(String, u16)> {
             return Err(unexpected());
         }
     }
-    let (count, mut values) = (message.read_u16().await?, Vec::new());
+    let count = message.read_u16().await?;
+    let mut values = Vec::new();
     for _ in 0..count {
         let length = usize::try_from(message.read_i32().await?).map_err(|_| unexpected())?;
         let value = message.split_off(..length).ok_or_else(unexpected)?;
@@ -246,7 +250,8 @@ async fn send(client: &mut BufStream<UnixStream>, kind: u8, body: &[u8]) -> io::
 }
 
 async fn read_body(client: &mut (impl AsyncRead + Unpin)) -> io::Result<Vec<u8>> {
-    let (length, mut body) = (client.read_u32().await?.saturating_sub(4), Vec::new());
+    let length = client.read_u32().await?.saturating_sub(4);
+    let mut body = Vec::new();
     client.take(length.into()).read_to_end(&mut body).await?;
     Ok(body)
 }

@@ -165,7 +165,9 @@ impl Postgres {
         let rewind = rewind.args(["--progress", "--no-ensure-shutdown", "--source-server"]);
         let rewind = rewind.arg(relay.as_ref().map_or_else(|| login.to_owned(), Relay::login)).args(options);
         let mut tracker = self.track("rewind");
-        let (mut reads, mut changes, mut failure) = (false, false, None);
+        let mut reads = false;
+        let mut changes = false;
+        let mut failure = None;
         let ended = rewind.watch(&mut tracker, deadline, |line, tracker| {
             reads |= line.contains("reading WAL in target");
             changes |= line.contains("need to copy");

@@ -45,7 +45,8 @@ impl Postgres {
         control: &ControlData,
         deadline: Instant,
     ) -> Result<(), Error> {
-        let (settings, segment) = (&self.setup(), control.segment);
+        let settings = &self.setup();
+        let segment = control.segment;
         let (ours, theirs, fork) = settings.compare_histories(source, timeline, control, deadline).await?;
         if let Some(received) = self.end_before_recovery()?.filter(|received| received.lsn < fork) {
             return Err(Error::Unrewindable(format!(
@@ -77,7 +78,8 @@ impl Postgres {
         from: Position,
         deadline: Instant,
     ) -> Result<(), Error> {
-        let (settings, directory) = (&self.setup(), self.setup().wal_dir().join(FETCHED_WAL));
+        let settings = &self.setup();
+        let directory = self.setup().wal_dir().join(FETCHED_WAL);
         let control = settings.control(deadline).await?;
         // pg_receivewal stops only beyond the end position, so an idle source has to write a record.
         let write = "SELECT pg_logical_emit_message(true, 'primacy', 'rewound')";
@@ -106,7 +108,8 @@ impl Setup {
         let stash = self.wal_stash()?;
         let is_whole = |path: &Path| fs::metadata(path).is_ok_and(|file| file.len() == segment);
         for name in entry_names(&stash)? {
-            let (from, to) = (stash.join(&name), self.wal_dir().join(&name));
+            let from = stash.join(&name);
+            let to = self.wal_dir().join(&name);
             if is_whole(&from) && !is_whole(&to) {
                 files::remove(&to)?;
                 link_or_copy(from, to).await?;
@@ -125,7 +128,8 @@ impl Collector<'_> {
         end: u64,
         mut redo: Option<u64>,
     ) -> Result<(), Error> {
-        let (settings, segment) = (self.settings, self.segment);
+        let settings = self.settings;
+        let segment = self.segment;
         for number in (1..=end / segment).rev() {
             let start = segment_start(history, number, segment);
             let name = segment_name(start.timeline, start.lsn, segment);
@@ -172,7 +176,8 @@ impl Collector<'_> {
 
     /// Fetches a segment into a temporary file; `None` if neither the source nor the archive has it.
     async fn fetch(&mut self, start: Position, name: &str) -> Result<Option<PathBuf>, Error> {
-        let (settings, end) = (self.settings, start.lsn + self.segment);
+        let settings = self.settings;
+        let end = start.lsn + self.segment;
         let directory = settings.wal_dir().join(FETCHED_WAL);
         let path = directory.join(name);
         // Stream only segments that end by the divergence point. For a later one, the source's file of the
@@ -240,7 +245,8 @@ impl Setup {
         segment: u64,
         deadline: Instant,
     ) -> Result<(Option<u64>, bool), Error> {
-        let (mut redo, dump) = (None, self.dump(from, end, segment).arg("--rmgr=XLOG"));
+        let mut redo = None;
+        let dump = self.dump(from, end, segment).arg("--rmgr=XLOG");
         let read = dump.stream_lines(deadline, |line| redo = redo_in(line).or(redo)).await?;
         Ok((redo, read.succeeded))
     }

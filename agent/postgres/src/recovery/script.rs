@@ -71,7 +71,8 @@ struct Output {
 impl Output {
     /// Logs each line that arrives, until all writers have closed the pipe.
     async fn log(&self, method: &str, mut pipe: pipe::Receiver) {
-        let (mut line, mut chunk) = (Vec::new(), [0; 4_096]);
+        let mut line = Vec::new();
+        let mut chunk = [0; 4_096];
         while let Ok(read @ 1..) = pipe.read(&mut chunk).await {
             self.is_new.set(true);
             for byte in &chunk[..read] {
@@ -124,7 +125,8 @@ impl Postgres {
     /// # Errors
     /// If it is not vacant, or holds files of the agent that a backup tool would delete.
     pub async fn prepare_restore(&self, deadline: Instant) -> Result<(), Error> {
-        let (settings, dir) = (self.setup(), &self.setup().data_dir);
+        let settings = self.setup();
+        let dir = &self.setup().data_dir;
         kill_restore_programs(dir, deadline).await?;
         finish_move(dir)?;
         if !is_vacant(dir)? {
@@ -154,7 +156,8 @@ impl Postgres {
     /// # Errors
     /// If a file cannot be moved. The call can be repeated.
     pub fn finish_restore(&self) -> Result<(), Error> {
-        let (settings, dir) = (self.setup(), &self.setup().data_dir);
+        let settings = self.setup();
+        let dir = &self.setup().data_dir;
         let apart = layout::side_path(dir, HOST_SUFFIX);
         // A work directory is inside the data directory, where the command may have deleted it.
         if (files::exists(&apart)? || layout::is_mount_point(dir)) && !is_vacant(dir)? {
@@ -168,7 +171,8 @@ impl Postgres {
     /// # Errors
     /// If the command fails or stalls. Its processes have been killed then, but the files that it wrote remain.
     pub async fn run_restore(&self, script: RestoreScript<'_>, deadline: Instant) -> Result<(), Error> {
-        let (settings, dir) = (self.setup(), &self.setup().data_dir);
+        let settings = self.setup();
+        let dir = &self.setup().data_dir;
         settings.write_passfile()?;
         let failed = || Error::io("create a pipe");
         let (reader, writer) = std::io::pipe().map_err(failed())?;
@@ -177,7 +181,8 @@ impl Postgres {
             .env(RESTORE_VARIABLE, &dir.to_string_lossy())
             .env("PGPASSFILE", &settings.passfile().to_string_lossy())
             .output_to(writer.try_clone().map_err(failed())?, writer);
-        let (output, mut tracker) = (Output::default(), self.track("restore a backup"));
+        let output = Output::default();
+        let mut tracker = self.track("restore a backup");
         tracker.set_stall_timeout(script.stall);
         let (closed, on_close) = tokio::sync::oneshot::channel();
         let log = async {
@@ -247,7 +252,8 @@ impl Postgres {
 
 /// Reports the size of the data directory as progress, and returns when the command has stalled.
 async fn await_stall(settings: &Setup, tracker: &mut ProgressTracker, output: &Output, deadline: Instant) {
-    let (dir, mut traffic) = (&settings.data_dir, BTreeMap::new());
+    let dir = &settings.data_dir;
+    let mut traffic = BTreeMap::new();
     while tracker.check().is_ok() {
         let began = Instant::now();
         let mut bytes = Some(0);

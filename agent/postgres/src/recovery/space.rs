@@ -94,7 +94,8 @@ impl SpaceSurvey {
 impl VolumeSpace {
     fn of(path: &Path) -> Option<VolumeSpace> {
         let existing = path.ancestors().find(|path| path.exists())?;
-        let (stats, device) = (statvfs(existing).ok()?, existing.metadata().ok()?.dev());
+        let stats = statvfs(existing).ok()?;
+        let device = existing.metadata().ok()?.dev();
         Some(VolumeSpace { path: path.to_owned(), free: stats.f_bavail * stats.f_frsize, needed: 0, device })
     }
 
@@ -129,7 +130,8 @@ impl Postgres {
         let sizes =
             sizes.inspect_err(|error| tracing::debug!(%error, "could not read the size of the source"));
         let sizes = sizes.ok().and_then(|text| serde_json::from_str(&text).ok());
-        let (this, stop) = (self.clone(), CancelOnDrop::default());
+        let this = self.clone();
+        let stop = CancelOnDrop::default();
         let stopped = stop.flag();
         let survey =
             spawn_blocking(move || survey(&this.setup(), sizes, &|| stopped() || Instant::now() >= deadline));
@@ -142,7 +144,7 @@ fn survey(
     sizes: Option<BTreeMap<PathBuf, u64>>,
     is_cancelled: &impl Fn() -> bool,
 ) -> Result<SpaceSurvey, Error> {
-    let (settings, mut survey) = (settings, SpaceSurvey::default());
+    let mut survey = SpaceSurvey::default();
     let data_dir = &settings.data_dir;
     survey.volume(data_dir).ok_or_else(|| Error::Unfit(format!("cannot access {}", data_dir.display())))?;
     let mut found: Vec<_> = settings.quarantined().scan()?.dirs.into_iter().map(Some).collect();

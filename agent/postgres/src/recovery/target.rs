@@ -71,7 +71,8 @@ impl Postgres {
         let mut found = BTreeMap::new();
         for name in [BASE_CONF, "postgresql.conf", "postgresql.auto.conf"] {
             let is_inherited = name != "postgresql.auto.conf";
-            let (text, mut kept) = (files::read_bytes(&dir.join(name))?, Vec::new());
+            let text = files::read_bytes(&dir.join(name))?;
+            let mut kept = Vec::new();
             for line in text.split_inclusive(|byte| *byte == b'\n') {
                 match assignment(String::from_utf8_lossy(line).trim_end()) {
                     // Every member has this line, so it chooses no timeline. The result must still ask for a recovery.
@@ -114,7 +115,8 @@ impl Postgres {
         stall: Duration,
         deadline: Instant,
     ) -> Result<(), Error> {
-        let (settings, dir) = (self.setup(), &self.setup().data_dir);
+        let settings = self.setup();
+        let dir = &self.setup().data_dir;
         let control = settings.control(deadline).await?;
         let backup = self.describe_backup(&control, deadline).await?;
         backup.check_lsn(&parameters)?;

@@ -171,7 +171,8 @@ impl Postgres {
         deadline: Instant,
     ) -> Result<Option<Timestamp>, Error> {
         let archive = self.archive(environment.to_vec(), deadline).await?.read_with(restore_command);
-        let (stage, size) = (archive.stage().await?, archive.segment_size());
+        let stage = archive.stage().await?;
+        let size = archive.segment_size();
         let end = Position { lsn: end_before(end.lsn, size), ..end };
         for number in (0..end.lsn.div_ceil(size)).rev().take(SEARCHED_SEGMENTS) {
             let name = archive.segment_name(end.timeline, number);
@@ -179,7 +180,8 @@ impl Postgres {
             let path = stage.directory.join(name);
             blocking(move || std::fs::write(path, bytes).map_err(Error::io("copy a WAL segment"))).await?;
             // Each run reads up to `end`, because a record can span segments. It fails if no record begins in the range.
-            let (from, mut last) = (Position { lsn: number * size, ..end }, None);
+            let from = Position { lsn: number * size, ..end };
+            let mut last = None;
             let dump = self.setup().dump_transactions(&stage.directory, from, end.lsn, size);
             let output = dump.stream_lines(deadline, |line| last = last.max(commit_time(line))).await?;
             if last.is_some() {

@@ -60,7 +60,8 @@ impl Postgres {
 fn end_wal_at(wal_dir: &Path, fork: Position, segment: u64) -> io::Result<()> {
     for dir in [wal_dir.join("archive_status"), wal_dir.to_owned()] {
         for entry in fs::read_dir(&dir)? {
-            let (entry, timeline) = (entry?, format!("{:08X}", fork.timeline));
+            let entry = entry?;
+            let timeline = format!("{:08X}", fork.timeline);
             let name = entry.file_name().into_string().unwrap_or_default();
             let start = name.get(..24).and_then(|name| segment_start_lsn(name, segment));
             if name.starts_with(&timeline) && start.is_some_and(|start| start >= fork.lsn) {

@@ -40,7 +40,8 @@ impl Postgres {
     /// # Errors
     /// If the server does not answer by the deadline.
     pub async fn has_recovery_conflict(&self, deadline: Instant) -> Result<bool, Error> {
-        let (query, deadline) = (format!("SELECT EXISTS ({CONFLICT})"), self.sql.brief_deadline(deadline));
+        let query = format!("SELECT EXISTS ({CONFLICT})");
+        let deadline = self.sql.brief_deadline(deadline);
         Ok(self.sql.value("check for recovery conflicts", &query, deadline).await? == "t")
     }
 

@@ -45,7 +45,8 @@ impl Postgres {
             let why = format!("PostgreSQL did not apply its configuration files; see {}", log.display());
             return Err(Error::Unfit(why));
         }
-        let (closed, poll) = (Instant::now(), UrgentPoll::start());
+        let closed = Instant::now();
+        let poll = UrgentPoll::start();
         let mut current = (self.postmaster.wal_source()?, Instant::now());
         loop {
             let lasted = current.1.elapsed();

@@ -129,7 +129,8 @@ impl Postgres {
         // Synchronous mode requires a slot, which admits only one connection. Otherwise the source could
         // count both a dead connection of this standby and the new one. The slot is created only if streaming
         // does not start, because the new primary has usually created it already and its commits are waiting.
-        let (source, needed) = (sources.upstream.as_ref(), self.setup().synchronous);
+        let source = sources.upstream.as_ref();
+        let needed = self.setup().synchronous;
         let slot = match (source, &sources.slot) {
             (Some(source), SlotChoice::Own) if needed || self.slots.try_create_on(source, deadline).await => {
                 slot_name(&self.setup().name)

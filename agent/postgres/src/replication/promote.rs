@@ -209,7 +209,8 @@ impl Postgres {
     /// # Errors
     /// If the statements fail.
     pub async fn write_epoch_marker(&self, epoch: u32, nonce: u64, deadline: Instant) -> Result<(), Error> {
-        let (name, mark) = (self.setup().superuser.name.replace('"', "\"\""), format!("{epoch}:{nonce}"));
+        let name = self.setup().superuser.name.replace('"', "\"\"");
+        let mark = format!("{epoch}:{nonce}");
         let script = format!(
             "SELECT pg_logical_emit_message(false, 'primacy', '{mark}'); \
              ALTER ROLE \"{name}\" SET primacy.epoch = '{mark}'"

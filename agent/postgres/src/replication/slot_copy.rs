@@ -56,8 +56,8 @@ impl Postgres {
         deadline: Instant,
     ) -> Result<SlotCopy, Error> {
         let settings = self.setup();
-        let (state, restart) =
-            (state_of(name), read_state(&self.setup(), primary, name, deadline).await?.restart_lsn());
+        let state = state_of(name);
+        let restart = read_state(&self.setup(), primary, name, deadline).await?.restart_lsn();
         let snapshot_name = format!("{}.snap", format_lsn(restart).replace('/', "-"));
         let snapshot = base64_of(&format!(
             "pg_read_binary_file('pg_logical/snapshots/{snapshot_name}', 0, 1 << 29, true)"
@@ -70,7 +70,8 @@ impl Postgres {
         let [snapshot, wal_files, state] = row.splitn(3, '|').collect::<Vec<_>>()[..] else {
             return Err(Error::Unfit(format!("unexpected reply to the query for slot {name}")));
         };
-        let (state, snapshot) = (parse_state(name, state)?, decode(snapshot)?);
+        let state = parse_state(name, state)?;
+        let snapshot = decode(snapshot)?;
         if state.restart_lsn() != restart {
             return Box::pin(self.fetch_slot(primary, name, deadline)).await;
         }
@@ -123,7 +124,8 @@ impl Postgres {
     /// If a file cannot be written. The slot appears last, so it is never incomplete.
     pub async fn install_slot(&self, mut copy: SlotCopy, synced: bool) -> Result<(), Error> {
         refuse_running_server(&self.postmaster)?;
-        let (settings, directory) = (self.setup(), self.slots.slot_dir(&copy.name));
+        let settings = self.setup();
+        let directory = self.slots.slot_dir(&copy.name);
         copy.state.set_synced(synced);
         files::off_thread(move || {
             let wal_dir = settings.wal_dir();
@@ -204,15 +206,18 @@ async fn stage_wal(
     wal_files: &str,
     deadline: Instant,
 ) -> Result<Vec<String>, Error> {
-    let (control, wal_dir) = (settings.control(deadline).await?, settings.wal_dir());
-    let (size, staging) = (control.segment, wal_dir.join(STAGING_DIR));
+    let control = settings.control(deadline).await?;
+    let wal_dir = settings.wal_dir();
+    let size = control.segment;
+    let staging = wal_dir.join(STAGING_DIR);
     let needed = restart - restart % size..control.redo.lsn - control.redo.lsn % size;
     let is_needed = |name: &&str| segment_start_lsn(name, size).is_some_and(|start| needed.contains(&start));
     let names = wal_files.split(' ').filter(is_needed).filter(|name| !wal_dir.join(name).exists());
     let names: Vec<String> = names.map(str::to_owned).collect();
     let missing: Vec<&String> = names.iter().filter(|name| !staging.join(name).exists()).collect();
     let volume = statvfs(&wal_dir).map_err(|why| Error::io("read the free space of pg_wal")(why.into()))?;
-    let (bytes, free) = (size * missing.len() as u64, volume.f_bavail * volume.f_frsize);
+    let bytes = size * missing.len() as u64;
+    let free = volume.f_bavail * volume.f_frsize;
     if bytes > free / 2 {
         return Err(Error::Unfit(format!(
             "the slot needs {} of older WAL, but pg_wal has only {} free; let its consumer catch up",

@@ -58,7 +58,8 @@ async fn send_empty_feedback(settings: &Setup, slot: &str, lsn: u64) -> io::Resu
 async fn exchange(stream: &mut UnixStream, request: &mut BytesMut, expected: u8) -> io::Result<()> {
     stream.write_all_buf(request).await?;
     loop {
-        let (kind, length) = (stream.read_u8().await?, stream.read_u32().await?);
+        let kind = stream.read_u8().await?;
+        let length = stream.read_u32().await?;
         let mut body = Vec::new();
         stream.take(length.saturating_sub(4).into()).read_to_end(&mut body).await?;
         if kind == ERROR_RESPONSE {

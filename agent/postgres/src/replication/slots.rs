@@ -222,7 +222,9 @@ impl Slots {
         let text = self.sql.value("read the slots", SLOTS_QUERY, deadline).await?;
         let slots = text.lines().filter_map(|line| {
             let mut fields = line.split(' ');
-            let (name, active, status) = (fields.next()?, fields.next()?, fields.next()?);
+            let name = fields.next()?;
+            let active = fields.next()?;
+            let status = fields.next()?;
             let slot = Slot { active: active == "true", broken: matches!(status, "lost" | "none") };
             Some((name.to_owned(), slot))
         });

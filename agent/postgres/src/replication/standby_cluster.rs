@@ -67,8 +67,10 @@ impl Postgres {
     /// If the server does not answer.
     pub async fn drain_wal_sources(&self, deadline: Instant) -> Result<bool, Error> {
         let began = Instant::now();
-        let (mut position, mut advanced) = (None, began);
-        let (mut restores, running): (Vec<(u32, String)>, _) = (Vec::new(), self.running_restore());
+        let mut position = None;
+        let mut advanced = began;
+        let mut restores: Vec<(u32, String)> = Vec::new();
+        let running = self.running_restore();
         self.postmaster.reload()?;
         while Instant::now() < deadline {
             let row =

@@ -34,7 +34,8 @@ impl Postgres {
     /// # Errors
     /// If that is more than [`UnsentWal::BYTES_MAX`], or a segment cannot be synced and read.
     pub async fn unsent_wal(&self, lsn: u64, end: Position, deadline: Instant) -> Result<UnsentWal, Error> {
-        let (segment_size, dir) = (self.setup().control(deadline).await?.segment, self.setup().wal_dir());
+        let segment_size = self.setup().control(deadline).await?.segment;
+        let dir = self.setup().wal_dir();
         let length = usize::try_from(end.lsn.saturating_sub(lsn)).unwrap_or(usize::MAX);
         if length > UnsentWal::BYTES_MAX {
             return Err(Error::Unfit(format!("the standby is {length} bytes behind")));
@@ -89,7 +90,9 @@ impl UnsentWal {
     /// The segments with the first `length` bytes, each with the offset in the file and the range of those bytes. No segment is
     /// created, because PostgreSQL may be about to recycle a file under the same name.
     fn open(&self, dir: &Path, length: usize) -> io::Result<Vec<(File, u64, Range<usize>)>> {
-        let (size, mut done, mut parts) = (self.segment_size, 0, Vec::new());
+        let size = self.segment_size;
+        let mut done = 0;
+        let mut parts = Vec::new();
         let invalid = || io::Error::other("the position or the segment size is wrong");
         while done < length {
             let lsn = self

@@ -46,7 +46,8 @@ impl Postgres {
         timelines: Vec<u32>,
         deadline: Instant,
     ) -> Result<Option<LocalSegment>, Error> {
-        let (segment, dir) = (self.setup().control(deadline).await?.segment, self.setup().wal_dir());
+        let segment = self.setup().control(deadline).await?.segment;
+        let dir = self.setup().wal_dir();
         let start = end.saturating_sub(1) / segment * segment;
         let read = move || {
             let mut longest: Option<LocalSegment> = None;
@@ -72,8 +73,10 @@ impl Postgres {
         end: Position,
         deadline: Instant,
     ) -> Result<Option<Vec<u8>>, Error> {
-        let (settings, last) = (self.setup(), Position { lsn: end.lsn.saturating_sub(1), ..end });
-        let (segment, dir) = (settings.control(deadline).await?.segment, settings.run_dir.join(COMPARED_WAL));
+        let settings = self.setup();
+        let last = Position { lsn: end.lsn.saturating_sub(1), ..end };
+        let segment = settings.control(deadline).await?.segment;
+        let dir = settings.run_dir.join(COMPARED_WAL);
         let lock = self.lock_fetched_wal(deadline).await?;
         let (receive, _) = settings.receive_wal(source, last, last.lsn, segment, &dir)?;
         let ended = receive.arg("--no-sync").finish(deadline).await;
@@ -84,7 +87,8 @@ impl Postgres {
             drop(lock);
             bytes
         };
-        let (bytes, ended) = (spawn_blocking(read).await.unwrap_or_else(|panic| Err(panic.into())), ended?);
+        let bytes = spawn_blocking(read).await.unwrap_or_else(|panic| Err(panic.into()));
+        let ended = ended?;
         // The server's message may be translated, but only the one for a missing segment names the file.
         let suffix = segment_suffix(last.lsn, segment);
         if ended.err.lines().any(|line| line.contains("replication stream") && line.contains(&suffix)) {
@@ -116,7 +120,8 @@ impl Postgres {
     /// # Errors
     /// If the WAL cannot be read.
     pub async fn has_shutdown_before(&self, end: u64, deadline: Instant) -> Result<bool, Error> {
-        let (settings, segment) = (self.setup(), self.setup().control(deadline).await?.segment);
+        let settings = self.setup();
+        let segment = self.setup().control(deadline).await?.segment;
         let timeline = settings.timeline_at(end, segment)?;
         // A checkpoint record is shorter than this, also with a page header inside it.
         let from = Position { timeline, lsn: end.saturating_sub(256) };

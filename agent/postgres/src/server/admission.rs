@@ -22,8 +22,8 @@ impl Postgres {
     ) -> Result<(), Error> {
         self.postmaster.reload_and_wait(deadline).await?;
         let roles = [&self.setup().superuser.name, &self.setup().rewind.name];
-        let ([superuser, rewind], ends_superuser) =
-            (roles.map(|role| literal(role)), roles[0] != roles[1] || !spares_rewinds);
+        let [superuser, rewind] = roles.map(|role| literal(role));
+        let ends_superuser = roles[0] != roles[1] || !spares_rewinds;
         let statement = format!(
             "SELECT pg_terminate_backend(pid) FROM pg_stat_get_activity(NULL), pg_get_userbyid(usesysid) AS name \
              WHERE backend_type = 'client backend' \

@@ -19,7 +19,8 @@ impl Postgres {
     pub async fn checkpoint(&self, deadline: Instant) -> Result<(), Error> {
         let written = async {
             let turn = timeout_at(deadline, Arc::clone(&self.sql.pool.checkpoint).lock_owned()).await;
-            let (turn, postgres) = (turn.map_err(|_| Error::TimedOut(WHAT))?, self.clone());
+            let turn = turn.map_err(|_| Error::TimedOut(WHAT))?;
+            let postgres = self.clone();
             let statement = tokio::spawn(async move {
                 let _turn = turn;
                 postgres.sql.execute(WHAT, "CHECKPOINT", deadline).await

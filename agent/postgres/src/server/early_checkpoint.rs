@@ -67,7 +67,8 @@ impl Postgres {
         }
         let spare_fds = getrlimit(Resource::Nofile).current.and_then(|limit| usize::try_from(limit / 4).ok());
         let clients = self.postmaster.children_of_kind(Kind::Client).take(spare_fds.unwrap_or(usize::MAX));
-        let (mut sockets, has_autogroups) = (BTreeMap::new(), runner.has_autogroups());
+        let mut sockets = BTreeMap::new();
+        let has_autogroups = runner.has_autogroups();
         for Child { process, .. } in clients {
             sockets.extend(process.client_socket(setup.port).map(|socket| (process.pid, socket)));
             if has_autogroups {
@@ -80,7 +81,8 @@ impl Postgres {
     /// Completes the requested shutdown, and kills the postmaster. Returns `None`, and leaves the rest to the postmaster, if a process
     /// has failed. Dropping the future does the same.
     pub(super) async fn checkpoint_early(&self, plan: EarlyCheckpoint, runner: &impl Runner) -> Option<()> {
-        let (postmaster, began) = (&self.postmaster, Instant::now());
+        let postmaster = &self.postmaster;
+        let began = Instant::now();
         while !postmaster.is_stopping() {
             sleep(POLL_INTERVAL).await;
         }
@@ -129,7 +131,8 @@ impl Postgres {
 
 /// The children that must have ended before the shutdown checkpoint, and the others.
 fn divide_children(postmaster: &Postmaster) -> Option<(Vec<Process>, Vec<Child>)> {
-    let (mut backends, mut others) = (postmaster.processes()?, postmaster.children().ok()?);
+    let mut backends = postmaster.processes()?;
+    let mut others = postmaster.children().ok()?;
     others.retain(outlasts_checkpoint);
     backends.retain(|process| others.iter().all(|other| other.process != *process));
     Some((backends, others))

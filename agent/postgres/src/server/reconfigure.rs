@@ -88,8 +88,8 @@ impl Postgres {
         if !self.postmaster.is_managed() {
             return false;
         }
-        let (settings, config) =
-            (&self.setup(), self.binaries.without_unknown(&self.requested.for_role()).await);
+        let settings = &self.setup();
+        let config = self.binaries.without_unknown(&self.requested.for_role()).await;
         let primary = settings.is_standby().is_ok_and(|standby| !standby);
         let main = settings.main_conf(&config, &self.sockets.directories(&config).await, "", primary);
         let has_text = |name, text: String| files::has_content(&settings.data_dir.join(name), &text);
@@ -144,8 +144,9 @@ impl Postgres {
         }
         self.requested.set_primary(!self.setup().is_standby()?);
         let path = self.setup().data_dir.join("postgresql.conf");
-        let (main, hba, ident) =
-            (files::read_bytes(&path)?, self.hba.rules()?, self.setup().generated_ident());
+        let main = files::read_bytes(&path)?;
+        let hba = self.hba.rules()?;
+        let ident = self.setup().generated_ident();
         self.requested.request(Arc::clone(config));
         if answer.is_err() {
             self.write_parameters(&self.requested.for_role()).await?;
@@ -208,7 +209,8 @@ impl Postgres {
     /// Validates a configuration with `postgres -C`, which exits before it modifies anything. A running
     /// server would survive an invalid configuration and then fail at its next start.
     async fn validate(&self, config: &DesiredConfig, deadline: Instant) -> Result<(), Error> {
-        let (path, data_dir) = (self.setup().run_dir.join(CANDIDATE_CONF), &self.setup().data_dir);
+        let path = self.setup().run_dir.join(CANDIDATE_CONF);
+        let data_dir = &self.setup().data_dir;
         for config in [Some(config), config.primary.as_deref()].into_iter().flatten() {
             let text = self.setup().main_conf(
                 &self.binaries.without_unknown(config).await,

@@ -128,7 +128,8 @@ async fn prepare_role(settings: &Setup, sql: &Sessions, role: &str, deadline: In
     if attributes.is_empty() && secret.is_none() {
         return Ok(());
     }
-    let (verb, attributes) = (if login.is_some() { "ALTER" } else { "CREATE" }, attributes.join(" "));
+    let verb = if login.is_some() { "ALTER" } else { "CREATE" };
+    let attributes = attributes.join(" ");
     let clause = secret.as_deref().map(|secret| format!("PASSWORD {}", literal(secret))).unwrap_or_default();
     let script = format!("{SESSION} {verb} ROLE {} {attributes} {clause}", identifier(role));
     sql.execute("set up the roles", &script, deadline).await?;

@@ -168,7 +168,8 @@ async fn refuse_minimal_wal(settings: &Setup, deadline: Instant) -> Result<(), E
     if !settings.control(deadline).await?.is_minimal {
         return Ok(());
     }
-    let (dir, postgres) = (settings.data_dir.display(), programs::path(&settings.bin_dir, "postgres"));
+    let dir = settings.data_dir.display();
+    let postgres = programs::path(&settings.bin_dir, "postgres");
     Err(Error::Unfit(format!(
         "the WAL was reset with pg_resetwal, or written with wal_level = minimal. If another member has the data, let that one \
          lead, and run `primacy reinit --accept-loss` here. Otherwise stop the agent, run this as its user, and start it again: \
@@ -199,8 +200,8 @@ async fn open_archive_for_backup(
         return Ok(());
     }
     if settings.lacks_backup_wal() || settings.control(deadline).await?.in_backup {
-        let (path, command) =
-            (settings.data_dir.join(SOURCES_CONF), settings.restore(history, None, deadline).await?);
+        let path = settings.data_dir.join(SOURCES_CONF);
+        let command = settings.restore(history, None, deadline).await?;
         let text =
             files::read(&path)?.unwrap_or_default() + &format!("restore_command = {}\n", quoted(&command));
         files::write(path, text.into_bytes()).await?;

@@ -111,12 +111,15 @@ impl Postgres {
 /// left. The file is decoded while the postmaster still frees its memory, and the next probe reuses the result.
 async fn wait_for_clean_shutdown(settings: &Setup) {
     let read = || fs::read(settings.control_path()).ok();
-    let (mut last, began, mut is_checked) = (read(), Instant::now(), false);
+    let mut last = read();
+    let began = Instant::now();
+    let mut is_checked = false;
     loop {
         sleep(if began.elapsed() < GRACE { POLL_INTERVAL } else { SCAN_INTERVAL }).await;
         let current = read();
         if current != last || began.elapsed() >= GRACE && (!is_checked || current.is_none()) {
-            (last, is_checked) = (current, true);
+            last = current;
+            is_checked = true;
             if is_shut_down(settings).await {
                 return;
             }

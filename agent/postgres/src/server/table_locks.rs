@@ -81,7 +81,8 @@ impl Postgres {
         let names = self.sql.value(WHAT, &databases_query(locks, &scope), deadline).await?;
         let names: Vec<String> = serde_json::from_str(&names).map_err(|why| Error::io(WHAT)(why.into()))?;
         locks.holders.retain(|name, _| names.contains(name));
-        let (count, mut result) = (names.len(), Ok(()));
+        let count = names.len();
+        let mut result = Ok(());
         for (index, name) in names.into_iter().enumerate() {
             let script = |earlier: &str| lock_script(count - index - 1, count, earlier);
             let lock = self.lock_tables(&name, locks.holders.remove(&name), script, deadline);
@@ -143,7 +144,8 @@ fn interrupt_query(holders: &str, scope: &str) -> String {
 /// Selects the eight databases with the most writes since the first round, and then before it.
 /// Only the first holder may take a connection that is reserved for superusers.
 fn databases_query(locks: &TableLocks, scope: &str) -> String {
-    let (holders, earlier) = (locks.holders.len(), literal(&locks.earlier_writes));
+    let holders = locks.holders.len();
+    let earlier = literal(&locks.earlier_writes);
     format!(
         "SELECT coalesce(json_agg(datname), '[]') FROM (SELECT datname FROM pg_database JOIN pg_stat_database USING (datname) \
            WHERE datallowconn AND NOT datistemplate AND datconnlimit <> -2 AND {scope} \

@@ -149,7 +149,8 @@ impl Pool {
         while Instant::now() < acquire_deadline {
             let Ok(acquired) = timeout_at(acquire_deadline, self.acquire(target)).await else { break };
             let pooled = acquired.map_err(|error| error.during(what))?;
-            let (pool, script) = (Arc::clone(self), script.to_owned());
+            let pool = Arc::clone(self);
+            let script = script.to_owned();
             let statement = tokio::spawn(async move {
                 let answer =
                     timeout_at(deadline + ANSWER_GRACE, pooled.session.run(&script, repeat, deadline)).await;
@@ -209,7 +210,8 @@ impl Pool {
             return;
         }
         state.connecting.insert(database.clone(), Instant::now());
-        let (pool, config) = (Arc::clone(self), target.session_config(&database, Libraries::Skip));
+        let pool = Arc::clone(self);
+        let config = target.session_config(&database, Libraries::Skip);
         let fallback = database != target.configured_database();
         tokio::spawn(async move {
             let connected = Session::connect(&config).await;

@@ -9,12 +9,14 @@ pub struct Bytes(pub u64);
 impl fmt::Display for Bytes {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         const UNITS: [&str; 4] = ["kB", "MB", "GB", "TB"];
-        let (mut shown, mut unit) = (self.0, "bytes");
+        let mut shown = self.0;
+        let mut unit = "bytes";
         for larger in UNITS {
             if shown < 10_240 {
                 break;
             }
-            (shown, unit) = (shown >> 10, larger);
+            shown >>= 10;
+            unit = larger;
         }
         write!(f, "{shown} {unit}")
     }

@@ -262,14 +262,16 @@ impl Running {
     /// Returns success, standard output and standard error. The child is reaped last: until then its process
     /// ID, which is also the ID of its group, cannot be reused.
     async fn output(&mut self) -> io::Result<(bool, Vec<u8>, Vec<u8>)> {
-        let (stdout, stderr) = (self.0.stdout.take(), self.0.stderr.take());
+        let stdout = self.0.stdout.take();
+        let stderr = self.0.stderr.take();
         let (out, err) = tokio::try_join!(read_all(stdout), read_all(stderr))?;
         Ok((self.0.wait().await?.success(), out, err))
     }
 
     /// Streams standard output by line. Returns success and the end of standard error.
     async fn streamed(&mut self, on_line: impl FnMut(&str)) -> io::Result<(bool, String)> {
-        let (stdout, stderr) = (self.0.stdout.take(), self.0.stderr.take());
+        let stdout = self.0.stdout.take();
+        let stderr = self.0.stderr.take();
         let ((), output) = tokio::try_join!(lines(stdout, on_line), read_tail(stderr))?;
         Ok((self.0.wait().await?.success(), String::from_utf8_lossy(&output).into_owned()))
     }
@@ -284,7 +286,9 @@ impl Running {
     ) -> Result<(bool, String), Error> {
         let failed = || Error::io(format!("wait for {name}"));
         let mut stderr = self.0.stderr.take();
-        let (mut line, mut output, mut chunk) = (Vec::new(), String::new(), [0; 4_096]);
+        let mut line = Vec::new();
+        let mut output = String::new();
+        let mut chunk = [0; 4_096];
         while let Some(pipe) = &mut stderr {
             let read = tokio::select! {
                 biased;
@@ -342,7 +346,8 @@ async fn read_all(pipe: Option<impl AsyncRead + Unpin>) -> io::Result<Vec<u8>> {
 /// Passes each line of a pipe to the callback as it arrives.
 async fn lines(pipe: Option<impl AsyncRead + Unpin>, mut on_line: impl FnMut(&str)) -> io::Result<()> {
     let Some(mut pipe) = pipe else { return Ok(()) };
-    let (mut line, mut chunk) = (Vec::new(), vec![0; LINE_MAX]);
+    let mut line = Vec::new();
+    let mut chunk = vec![0; LINE_MAX];
     loop {
         let read = pipe.read(&mut chunk).await?;
         for byte in &chunk[..read] {
@@ -366,7 +371,8 @@ async fn lines(pipe: Option<impl AsyncRead + Unpin>, mut on_line: impl FnMut(&st
 
 /// Reads a pipe to its end, and returns the last [`STDERR_MAX`] bytes.
 async fn read_tail(pipe: Option<impl AsyncRead + Unpin>) -> io::Result<Vec<u8>> {
-    let (mut bytes, mut chunk) = (Vec::new(), vec![0; STDERR_MAX]);
+    let mut bytes = Vec::new();
+    let mut chunk = vec![0; STDERR_MAX];
     if let Some(mut pipe) = pipe {
         loop {
             let read = pipe.read(&mut chunk).await?;
@@ -503,7 +509,9 @@ mod tests {
                       head -c 1000000 /dev/zero | tr '\\0' x; echo; printf last; echo why >&2; exit 1";
         let (program, _) = shell("much", script);
         let before = peak_memory();
-        let (mut lines, mut longest, mut last) = (0, 0, String::new());
+        let mut lines = 0;
+        let mut longest = 0;
+        let mut last = String::new();
         let ended = program.stream_lines(Instant::now() + Duration::from_secs(600), |line| {
             lines += 1;
             longest = longest.max(line.len());

@@ -299,8 +299,10 @@ mod tests {
     async fn slow_write_blocks_only_later_writes() {
         let directory = std::env::temp_dir().join(format!("primacy-slow-{}", std::process::id()));
         fs::create_dir_all(&directory).unwrap();
-        let (path, (answers, disk)) = (directory.join("x.json"), std::sync::mpsc::channel::<()>());
-        let (old, (start, started)) = (path.clone(), tokio::sync::oneshot::channel());
+        let path = directory.join("x.json");
+        let (answers, disk) = std::sync::mpsc::channel::<()>();
+        let old = path.clone();
+        let (start, started) = tokio::sync::oneshot::channel();
         let mut cancelled = Box::pin(run_queued(move |_| {
             start.send(()).expect("the test waits for the write");
             disk.recv().expect("the test releases the write");
@@ -331,7 +333,8 @@ mod tests {
     fn persist_syncs_once_and_rewrites_after_a_failed_sync() {
         let directory = std::env::temp_dir().join(format!("primacy-keep-{}", std::process::id()));
         fs::create_dir_all(&directory).unwrap();
-        let (path, mut known) = (directory.join("x.json"), None);
+        let path = directory.join("x.json");
+        let mut known = None;
         let mut keep = |content: &str, works: bool| {
             let synced = RefCell::new(Vec::new());
             let kept = persist_blocking(&mut known, &path, content.into(), |path| {
@@ -388,7 +391,8 @@ mod tests {
     fn rotates_a_large_log_and_reads_only_its_tail() {
         let directory = std::env::temp_dir().join(format!("primacy-files-{}", std::process::id()));
         fs::create_dir_all(&directory).unwrap();
-        let (log, old) = (directory.join("x.log"), directory.join("x.log.old"));
+        let log = directory.join("x.log");
+        let old = directory.join("x.log.old");
         assert_eq!(tail(&log, 4), "");
         rotate(&log, 8).unwrap();
         fs::write(&log, "12345678").unwrap();

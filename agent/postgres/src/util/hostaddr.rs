@@ -42,7 +42,8 @@ pub(crate) fn added(mut keywords: Vec<(&'static str, String)>) -> Vec<(&'static 
         servers.extend(addresses.map(|address| [host.to_owned(), port.to_owned(), address]));
     }
     let list = |column: usize| Vec::from_iter(servers.iter().map(|server| server[column].as_str())).join(",");
-    (keywords[hosts].1, keywords[ports].1) = (list(0), list(1));
+    keywords[hosts].1 = list(0);
+    keywords[ports].1 = list(1);
     keywords.push(("hostaddr", list(2)));
     keywords
 }

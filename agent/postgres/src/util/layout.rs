@@ -63,7 +63,8 @@ pub fn prepare(data_dir: &Path) -> Result<(), Error> {
 }
 
 pub(crate) fn create_work_dir(dir: &Path) -> Result<(), Error> {
-    let (outer, work) = (dir.join(WORK_PARENT), work_dir(dir));
+    let outer = dir.join(WORK_PARENT);
+    let work = work_dir(dir);
     // A backup tool that relies on group access must be able to list the outer directory in order to skip the inner one.
     for (path, mode) in [(dir, 0o700), (&outer, 0o750), (&work, 0o700)] {
         if !path.is_dir() {
@@ -99,7 +100,8 @@ pub fn with_suffix(path: &Path, suffix: &str) -> PathBuf {
 /// 3. one in the work directory. That is the last resort, because a restore from a backup would delete it.
 pub fn run_dir(data_dir: &Path) -> PathBuf {
     let owner = data_dir.ancestors().find_map(|dir| dir.metadata().ok()).map_or(0, |found| found.uid());
-    let (beside, inner) = (with_suffix(data_dir, RUN_SUFFIX), inner_path(data_dir, RUN_SUFFIX));
+    let beside = with_suffix(data_dir, RUN_SUFFIX);
+    let inner = inner_path(data_dir, RUN_SUFFIX);
     let in_home = home_of(owner).map(|home| run_dir_in(&home, data_dir));
     // An agent that starts while the volume is not mounted may create a second one, so the inner one comes first.
     if let Some(existing) = [&inner, &beside].into_iter().chain(&in_home).find(|dir| dir.is_dir()) {
@@ -116,7 +118,8 @@ pub fn run_dir(data_dir: &Path) -> PathBuf {
 
 /// The home directory in `/etc/passwd`. `HOME` would depend on how a command is run.
 fn home_of(user: u32) -> Option<PathBuf> {
-    let (users, user) = (fs::read_to_string("/etc/passwd").ok()?, user.to_string());
+    let users = fs::read_to_string("/etc/passwd").ok()?;
+    let user = user.to_string();
     let entry = users.lines().find(|line| line.split(':').nth(2) == Some(&user))?;
     entry.split(':').nth(5).map(PathBuf::from).filter(|home| home.is_absolute() && home.is_dir())
 }
@@ -211,7 +214,8 @@ mod tests {
     #[test]
     fn an_existing_run_directory_is_found_again() {
         let root = std::env::temp_dir().join(format!("primacy-layout-{}", std::process::id()));
-        let (data, long) = (root.join("data"), root.join("n".repeat(250)));
+        let data = root.join("data");
+        let long = root.join("n".repeat(250));
         fs::create_dir_all(&data).unwrap();
         prepare(&data).unwrap();
         assert_eq!(run_dir(&data), root.join("data.run"));

@@ -73,7 +73,8 @@ pub(crate) fn assignment(line: &str) -> Option<(String, String)> {
     let Some(quoted) = rest.strip_prefix('\'') else {
         return Some((name.to_ascii_lowercase(), rest.split([' ', '\t', '#']).next()?.to_owned()));
     };
-    let (mut value, mut chars) = (String::new(), quoted.chars().peekable());
+    let mut value = String::new();
+    let mut chars = quoted.chars().peekable();
     loop {
         match chars.next()? {
             '\\' => value.push(chars.next()?),

@@ -36,7 +36,8 @@ pub(crate) fn restrict(data_dir: &Path) {
     if mode & FORBIDDEN == 0 {
         return;
     }
-    let (from, to) = (format!("{mode:04o}"), format!("{:04o}", mode & !FORBIDDEN));
+    let from = format!("{mode:04o}");
+    let to = format!("{:04o}", mode & !FORBIDDEN);
     match fs::set_permissions(data_dir, Permissions::from_mode(mode & !FORBIDDEN)) {
         Ok(()) => tracing::warn!(
             from,

@@ -23,7 +23,8 @@ fn an_edited_file_is_kept_until_lines_are_configured() {
     if as_postgres("access::an_edited_file_is_kept_until_lines_are_configured") {
         runtime().block_on(async {
             let a = primary("a").await;
-            let (path, own) = (a.root.join("data/pg_hba.conf"), b"# caf\xe9\r\nlocal all ann peer");
+            let path = a.root.join("data/pg_hba.conf");
+            let own = b"# caf\xe9\r\nlocal all ann peer";
             fs::write(&path, own).unwrap();
             a.postgres.stop(&a.runner, soon()).await.unwrap();
             a.postgres.start_primary(&a.runner, soon()).await.unwrap();
@@ -75,10 +76,10 @@ fn an_unmarked_file_keeps_its_bootstrap_lines_and_loses_its_open_ones() {
             let a = primary("a").await;
             for dynamic in [&[][..], &["local all bob peer"]] {
                 fs::write(a.root.join("data/pg_hba.conf"), UNMARKED).unwrap();
-                let (mut settings, mut options) =
-                    (a.postgres.current_settings().as_ref().clone(), Options::default());
-                (settings.wishes, options.bootstrap_hba) =
-                    (lines(&a, dynamic), vec!["local all ann peer".into()]);
+                let mut settings = a.postgres.current_settings().as_ref().clone();
+                let mut options = Options::default();
+                settings.wishes = lines(&a, dynamic);
+                options.bootstrap_hba = vec!["local all ann peer".into()];
                 let upgraded = Postgres::with_options(settings, options);
                 upgraded.refresh_hba().await.unwrap();
                 for (dynamic, role) in [(dynamic, "ann"), (&["local all eve peer"], "eve")] {
@@ -138,7 +139,8 @@ fn a_source_applies_after_a_reload_and_is_never_written() {
     if as_postgres("access::a_source_applies_after_a_reload_and_is_never_written") {
         runtime().block_on(async {
             let a = Node::new("a");
-            let (dir, source) = (a.root.join("etc x"), a.root.join("etc x/rules.conf"));
+            let dir = a.root.join("etc x");
+            let source = a.root.join("etc x/rules.conf");
             fs::create_dir(&dir).unwrap();
             fs::write(dir.join("admins"), "ann\n").unwrap();
             fs::write(&source, "local all @admins peer\n").unwrap();
@@ -170,10 +172,11 @@ fn a_stale_file_in_config_dir_does_not_replace_edited_lines() {
     if as_postgres("access::a_stale_file_in_config_dir_does_not_replace_edited_lines") {
         runtime().block_on(async {
             let a = primary("a").await;
-            let (own, source) = (a.root.join("data/pg_hba.conf"), a.root.join("pg_hba.conf"));
+            let own = a.root.join("data/pg_hba.conf");
+            let source = a.root.join("pg_hba.conf");
             fs::write(&source, "local all eve peer\n").unwrap();
-            let (mut settings, mut options) =
-                (a.postgres.current_settings().as_ref().clone(), Options::default());
+            let mut settings = a.postgres.current_settings().as_ref().clone();
+            let mut options = Options::default();
             settings.wishes.pg_hba.clear();
             let earlier = Postgres::with_options(settings.clone(), options.clone());
             deploy(&earlier, &own, "local all ann peer\n").await.unwrap();
@@ -196,7 +199,8 @@ fn the_target_of_a_link_stays_the_source() {
         runtime().block_on(async {
             let a = start_new_primary(Node::new("a").reconfigured(|settings| settings.wishes.pg_hba.clear()))
                 .await;
-            let (own, target) = (a.root.join("data/pg_hba.conf"), a.root.join("rules.conf"));
+            let own = a.root.join("data/pg_hba.conf");
+            let target = a.root.join("rules.conf");
             a.postgres.stop(&a.runner, soon()).await.unwrap();
             fs::write(&target, "local all ann peer\n").unwrap();
             fs::remove_file(&own).unwrap();
@@ -214,8 +218,8 @@ fn files_that_appear_in_config_dir_apply_at_the_next_start() {
     if as_postgres("access::files_that_appear_in_config_dir_apply_at_the_next_start") {
         runtime().block_on(async {
             let mut a = primary("a").await;
-            let (mut settings, mut options) =
-                (a.postgres.current_settings().as_ref().clone(), Options::default());
+            let mut settings = a.postgres.current_settings().as_ref().clone();
+            let mut options = Options::default();
             settings.wishes.pg_hba.clear();
             options.external_conf = Some(a.root.join("postgresql.conf"));
             a.postgres.stop(&a.runner, soon()).await.unwrap();

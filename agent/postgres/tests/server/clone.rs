@@ -23,7 +23,8 @@ async fn suspend(pid: Pid, seconds: u64) {
 fn a_clone_holds_a_slot_until_it_streams() {
     if as_postgres("clone::a_clone_holds_a_slot_until_it_streams") {
         runtime().block_on(async {
-            let (a, b) = (start_new_primary(without_spare_wal("a")).await, without_spare_wal("b"));
+            let a = start_new_primary(without_spare_wal("a")).await;
+            let b = without_spare_wal("b");
             clone(&b, &a).await;
             let next = a.segment(a.position().await.lsn);
             switch_segments(&a, 12);
@@ -91,10 +92,12 @@ fn a_clone_survives_a_suspended_wal_streamer() {
 fn an_adopted_wal_directory_is_kept_across_re_clones() {
     if as_postgres("clone::an_adopted_wal_directory_is_kept_across_re_clones") {
         runtime().block_on(async {
-            let (a, b) = (start_new_primary(without_spare_wal("a")).await, without_spare_wal("b"));
+            let a = start_new_primary(without_spare_wal("a")).await;
+            let b = without_spare_wal("b");
             clone(&b, &a).await;
-            let (link, volume, wal) =
-                (b.root.join("data/pg_wal"), b.root.join("volume"), b.root.join("volume/wal"));
+            let link = b.root.join("data/pg_wal");
+            let volume = b.root.join("volume");
+            let wal = b.root.join("volume/wal");
             fs::create_dir(&volume).unwrap();
             fs::rename(&link, &wal).unwrap();
             symlink(&wal, &link).unwrap();

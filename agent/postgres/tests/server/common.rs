@@ -285,11 +285,14 @@ impl Drop for Node {
 /// A proxy to `source` that silently stops forwarding replies after `bytes_max` bytes on each connection.
 pub fn stalling_proxy(source: &Node, bytes_max: u64) -> Upstream {
     let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-    let (port, source) = (listener.local_addr().unwrap().port(), source.port);
+    let port = listener.local_addr().unwrap().port();
+    let source = source.port;
     std::thread::spawn(move || {
         for near in listener.incoming() {
-            let (mut near, mut far) = (near.unwrap(), TcpStream::connect(("127.0.0.1", source)).unwrap());
-            let (mut there, mut back) = (near.try_clone().unwrap(), far.try_clone().unwrap());
+            let mut near = near.unwrap();
+            let mut far = TcpStream::connect(("127.0.0.1", source)).unwrap();
+            let mut there = near.try_clone().unwrap();
+            let mut back = far.try_clone().unwrap();
             std::thread::spawn(move || {
                 drop(std::io::copy(&mut there, &mut far));
                 drop(far.shutdown(Shutdown::Both));

@@ -32,7 +32,8 @@ async fn disconnected_standby(name: &str, source: &Node) -> Node {
 
 /// Writes WAL until the segment with this LSN has been removed. Returns the path of a copy of that segment.
 async fn recycle_segment(node: &Node, lsn: u64) -> PathBuf {
-    let (segment, end) = (node.segment(lsn), soon());
+    let segment = node.segment(lsn);
+    let end = soon();
     node.run_sql("SELECT pg_logical_emit_message(false, 'x', 'x')").await;
     node.run_sql("SELECT pg_switch_wal()").await;
     let copy = node.root.join(segment.file_name().unwrap());
@@ -56,7 +57,8 @@ fn concurrent_requests_for_a_segment_both_succeed() {
         runtime().block_on(async {
             let a = primary("a").await;
             let b = join_as_standby(Node::new("b"), &a, &first_timeline()).await;
-            let (source, end) = (a.upstream(), a.position().await);
+            let source = a.upstream();
+            let end = a.position().await;
             a.run_sql("CREATE TABLE t ()").await;
             let fetch = || b.postgres.source_segment(&source, end, soon());
             let (first, second) = tokio::try_join!(fetch(), fetch()).unwrap();
@@ -165,10 +167,8 @@ fn segment_that_the_source_never_had_is_missing() {
     if as_postgres("missing_wal::segment_that_the_source_never_had_is_missing") {
         runtime().block_on(async {
             let a = primary("f").await;
-            let (b, c) = (
-                join_as_standby(Node::new("g"), &a, &first_timeline()).await,
-                join_as_standby(Node::new("h"), &a, &first_timeline()).await,
-            );
+            let b = join_as_standby(Node::new("g"), &a, &first_timeline()).await;
+            let c = join_as_standby(Node::new("h"), &a, &first_timeline()).await;
             for node in [&c, &b] {
                 a.run_sql("SELECT pg_logical_emit_message(true, 'x', 'x')").await;
                 node.wait_for_wal(a.position().await).await;

@@ -13,7 +13,8 @@ use tokio::time::Instant;
 
 /// Runs an operation, and returns its result with the progress samples taken meanwhile.
 async fn watched<T>(postgres: &Postgres, work: impl Future<Output = T>) -> (T, Vec<Progress>) {
-    let (mut work, mut samples) = (Box::pin(work), Vec::new());
+    let mut work = Box::pin(work);
+    let mut samples = Vec::new();
     loop {
         tokio::select! {
             biased;
@@ -27,9 +28,11 @@ async fn watched<T>(postgres: &Postgres, work: impl Future<Output = T>) -> (T, V
 fn clone_stalls_when_the_source_stops_sending() {
     if as_postgres("progress::clone_stalls_when_the_source_stops_sending") {
         runtime().block_on(async {
-            let (a, b) = (primary("a").await, Node::new("b"));
+            let a = primary("a").await;
+            let b = Node::new("b");
             let short_stall = b.with_settings(|settings| settings.stall = Duration::from_secs(3));
-            let (way, identity) = (stalling_proxy(&a, 4 << 20), json!({"copy": 2}));
+            let way = stalling_proxy(&a, 4 << 20);
+            let identity = json!({"copy": 2});
             let (copied, samples) =
                 watched(&short_stall, short_stall.clone_from(&way, &identity, soon())).await;
             assert!(matches!(copied, Err(Error::Stalled("copy from another member"))), "{copied:?}");

@@ -398,8 +398,10 @@ fn a_move_that_is_interrupted_at_any_step_leaves_all_data_in_place() {
     let dir = TempDir::new("transit");
     dir.make_fixed();
     let expected = tree(&dir.root);
-    let (data, space) = (dir.path("data"), dir.path("space"));
-    let (transit, staged) = (layout::inner_path(&data, ".transit"), layout::inner_path(&space, ".staged"));
+    let data = dir.path("data");
+    let space = dir.path("space");
+    let transit = layout::inner_path(&data, ".transit");
+    let staged = layout::inner_path(&space, ".staged");
     let take = |name: &str| fs::rename(data.join(name), transit.join(name));
     let link = transit.join("pg_tblspc/16400");
     let steps: [&dyn Fn() -> std::io::Result<()>; 8] = [
@@ -438,7 +440,8 @@ async fn directories_that_cannot_be_renamed_keep_their_quarantine_inside() {
     let path = dir.postgres.quarantine(&QuarantineInfo::default(), || true, soon()).await.unwrap();
     assert!(path.starts_with(layout::work_dir(&dir.path("data"))));
     assert_eq!(dir.postgres.inspect(soon()).await.unwrap(), primacy_postgres::DataDirState::Absent);
-    let (expected, copy) = (tree(&dir.root), dir.postgres.quarantined_dirs().unwrap().remove(0));
+    let expected = tree(&dir.root);
+    let copy = dir.postgres.quarantined_dirs().unwrap().remove(0);
     assert_eq!(fs::read_to_string(path.join("pg_tblspc/16400/PG_15_1/file")).unwrap(), "space/PG_15_1");
     // The crash came before or after the tablespace's contents were moved, and before its link was changed.
     let space = &copy.manifest.elsewhere[0];
@@ -460,10 +463,12 @@ async fn directories_that_cannot_be_renamed_keep_their_quarantine_inside() {
 
 #[tokio::test]
 async fn an_evacuated_directory_is_complete_before_the_original_is_deleted() {
-    let (dir, other) = (TempDir::new("evacuate"), TempDir::new("evacuate-to"));
+    let dir = TempDir::new("evacuate");
+    let other = TempDir::new("evacuate-to");
     dir.make_fixed();
     dir.postgres.quarantine(&QuarantineInfo::default(), || true, soon()).await.unwrap();
-    let (before, copy) = (tree(&dir.root), dir.postgres.quarantined_dirs().unwrap().remove(0));
+    let before = tree(&dir.root);
+    let copy = dir.postgres.quarantined_dirs().unwrap().remove(0);
     dir.postgres.evacuate(&copy, &other.root, Instant::now()).await.unwrap_err();
     assert_eq!(tree(&dir.root), before);
     assert!(other.names().iter().all(|name| name.ends_with(".partial")), "{:?}", other.names());

@@ -22,7 +22,8 @@ impl Node {
 fn new_configuration_applies_immediately_and_after_a_restart() {
     if as_postgres("reconfigure::new_configuration_applies_immediately_and_after_a_restart") {
         runtime().block_on(async {
-            let (a, few) = (primary("a").await, ("shared_buffers", "16MB"));
+            let a = primary("a").await;
+            let few = ("shared_buffers", "16MB");
             // The first line never matches without TLS, but that is not an error.
             let pg_hba = ["hostssl all all all scram-sha-256", "local all bob reject"];
             assert!(a.reconfigure_with(&[few, ("work_mem", "7MB")], &pg_hba).await.unwrap());
@@ -142,7 +143,8 @@ fn pg_ident_follows_the_configuration() {
                 let config = DesiredConfig { pg_ident, ..a.postgres.current_settings().wishes.clone() };
                 a.postgres.reconfigure(config, soon()).await.map_err(|error| error.to_string())
             };
-            let (path, own) = (a.root.join("data/pg_ident.conf"), b"# \xe9\nnonsense\n");
+            let path = a.root.join("data/pg_ident.conf");
+            let own = b"# \xe9\nnonsense\n";
             std::fs::write(&path, own).unwrap();
             assert_eq!(wants(&[]).await, Ok(true), "the user's own file");
             assert_eq!(std::fs::read(&path).unwrap(), own);
@@ -183,7 +185,8 @@ fn pg_ident_follows_the_configuration() {
 fn primary_gets_the_primary_configuration() {
     if as_postgres("reconfigure::primary_gets_the_primary_configuration") {
         runtime().block_on(async {
-            let (a, b) = (primary("d").await, standby("e", &primary("f").await).await);
+            let a = primary("d").await;
+            let b = standby("e", &primary("f").await).await;
             for node in [&a, &b] {
                 let mut standby = node.postgres.current_settings().wishes.clone();
                 let mut primary = standby.clone();
@@ -195,7 +198,8 @@ fn primary_gets_the_primary_configuration() {
                     .await
                     .unwrap();
             }
-            let (good, now) = (b.postgres.current_settings().wishes.clone(), b.query("SHOW work_mem"));
+            let good = b.postgres.current_settings().wishes.clone();
+            let now = b.query("SHOW work_mem");
             let wrong = DesiredConfig { pg_hba: vec!["local al".into()], ..good.clone() };
             let refused = b
                 .postgres

@@ -66,7 +66,8 @@ fn promotion_fails_at_once_if_the_server_restarts_as_a_standby() {
             let a = primary("k").await;
             let b = standby("l", &a).await;
             b.postgres.stop_wal_sources(promptly()).await.unwrap();
-            let (startup, checkpointer) = (process(&b, "startup"), process(&b, "checkpointer"));
+            let startup = process(&b, "startup");
+            let checkpointer = process(&b, "checkpointer");
             kill_process(startup, Signal::STOP).unwrap();
             let crash = async {
                 // The startup process removes the request when it sees it, long before the promotion is complete.
@@ -169,7 +170,8 @@ fn a_partly_streamed_first_segment_of_a_timeline_does_not_prevent_promotion() {
             let segment = a.query("SELECT pg_walfile_name(pg_current_wal_lsn())");
             a.postgres.stop(&a.runner, promptly()).await.unwrap();
             while b.query("SELECT pg_last_wal_replay_lsn() = pg_last_wal_receive_lsn()") != "t" {}
-            let (wal, fork) = (b.root.join("data/pg_wal"), b.query("SELECT pg_last_wal_replay_lsn()"));
+            let wal = b.root.join("data/pg_wal");
+            let fork = b.query("SELECT pg_last_wal_replay_lsn()");
             let mut partial = std::fs::read(wal.join(&segment)).unwrap();
             partial[8192..].fill(0);
             std::fs::write(wal.join(format!("00000002{}", &segment[8..])), partial).unwrap();

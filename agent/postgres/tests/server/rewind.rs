@@ -229,7 +229,8 @@ fn standby_that_skipped_a_restartpoint_is_recovered() {
     if as_postgres("rewind::standby_that_skipped_a_restartpoint_is_recovered") {
         runtime().block_on(async {
             let a = start_new_primary(without_spare_wal("a")).await;
-            let (b, c) = (follower("b", &a).await, follower("c", &a).await);
+            let b = follower("b", &a).await;
+            let c = follower("c", &a).await;
             a.query("CREATE TABLE dropped AS SELECT 1 AS n; CREATE TABLE t AS SELECT 1 AS n, 'both' AS held");
             a.query("CREATE TABLE early AS SELECT 'old' AS held");
             a.query("CHECKPOINT");

@@ -41,7 +41,8 @@ fn probes_behind_a_lock_do_not_pile_up() {
             while backends(&a, "] DO") == 0 {
                 sleep(PAUSE).await;
             }
-            let (restarted, before) = (a.with_settings(|_| ()), backends(&a, ""));
+            let restarted = a.with_settings(|_| ());
+            let before = backends(&a, "");
             for _ in 0..20 {
                 restarted.probe(Instant::now() + 4 * PAUSE).await.unwrap_err();
             }
@@ -112,7 +113,8 @@ fn reports_too_many_connections() {
     if as_postgres("sessions::reports_too_many_connections") {
         runtime().block_on(async {
             let a = start_new_primary(Node::with("u", &[], &[("max_connections", "4")])).await;
-            let (mut sessions, end) = (Vec::new(), soon());
+            let mut sessions = Vec::new();
+            let end = soon();
             loop {
                 match a.with_settings(|_| ()).probe(soon()).await {
                     Err(error) if error.is_too_many_connections() => break,

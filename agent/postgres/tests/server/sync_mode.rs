@@ -14,7 +14,8 @@ fn standbys(needed: usize, members: &[&str]) -> SyncStandbys {
 /// A primary in synchronous mode, with two standbys.
 async fn three_nodes(names: [&str; 3]) -> [Node; 3] {
     let a = start_new_primary(Node::new(names[0]).reconfigured(|settings| settings.synchronous = true)).await;
-    let (b, c) = (standby(names[1], &a).await, standby(names[2], &a).await);
+    let b = standby(names[1], &a).await;
+    let c = standby(names[2], &a).await;
     [a, b, c]
 }
 
@@ -285,7 +286,8 @@ fn standby_creates_its_slot_only_if_streaming_does_not_start() {
         runtime().block_on(async {
             let synchronous = |node: Node| node.reconfigured(|settings| settings.synchronous = true);
             let a = Node::with("sa", &[], &[("log_replication_commands", "on")]);
-            let (a, history) = (start_new_primary(synchronous(a)).await, TimelineHistory::new());
+            let a = start_new_primary(synchronous(a)).await;
+            let history = TimelineHistory::new();
             let b = standby("sb", &a).await;
             let c = join_as_standby(synchronous(Node::new("sc")), &a, &history).await;
             let attempts = || {

@@ -36,7 +36,8 @@ fn trusts(certificate: &Path) -> impl FnOnce(&mut Settings) {
 fn tls_member_rejects_a_source_with_another_certificate() {
     if as_postgres("tls::tls_member_rejects_a_source_with_another_certificate") {
         runtime().block_on(async {
-            let (a, b) = (Node::new("a"), Node::new("b"));
+            let a = Node::new("a");
+            let b = Node::new("b");
             let [own, key] = certificate(&a.root);
             let [other, _] = certificate(&b.root);
             let a = start_new_primary(a.reconfigured(|settings| {

@@ -33,8 +33,8 @@ fn new_credentials_reach_a_running_cluster_through_a_cloned_handle() {
                 settings.port = 1;
             };
             let secret = "(SELECT rolpassword FROM pg_authid WHERE rolname = 'replicator')";
-            let (before, rewind) =
-                (a.query(&format!("SELECT {secret}")), a.postgres.current_settings().rewind.clone());
+            let before = a.query(&format!("SELECT {secret}"));
+            let rewind = a.postgres.current_settings().rewind.clone();
             a.postgres.clone().update_settings(&edited(&a, rotate)).await.unwrap();
             let current = a.postgres.current_settings();
             assert_eq!((current.port, &current.rewind), (a.port, &rewind), "these need a restart");

@@ -5,7 +5,9 @@ use std::time::Duration;
 
 #[test]
 fn a_request_goes_to_every_server_and_waits_for_them() {
-    let (rig, open, kept) = (Rig::new(), Fake::new("a"), Fake::new("b"));
+    let rig = Rig::new();
+    let open = Fake::new("a");
+    let kept = Fake::new("b");
     rig.proxy.publish(0, route(&[&open], &[&kept]));
     for key_length in [4, 32, 256] {
         let request = cancel_request(key_length);
@@ -22,7 +24,9 @@ fn a_request_goes_to_every_server_and_waits_for_them() {
 #[test]
 fn dead_servers_do_not_keep_a_request_from_the_others() {
     let rig = Rig::with(|limits| limits.connect_timeout = Duration::from_secs(2));
-    let (unreachable, refusing, working) = (Fake::unreachable("a"), Fake::refusing("b"), Fake::new("c"));
+    let unreachable = Fake::unreachable("a");
+    let refusing = Fake::refusing("b");
+    let working = Fake::new("c");
     rig.route(&[&unreachable, &refusing, &working]);
     let request = cancel_request(4);
     let mut clients: Vec<_> = (0..20).map(|_| rig.client(&request)).collect();
@@ -32,9 +36,12 @@ fn dead_servers_do_not_keep_a_request_from_the_others() {
 
 #[test]
 fn a_request_after_declined_encryption_goes_to_every_server() {
-    let (rig, open, kept) = (Rig::new(), Fake::new("a"), Fake::new("b"));
+    let rig = Rig::new();
+    let open = Fake::new("a");
+    let kept = Fake::new("b");
     rig.proxy.publish(0, route(&[&open], &[&kept]));
-    let (mut client, request) = (rig.client(SSL_REQUEST), cancel_request(32));
+    let mut client = rig.client(SSL_REQUEST);
+    let request = cancel_request(32);
     open.accept(SSL_REQUEST).tell(&mut client, b"N");
     client.send(&request);
     drop((open.accept(&request), kept.accept(&request)));
@@ -43,9 +50,11 @@ fn a_request_after_declined_encryption_goes_to_every_server() {
 
 #[test]
 fn requests_pass_at_the_connection_limit() {
-    let (rig, server) = (Rig::with(|limits| limits.max_connections = 1), Fake::new("a"));
+    let rig = Rig::with(|limits| limits.max_connections = 1);
+    let server = Fake::new("a");
     rig.route(&[&server]);
-    let (_session, request) = (rig.session(&server), cancel_request(4));
+    let _session = rig.session(&server);
+    let request = cancel_request(4);
     let _plain = rig.client(&request);
     server.accept(&request);
     let mut prefers_tls = rig.client(SSL_REQUEST);
@@ -58,7 +67,8 @@ fn requests_pass_at_the_connection_limit() {
 #[test]
 fn sessions_and_requests_come_from_the_source_address() {
     let source = [127, 0, 0, 9].into();
-    let (rig, server) = (Rig::with(|limits| limits.source_address = Some(source)), Fake::new("a"));
+    let rig = Rig::with(|limits| limits.source_address = Some(source));
+    let server = Fake::new("a");
     rig.route(&[&server]);
     assert_eq!(rig.session(&server).1.0.peer_addr().unwrap().ip(), source);
     let _client = rig.client(&cancel_request(4));
@@ -75,9 +85,12 @@ fn confirm(rig: &Rig, primary: &Fake, time: Duration, others: &[&Fake]) {
 #[test]
 fn an_unconfirmed_primary_loses_the_waiting_session_instead() {
     let rig = Rig::with(|limits| limits.connect_timeout = Duration::from_secs(2));
-    let (primary, standby, request) = (Fake::new("a"), Fake::new("b"), cancel_request(4));
+    let primary = Fake::new("a");
+    let standby = Fake::new("b");
+    let request = cancel_request(4);
     rig.route(&[&primary]);
-    let (mut idle, (mut client, mut backend)) = (rig.session(&primary), rig.session(&primary));
+    let mut idle = rig.session(&primary);
+    let (mut client, mut backend) = rig.session(&primary);
     round_trip(&mut idle);
     client.tell(&mut backend, b"commit");
     confirm(&rig, &primary, Duration::ZERO, &[&standby]);
@@ -91,7 +104,9 @@ fn an_unconfirmed_primary_loses_the_waiting_session_instead() {
 
 #[test]
 fn a_request_waits_for_a_late_confirmation_or_a_failover() {
-    let (rig, primary, request) = (Rig::new(), Fake::new("a"), cancel_request(4));
+    let rig = Rig::new();
+    let primary = Fake::new("a");
+    let request = cancel_request(4);
     for is_confirmed in [true, false] {
         confirm(&rig, &primary, Duration::ZERO, &[]);
         let mut canceller = rig.client(&request);

@@ -15,7 +15,9 @@ fn probe(rig: &Rig, answer: &[u8]) {
 
 #[test]
 fn an_ssl_request_is_answered_without_a_working_server() {
-    let (unreachable, frozen, new) = (Fake::unreachable("a"), Fake::new("b"), Fake::new("c"));
+    let unreachable = Fake::unreachable("a");
+    let frozen = Fake::new("b");
+    let new = Fake::new("c");
     let waiting = [&[][..], &[&unreachable], &[&frozen]].map(|route| {
         let rig = Rig::new();
         rig.route(route);
@@ -36,7 +38,8 @@ fn an_ssl_request_is_answered_without_a_working_server() {
 
 #[test]
 fn the_latest_answer_of_a_server_is_repeated() {
-    let (rig, server) = (Rig::new(), Fake::new("a"));
+    let rig = Rig::new();
+    let server = Fake::new("a");
     probe(&rig, b"S");
     rig.route(&[&server]);
     let mut earlier = rig.client(SSL_REQUEST);
@@ -65,7 +68,9 @@ fn sticky_balancing_keeps_only_encrypted_connections_together() {
         (b"S", STARTUP, [2, 2]),
         (b"N", SSL_REQUEST, [2, 2]),
     ] {
-        let (rig, first, second) = (Rig::balanced(Balance::Sticky, |_| {}), Fake::new("a"), Fake::new("b"));
+        let rig = Rig::balanced(Balance::Sticky, |_| {});
+        let first = Fake::new("a");
+        let second = Fake::new("b");
         probe(&rig, answer);
         rig.route(&[&first, &second]);
         let _clients = [(); 4].map(|()| rig.client(packet));
@@ -78,9 +83,12 @@ fn sticky_balancing_keeps_only_encrypted_connections_together() {
 
 #[test]
 fn an_encrypted_connection_follows_the_oldest_query_after_sessions_have_moved() {
-    let (rig, old, new) = (Rig::balanced(Balance::Sticky, |_| {}), Fake::new("a"), Fake::new("b"));
+    let rig = Rig::balanced(Balance::Sticky, |_| {});
+    let old = Fake::new("a");
+    let new = Fake::new("b");
     let connect = |server: &Fake| {
-        let (mut client, mut backend) = (rig.client(CLIENT_HELLO), server.accept(CLIENT_HELLO));
+        let mut client = rig.client(CLIENT_HELLO);
+        let mut backend = server.accept(CLIENT_HELLO);
         backend.tell(&mut client, b"\x16hello");
         (client, backend)
     };

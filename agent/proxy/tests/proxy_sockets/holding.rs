@@ -8,7 +8,8 @@ const SHORT: Duration = Duration::from_millis(200);
 
 #[test]
 fn a_connection_is_held_until_there_is_a_route() {
-    let (rig, server) = (Rig::new(), Fake::new("a"));
+    let rig = Rig::new();
+    let server = Fake::new("a");
     let mut client = rig.client(STARTUP);
     rig.wait_held(1);
     block_on(rig.proxy.attention());
@@ -64,14 +65,16 @@ fn max_held_and_a_refusing_route_end_the_wait() {
     rig.wait_held(1);
     rig.client(STARTUP).expect_error("57P03", "max_held is 1");
     let mut route = Route::default();
-    (route.refuse, route.reason) = (true, "no standby".into());
+    route.refuse = true;
+    route.reason = "no standby".into();
     rig.proxy.publish(0, route);
     held.expect_error("57P03", "no standby");
 }
 
 #[test]
 fn an_expired_route_holds_new_connections_and_cuts_none() {
-    let (rig, server) = (Rig::new(), Fake::new("a"));
+    let rig = Rig::new();
+    let server = Fake::new("a");
     let publish = |deadline| {
         let mut route = route(&[&server], &[]);
         route.valid_until = Some(deadline);
@@ -93,7 +96,8 @@ fn an_expired_route_holds_new_connections_and_cuts_none() {
 
 #[test]
 fn a_refused_connection_is_retried() {
-    let (rig, server) = (Rig::new(), Fake::refusing("a"));
+    let rig = Rig::new();
+    let server = Fake::refusing("a");
     rig.route(&[&server]);
     let mut clients: Vec<_> = (0..5).map(|_| rig.client(STARTUP)).collect();
     rig.wait_held(5);
@@ -109,18 +113,22 @@ fn a_refused_connection_is_retried() {
 
 #[test]
 fn held_connections_share_the_attempts_on_a_failing_server() {
-    let (rig, server) = (Rig::new(), Fake::refusing("a"));
+    let rig = Rig::new();
+    let server = Fake::refusing("a");
     rig.route(&[&server]);
     let _clients: Vec<_> = (0..50).map(|_| rig.client(STARTUP)).collect();
     rig.wait_held(50);
-    let (start, before) = (std::time::Instant::now(), rig.stats().connect_failures_total);
+    let start = std::time::Instant::now();
+    let before = rig.stats().connect_failures_total;
     wait_until("further attempts fail", || rig.stats().connect_failures_total >= before + 5);
     assert!(start.elapsed() >= Duration::from_millis(150));
 }
 
 #[test]
 fn a_new_route_interrupts_a_connect_that_hangs() {
-    let (rig, old, new) = (Rig::new(), Fake::unreachable("a"), Fake::new("b"));
+    let rig = Rig::new();
+    let old = Fake::unreachable("a");
+    let new = Fake::new("b");
     rig.route(&[&old]);
     let mut client = rig.client(STARTUP);
     rig.wait_sessions(1);
@@ -131,8 +139,10 @@ fn a_new_route_interrupts_a_connect_that_hangs() {
 #[test]
 fn dead_standbys_are_skipped() {
     let rig = Rig::with(|limits| limits.connect_timeout = Duration::from_secs(1));
-    let (frozen, working) = (Fake::new("c"), Fake::new("d"));
-    let (refusing, unreachable) = (Fake::refusing("a"), Fake::unreachable("b"));
+    let frozen = Fake::new("c");
+    let working = Fake::new("d");
+    let refusing = Fake::refusing("a");
+    let unreachable = Fake::unreachable("b");
     rig.route(&[&refusing, &unreachable, &frozen, &working]);
     let _sessions: Vec<_> = (0..3).map(|_| rig.session(&working)).collect();
     assert!(rig.stats().connect_failures_total >= 3);
@@ -140,7 +150,9 @@ fn dead_standbys_are_skipped() {
 
 #[test]
 fn only_the_startup_packet_is_repeated_on_the_next_server() {
-    let (rig, old, new) = (Rig::new(), Fake::new("a"), Fake::new("b"));
+    let rig = Rig::new();
+    let old = Fake::new("a");
+    let new = Fake::new("b");
     rig.route(&[&old]);
     let mut client = rig.client(&[STARTUP, b"early query"].concat());
     let mut abandoned = old.accept(STARTUP);
@@ -151,7 +163,9 @@ fn only_the_startup_packet_is_repeated_on_the_next_server() {
 
 #[test]
 fn a_tls_handshake_moves_until_the_server_has_answered_it() {
-    let (rig, old, new) = (Rig::new(), Fake::new("a"), Fake::new("b"));
+    let rig = Rig::new();
+    let old = Fake::new("a");
+    let new = Fake::new("b");
     rig.route(&[&old]);
     let mut client = rig.client(SSL_REQUEST);
     let mut abandoned = old.accept(SSL_REQUEST);
@@ -167,7 +181,8 @@ fn a_tls_handshake_moves_until_the_server_has_answered_it() {
 
 #[test]
 fn a_server_that_is_starting_or_stopping_is_hidden_from_the_client() {
-    let (rig, server) = (Rig::new(), Fake::new("a"));
+    let rig = Rig::new();
+    let server = Fake::new("a");
     rig.route(&[&server]);
     let mut client = rig.client(SSL_REQUEST);
     let mut backend = server.accept(SSL_REQUEST);
@@ -183,7 +198,8 @@ fn a_server_that_is_starting_or_stopping_is_hidden_from_the_client() {
 
 #[test]
 fn other_errors_reach_the_client() {
-    let (rig, server) = (Rig::new(), Fake::new("a"));
+    let rig = Rig::new();
+    let server = Fake::new("a");
     rig.route(&[&server]);
     for answer in [error("28000"), error("53300"), b"Ecould not fork\0".to_vec(), b"E\0\0\0\x04".to_vec()] {
         let mut client = rig.client(STARTUP);
@@ -195,7 +211,8 @@ fn other_errors_reach_the_client() {
 
 #[test]
 fn a_packet_that_the_server_rejects_silently_does_not_mark_it_as_failing() {
-    let (rig, server) = (Rig::new(), Fake::new("a"));
+    let rig = Rig::new();
+    let server = Fake::new("a");
     rig.route(&[&server]);
     let mut client = rig.client(CLIENT_HELLO);
     (0..3).for_each(|_| drop(server.accept(CLIENT_HELLO)));
@@ -205,7 +222,8 @@ fn a_packet_that_the_server_rejects_silently_does_not_mark_it_as_failing() {
 
 #[test]
 fn a_host_name_is_resolved() {
-    let (rig, mut server) = (Rig::new(), Fake::new("a"));
+    let rig = Rig::new();
+    let mut server = Fake::new("a");
     server.backend.host = "localhost".into();
     rig.route(&[&server]);
     (0..2).for_each(|_| round_trip(&mut rig.session(&server)));
@@ -213,7 +231,9 @@ fn a_host_name_is_resolved() {
 
 #[test]
 fn the_server_with_the_fewest_sessions_is_chosen() {
-    let (rig, first, second) = (Rig::new(), Fake::new("a"), Fake::new("b"));
+    let rig = Rig::new();
+    let first = Fake::new("a");
+    let second = Fake::new("b");
     rig.route(&[&first]);
     let _old: Vec<_> = (0..3).map(|_| rig.session(&first)).collect();
     rig.route(&[&first, &second]);

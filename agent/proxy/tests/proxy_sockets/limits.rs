@@ -8,7 +8,8 @@ use std::time::Duration;
 
 #[test]
 fn garbage_never_reaches_a_server() {
-    let (rig, server) = (Rig::new(), Fake::new("a"));
+    let rig = Rig::new();
+    let server = Fake::new("a");
     rig.route(&[&server]);
     let mut session = rig.session(&server);
     let wrong_lengths: [&[u8]; 6] = [
@@ -33,7 +34,8 @@ fn garbage_never_reaches_a_server() {
 
 #[test]
 fn encryption_is_negotiated_once() {
-    let (rig, server) = (Rig::new(), Fake::new("a"));
+    let rig = Rig::new();
+    let server = Fake::new("a");
     rig.route(&[&server]);
     // A StartupMessage after `S` must not be sent to a server in plain text.
     for (answer, next) in [(b"N", SSL_REQUEST), (b"N", CLIENT_HELLO), (b"S", STARTUP)] {
@@ -56,7 +58,8 @@ fn an_incomplete_startup_packet_times_out() {
 
 #[test]
 fn silent_clients_make_room_for_others() {
-    let (rig, server) = (Rig::with(|limits| limits.max_connections = 2), Fake::new("a"));
+    let rig = Rig::with(|limits| limits.max_connections = 2);
+    let server = Fake::new("a");
     rig.route(&[&server]);
     let mut session = rig.session(&server);
     let mut silent: Vec<_> = (0..200).map(|_| rig.client(b"\0")).collect();
@@ -68,9 +71,11 @@ fn silent_clients_make_room_for_others() {
 
 #[test]
 fn the_connection_limit_refuses_with_a_reason_until_a_session_ends() {
-    let (rig, server) = (Rig::with(|limits| limits.max_connections = 2), Fake::new("a"));
+    let rig = Rig::with(|limits| limits.max_connections = 2);
+    let server = Fake::new("a");
     rig.route(&[&server]);
-    let (mut first, second) = (rig.session(&server), rig.session(&server));
+    let mut first = rig.session(&server);
+    let second = rig.session(&server);
     let mut client = rig.client(SSL_REQUEST);
     client.expect(b"N");
     client.send(STARTUP);
@@ -81,7 +86,8 @@ fn the_connection_limit_refuses_with_a_reason_until_a_session_ends() {
     let _second = rig.session(&server);
     rig.client(STARTUP).expect_error("53300", "max_connections is 2");
     let mut limits = Limits::default();
-    (limits.max_connections, limits.hold_timeout) = (3, Duration::MAX);
+    limits.max_connections = 3;
+    limits.hold_timeout = Duration::MAX;
     rig.proxy.set_limits(limits);
     round_trip(&mut rig.session(&server));
     assert_eq!(rig.stats().refused_limit_total, 2);
@@ -108,7 +114,8 @@ fn running_out_of_file_descriptors_only_delays_new_clients() {
         return;
     }
     setrlimit(Resource::Nofile, Rlimit { current: Some(64), maximum: Some(300) }).unwrap();
-    let (rig, server) = (Rig::new(), Fake::new("a"));
+    let rig = Rig::new();
+    let server = Fake::new("a");
     assert_eq!((getrlimit(Resource::Nofile).current, rig.proxy.max_connections()), (Some(300), 22));
     rig.route(&[&server]);
     let mut session = rig.session(&server);

@@ -6,7 +6,8 @@ use std::net::{Shutdown, TcpStream};
 use std::time::Duration;
 
 fn started() -> (Rig, Fake) {
-    let (rig, server) = (Rig::new(), Fake::new("a"));
+    let rig = Rig::new();
+    let server = Fake::new("a");
     rig.route(&[&server]);
     (rig, server)
 }
@@ -96,8 +97,10 @@ fn a_client_that_resets_its_connection_ends_the_session() {
 
 #[test]
 fn a_route_cuts_exactly_the_sessions_on_servers_that_it_omits() {
-    let ((rig, deposed), kept) = (started(), Fake::new("b"));
-    let (mut idle, mut stalled) = (rig.session(&deposed), rig.session(&deposed));
+    let (rig, deposed) = started();
+    let kept = Fake::new("b");
+    let mut idle = rig.session(&deposed);
+    let mut stalled = rig.session(&deposed);
     let queued = fill(&mut stalled.0);
     rig.proxy.publish(0, route(&[&kept], &[&deposed]));
     let mut other = rig.session(&kept);
@@ -158,7 +161,8 @@ fn the_drain_timeout_cuts_sessions_and_refuses_held_clients() {
 #[test]
 fn dropping_the_proxy_closes_everything() {
     let (rig, server) = started();
-    let ((mut client, mut backend), address) = (rig.session(&server), rig.address);
+    let (mut client, mut backend) = rig.session(&server);
+    let address = rig.address;
     block_on(async { drop(rig) });
     assert!(client.rest().is_empty() && backend.rest().is_empty());
     wait_until("the port is closed", || TcpStream::connect(address).is_err());

@@ -58,8 +58,11 @@ impl Rig {
 
     pub fn balanced(balance: Balance, adjust: impl FnOnce(&mut Limits)) -> Self {
         let mut limits = Limits::default();
-        (limits.hold_timeout, limits.connect_timeout, limits.startup_timeout) = (NEVER, NEVER, NEVER);
-        (limits.max_connections, limits.threads) = (1000, 2);
+        limits.hold_timeout = NEVER;
+        limits.connect_timeout = NEVER;
+        limits.startup_timeout = NEVER;
+        limits.max_connections = 1000;
+        limits.threads = 2;
         adjust(&mut limits);
         let socket = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = socket.local_addr().unwrap();

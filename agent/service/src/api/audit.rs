@@ -94,8 +94,11 @@ impl Drop for Entry {
         };
         // Text from the client goes only into fields, which the log quotes and escapes.
         let client = self.client.address.map(tracing::field::display);
-        let (user, certificate) = (self.user.as_deref(), self.client.subject.as_deref());
-        let (method, path, status) = (self.method.as_str(), self.path.as_str(), self.status);
+        let user = self.user.as_deref();
+        let certificate = self.client.subject.as_deref();
+        let method = self.method.as_str();
+        let path = self.path.as_str();
+        let status = self.status;
         let omitted = (omitted > 0).then_some(omitted);
         if self.is_refused() {
             tracing::warn!(
@@ -167,7 +170,8 @@ mod tests {
     use super::*;
 
     fn post(path: &str, status: u16) -> Entry {
-        let (client, path) = (ClientInfo::default(), path.to_owned());
+        let client = ClientInfo::default();
+        let path = path.to_owned();
         Entry {
             client,
             user: None,
@@ -180,7 +184,8 @@ mod tests {
 
     #[test]
     fn failsafe_requests_and_refusals_are_limited_but_changes_are_not() {
-        let (mut limits, start) = (Limits::new(), Time(1));
+        let mut limits = Limits::new();
+        let start = Time(1);
         let mut logged =
             |now, entry: Entry| (0..150).filter_map(|_| limits.admit(now, &entry)).collect::<Vec<_>>();
         assert_eq!(logged(start, post("/failsafe", 200)).len(), 1);
@@ -194,7 +199,8 @@ mod tests {
     #[test]
     fn every_failure_of_an_unidentified_client_is_limited() {
         for status in [Some(400), Some(408), Some(413), Some(503), None] {
-            let (mut limits, mut entry) = (Limits::new(), post("/join", 0));
+            let mut limits = Limits::new();
+            let mut entry = post("/join", 0);
             entry.status = status;
             assert_eq!((0..150).filter_map(|_| limits.admit(Time(1), &entry)).count(), 100, "{status:?}");
             entry.identified.0.get_or_init(|| ());

@@ -33,7 +33,8 @@ impl Connections {
     /// Counts `stream`. The caller must drop the connection when the second value is notified.
     pub fn admit(&self, stream: TcpStream, client: IpAddr) -> (Connection, Arc<Notify>) {
         let evicted = Arc::new(Notify::new());
-        let (entry, large) = (self.all.insert(client, evicted.clone()), self.large.clone());
+        let entry = self.all.insert(client, evicted.clone());
+        let large = self.large.clone();
         (Connection { stream, bytes: 0, entry, large, large_entry: None }, evicted)
     }
 }

@@ -37,7 +37,8 @@ pub(super) async fn get(State(api): State<Api>, uri: Uri) -> ApiResponse {
         host::debian_clusters(&settings)
     );
     report.host.scheduling = Some(host::scheduling(&settings, postmaster));
-    (report.host.routes, report.finished_ms) = (Some(routes), jiff::Timestamp::now().as_millisecond());
+    report.host.routes = Some(routes);
+    report.finished_ms = jiff::Timestamp::now().as_millisecond();
     match serde_json::to_value(report) {
         Ok(mut document) => {
             document[ServerMemory::FIELD] = serde_json::json!(memory);

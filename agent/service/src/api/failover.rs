@@ -203,7 +203,9 @@ mod tests {
     fn quantifies_possible_loss() {
         let at = |epoch, lsn| Position { epoch: Epoch(epoch), lsn: Lsn(lsn) };
         let message = |ours, published| to_response(&Reply::MayLose { ours, published }, "b").body;
-        let (early, late, previous) = (at(2, 100), at(2, 130), at(1, 900));
+        let early = at(2, 100);
+        let late = at(2, 130);
+        let previous = at(1, 900);
         assert!(message(early, late).contains(&format!("30 bytes of WAL from {early} to {late}")));
         assert!(message(previous, late).contains(&format!("all transactions committed after {previous}")));
         assert!(message(late, late).contains(&format!("may lose transactions committed after {late}")));

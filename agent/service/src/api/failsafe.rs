@@ -44,7 +44,8 @@ fn is_listed(view: &View, name: &Name) -> bool {
 /// Handles the request of a leader that cannot reach etcd for a failsafe grant: this member's promise not to
 /// become a candidate for one `ttl`. After its shutdown, the leader can ask for the release of its lease instead.
 pub(super) async fn post(State(api): State<Api>, RequiredBody(body): RequiredBody) -> ApiResult {
-    let (Body { request, release, .. }, settings) = (parse(&body)?, api.settings.get());
+    let Body { request, release, .. } = parse(&body)?;
+    let settings = api.settings.get();
     if (&request.scope, &request.member) != (&settings.scope, &settings.name) {
         let text = format!("wrong recipient: this is member {} of cluster {}", settings.name, settings.scope);
         return Err(ApiResponse::text(StatusCode::CONFLICT, text));
@@ -87,7 +88,9 @@ mod tests {
         for (refused, code) in [(body("x", "b"), 409), (body("y", "a"), 409), (patronis.to_owned(), 400)] {
             assert_eq!(code_for(refused.clone()).await, code, "{refused}");
         }
-        let (epoch, nonce, ttl) = (Epoch(2), Nonce(u64::MAX), Span::secs(5));
+        let epoch = Epoch(2);
+        let nonce = Nonce(u64::MAX);
+        let ttl = Span::secs(5);
         for (given, code) in [(true, 200), (false, 409)] {
             let (actual, ()) = tokio::join!(code_for(body("x", "a")), async {
                 let (command, reply, _) = commands.recv().await.expect("a command");

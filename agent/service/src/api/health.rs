@@ -42,7 +42,9 @@ pub(super) async fn await_transition(api: &Api, path: &str, query: &[(String, St
 /// The leader may have been replaced, so the check cannot pass. But usually it is only slow, and 503 would cut its clients off.
 pub(super) async fn await_confirmation(api: &Api, path: &str, query: &[(String, String)]) {
     let is_pending = || {
-        let (snapshot, settings, now) = (api.status.overview(), api.settings.get(), now());
+        let snapshot = api.status.overview();
+        let settings = api.settings.get();
+        let now = now();
         let earlier = now - Span(settings.core.ttl.0 / 4);
         let has_lapsed = |node: &Node| !node.is_primary(now) && node.is_primary(earlier);
         let passes = |time| Facts::at(time, &snapshot, &settings).healthy(path, query);
@@ -55,7 +57,8 @@ pub(super) async fn await_confirmation(api: &Api, path: &str, query: &[(String, 
 
 /// Answers the check that `path` names. The status code and the document describe the same instant.
 pub(super) fn check(api: &Api, path: &str, query: &[(String, String)], with_document: bool) -> ApiResponse {
-    let (now, snapshot) = (now(), status::snapshot(api));
+    let now = now();
+    let snapshot = status::snapshot(api);
     let response = ApiResponse::check(Facts::at(now, &snapshot, &api.settings.get()).healthy(path, query));
     if !with_document {
         return response;
@@ -76,7 +79,8 @@ pub(super) async fn readiness(State(api): State<Api>, Query(query): Params) -> A
 /// Passes if the event loop has handled an input within `ttl` on the primary, or within twice that on other members.
 pub(super) async fn liveness(State(api): State<Api>) -> ApiResponse {
     let ttl = api.settings.get().core.ttl;
-    let (snapshot, now) = (api.status.overview(), now());
+    let snapshot = api.status.overview();
+    let now = now();
     let limit = if snapshot.status(now).is_some_and(|status| status.is_primary) { ttl } else { ttl.times(2) };
     ApiResponse::check(now.since(snapshot.last_input) < limit)
 }

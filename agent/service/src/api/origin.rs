@@ -15,7 +15,8 @@ pub(super) fn is_from_dashboard(headers: &HeaderMap) -> bool {
 
 pub(super) fn check(rest: &Rest, headers: &HeaderMap) -> Result<(), ApiResponse> {
     let text = |name: &str| headers.get(name).map(|value| value.to_str().unwrap_or_default());
-    let (origin, site) = (text("origin"), text("sec-fetch-site"));
+    let origin = text("origin");
+    let site = text("sec-fetch-site");
     let shared_with = rest.headers.get(header::ACCESS_CONTROL_ALLOW_ORIGIN);
     if origin.is_some_and(|origin| origin != "null" && shared_with.is_some_and(|named| named == origin)) {
         return Ok(());

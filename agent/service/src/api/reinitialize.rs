@@ -68,12 +68,15 @@ pub(super) async fn post(State(api): State<Api>, OptionalBody(body): OptionalBod
 /// Refuses unless the leader's PostgreSQL answers and, without `consent`, has all WAL of this member. A valid lease shows
 /// neither: it outlives a failed leader, in maintenance mode for good. The core answers all other cases.
 async fn check_leader(api: &Api, consent: bool) -> Result<(), ApiResponse> {
-    let (settings, node) = (api.settings.get(), api.status.node());
+    let settings = api.settings.get();
+    let node = api.status.node();
     let Some(node) = node else { return Ok(()) };
     let lease = node.view().reign.as_ref().filter(|lease| lease.holder != settings.name);
     let lease = lease.filter(|lease| lease.released.is_none() && now() < node.lease_expiry(lease));
     let (Some(lease), Some(data)) = (lease, node.instance().data()) else { return Ok(()) };
-    let (name, end, until) = (lease.holder.as_str(), data.position, Instant::now() + POSITION_DELAY);
+    let name = lease.holder.as_str();
+    let end = data.position;
+    let until = Instant::now() + POSITION_DELAY;
     loop {
         let urls = addresses::in_store(&api.directory.get(), node.view()).remove(name).flatten();
         let leader = Contact::ask(&settings, name.to_owned(), urls).await;

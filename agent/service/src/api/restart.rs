@@ -130,7 +130,8 @@ mod tests {
         let request = parse(br#"{"role": "replica", "postgres_version": "15.19", "restart_pending": true, "timeout": "2min"}"#);
         let request = request.map_err(|response| response.body).expect("a valid request");
         assert_eq!((request.at, request.timeout), (None, Some(Duration::from_secs(120))));
-        let (role, postgres_version) = (Some("replica".into()), Some("15.19".into()));
+        let role = Some("replica".into());
+        let postgres_version = Some("15.19".into());
         assert_eq!(request.conditions, RestartConditions { role, postgres_version, restart_pending: true });
         assert!(parse(b"").is_ok() && parse(b"{}").is_ok());
         let refused = |body: &str| parse(body.as_bytes()).expect_err("a refusal").body;

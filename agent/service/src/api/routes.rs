@@ -135,7 +135,8 @@ pub(super) fn router(api: Api) -> Router {
 async fn unrouted(State(api): State<Api>, Query(query): Params, request: Request) -> Response {
     let method = request.method();
     if [Method::GET, Method::HEAD, Method::OPTIONS].contains(method) {
-        let (path, with_document) = (request.uri().path().to_owned(), method == Method::GET);
+        let path = request.uri().path().to_owned();
+        let with_document = method == Method::GET;
         health::await_transition(&api, &path, &query).await;
         health::await_confirmation(&api, &path, &query).await;
         return health::check(&api, &path, &query, with_document).into_response();

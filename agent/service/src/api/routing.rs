@@ -20,7 +20,8 @@ pub(super) async fn get(State(api): State<Api>, Query(query): Params, extensions
     if let Some((_, report)) = query.iter().find(|(name, _)| name == "proxy") {
         api.status.proxies.record(report, extensions.get::<ClientInfo>().and_then(|client| client.address));
     }
-    let (received, end) = (now(), deadline(LONGEST_WAIT));
+    let received = now();
+    let end = deadline(LONGEST_WAIT);
     let seen = query.iter().find(|(name, _)| name == "seen").map(|(_, version)| version);
     let mut changes = api.status.node_changed.subscribe();
     while seen == Some(&version(offer(&api, now()))) {
@@ -28,7 +29,8 @@ pub(super) async fn get(State(api): State<Api>, Query(query): Params, extensions
             break;
         }
     }
-    let (settings, answered) = (api.settings.get(), now());
+    let settings = api.settings.get();
+    let answered = now();
     let offer = offer(&api, answered);
     let mut document = RoutingDocument::from(RoutingReport {
         scope: settings.scope.clone(),
@@ -47,8 +49,9 @@ fn offer(api: &Api, now: Time) -> Offer {
     let snapshot = api.status.overview();
     let mut offer = snapshot.node.as_deref().map_or(Offer::Unknown, |node| node.offer(now));
     let details = &snapshot.details;
-    let (rejects, postmaster, replay_end) =
-        (details.rejects_connections, details.postmaster, details.replayed);
+    let rejects = details.rejects_connections;
+    let postmaster = details.postmaster;
+    let replay_end = details.replayed;
     let is_full = snapshot.disk_limit.rejects_clients();
     let is_closed = rejects || postmaster.is_some_and(has_exited);
     match &mut offer {

@@ -162,7 +162,8 @@ async fn accept(
         match accepted {
             Ok((stream, client)) => {
                 let (stream, evicted) = limits.admit(stream, client.ip().to_canonical());
-                let (router, tls) = (router.clone(), tls.clone());
+                let router = router.clone();
+                let tls = tls.clone();
                 // The future is boxed, because each function that takes it by value would reserve its size again.
                 let connection = Box::pin(async move {
                     tokio::select! {
@@ -210,8 +211,8 @@ async fn serve_connection(stream: Connection, router: Router, mut tls: Tls) {
     match timeout(CLIENT_TIMEOUT, server.acceptor().accept(stream)).await {
         Ok(Ok(stream)) => {
             let certificate = stream.get_ref().1.peer_certificates().and_then(<[_]>::first);
-            let (has_certificate, subject) =
-                (certificate.is_some(), certificate.and_then(|der| certificate_subject(der)));
+            let has_certificate = certificate.is_some();
+            let subject = certificate.and_then(|der| certificate_subject(der));
             let client = ClientInfo { address, has_certificate, subject };
             serve_http(Box::new(stream), router, client, tls).await;
         }
@@ -422,7 +423,8 @@ mod tests {
         let listener = TcpListener::bind("127.0.0.1:0").expect("a port");
         listener.set_nonblocking(true).expect("a socket that doesn't block");
         let address = listener.local_addr().expect("an address");
-        let (api, (tls, current)) = (test_api(""), watch::channel(None));
+        let api = test_api("");
+        let (tls, current) = watch::channel(None);
         let (directory, files) = certificate("reload");
         let client = Rest { client_tls: files.clone(), ..api.settings.get().rest.clone() };
         start(listener, api, current).expect("a thread").open();
@@ -453,7 +455,8 @@ mod tests {
     #[test]
     fn event_stream_ends_when_the_feed_closes() {
         let api = test_api("");
-        let (events, address) = (api.status.events.clone(), start_api(api, 8));
+        let events = api.status.events.clone();
+        let address = start_api(api, 8);
         events.emit_core(&Event::ClaimedBootstrap, &Event::ClaimedBootstrap.to_string());
         let mut stream = BufReader::new(send(address, EVENTS));
         let head = read_until(&mut stream, "claimed_bootstrap");
@@ -474,7 +477,8 @@ mod tests {
     #[test]
     fn stalled_event_listeners_free_their_slots() {
         let api = test_api("");
-        let (events, address) = (api.status.events.clone(), start_api(api, 2 * LISTENERS_MAX));
+        let events = api.status.events.clone();
+        let address = start_api(api, 2 * LISTENERS_MAX);
         events.emit_core(&Event::Stopped, &Event::Stopped.to_string());
         let mut stalled: Vec<_> = (0..LISTENERS_MAX).map(|_| BufReader::new(send(address, EVENTS))).collect();
         stalled.iter_mut().for_each(|stream| drop(read_until(stream, "stopped")));

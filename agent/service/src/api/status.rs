@@ -93,8 +93,8 @@ mod tests {
 
     #[test]
     fn an_exit_of_the_postmaster_shows_before_the_next_probe() {
-        let (api, mut postmaster) =
-            (test_api(""), Command::new("sleep").arg("60").spawn().expect("a process"));
+        let api = test_api("");
+        let mut postmaster = Command::new("sleep").arg("60").spawn().expect("a process");
         api.status
             .details
             .writer()

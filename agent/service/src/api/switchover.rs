@@ -49,10 +49,12 @@ pub(super) async fn run(api: &Api, body: &[u8]) -> ApiResult {
     }
     let candidate = request.candidate.as_deref();
     let Some(at) = request.at else {
-        let (api, settings) = (api.clone(), api.settings.get());
+        let settings = api.settings.get();
+        let api = api.clone();
         // A separate task continues even if the client disconnects while the candidate warms its cache.
         let task = tokio::spawn(async move {
-            let (leader, candidate) = (Some(request.leader.as_str()), request.candidate.as_deref());
+            let leader = Some(request.leader.as_str());
+            let candidate = request.candidate.as_deref();
             execute(&settings, &api.status, &api.directory, leader, candidate, Requested::Switchover).await
         });
         return Ok(task.await.map_err(|_| ApiResponse::exiting())?.into());

@@ -16,7 +16,8 @@ use tokio::sync::watch;
 /// Every other path fails with 503, so that a load balancer never takes a witness for a database.
 pub fn router(settings: &Settings, report: &watch::Receiver<EtcdReport>, rotator: Rotator) -> Router {
     let route = |respond: fn(&Settings, &EtcdReport) -> ApiResponse| {
-        let (settings, report) = (settings.clone(), report.clone());
+        let settings = settings.clone();
+        let report = report.clone();
         get(move || std::future::ready(respond(&settings, &report.borrow().clone())))
     };
     let supervisor = report.clone();

@@ -24,7 +24,8 @@ pub async fn read_store(settings: &Settings) -> Result<Snapshot, Failure> {
 pub async fn read_cluster(settings: &Settings) -> Result<Snapshot, Failure> {
     let snapshot = read_store(settings).await?;
     if snapshot.is_empty() {
-        let (scope, prefix) = (&settings.scope, &settings.prefix);
+        let scope = &settings.scope;
+        let prefix = &settings.prefix;
         return Err(Failure::not_done(format!(
             "no cluster {scope:?} is in the store: there are no keys below {prefix}; check scope and namespace"
         )));

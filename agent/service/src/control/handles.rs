@@ -26,7 +26,8 @@ impl Handles {
         status: &StatusHandle,
         directory: &Directory,
     ) -> Self {
-        let (client, settings) = (client.clone(), live.clone());
+        let client = client.clone();
+        let settings = live.clone();
         Handles { client, settings, status: status.clone(), directory: directory.clone() }
     }
 }

@@ -296,7 +296,8 @@ mod tests {
     #[test]
     fn overdue_or_superseded_restart_is_cancelled() {
         let schedule: Timestamp = "2026-12-21T08:00Z".parse().expect("a time");
-        let (postmaster_start_time, conditions) = (Some("noon".to_owned()), RestartConditions::default());
+        let postmaster_start_time = Some("noon".to_owned());
+        let conditions = RestartConditions::default();
         let restart = ScheduledRestart { schedule, postmaster_start_time, conditions };
         let refused = |start: &str, late: i64| {
             let snapshot = Overview { details: started_at(start), ..Overview::default() };
@@ -322,7 +323,8 @@ mod tests {
         let (status, _commands) = StatusHandle::new();
         status.details.writer().set(started_at("noon"));
         let restarts = RestartScheduler::load(status, &dir);
-        let (schedule, postmaster_start_time) = (Timestamp::now(), None);
+        let schedule = Timestamp::now();
+        let postmaster_start_time = None;
         let restart =
             ScheduledRestart { schedule, postmaster_start_time, conditions: RestartConditions::default() };
         for cancelled in [false, true] {

@@ -20,7 +20,9 @@ const WARNING_INTERVAL: Span = Span::secs(600);
 
 /// Runs until the agent exits.
 pub async fn run(me: Name, status: StatusHandle, directory: Directory) {
-    let (mut restarts, mut postponed, mut warned) = (CopyRestarts::default(), None, None);
+    let mut restarts = CopyRestarts::default();
+    let mut postponed = None;
+    let mut warned = None;
     loop {
         let has_slots = !status.logical_slots.get().is_empty();
         tick(if has_slots { POLL_INTERVAL } else { IDLE_TICK }).await;

@@ -205,7 +205,8 @@ impl SwitchoverScheduler {
             }
             // `Wait` here means that the wall clock was stepped back after the request had become due.
             Decision::Run | Decision::Wait => {
-                let (leader, candidate) = (Some(self.me.as_str()), request.candidate.as_deref());
+                let leader = Some(self.me.as_str());
+                let candidate = request.candidate.as_deref();
                 execute(&settings.get(), status, directory, leader, candidate, Requested::Switchover)
                     .await
                     .text

@@ -29,7 +29,8 @@ pub fn members(settings: &Settings, snapshot: &Snapshot, keys: &FormerKeys) -> A
     if adopt::cluster_exists(&snapshot.view) {
         return known;
     }
-    let (present, own) = (keys.members(), &settings.postgres.connect);
+    let present = keys.members();
+    let own = &settings.postgres.connect;
     let with_server = |api_url: String| {
         let host = Endpoint::from_url(&api_url).map(|endpoint| endpoint.address.host);
         let server = host.filter(|host| *host != own.host).map(|host| Address { host, port: own.port });

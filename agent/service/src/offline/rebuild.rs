@@ -29,7 +29,10 @@ pub async fn run(
     refuse(settings.unsupported.iter().filter(|it| ["consul", "zookeeper"].contains(&it.key.as_str())))?;
     let instance = offline::inspect(settings.clone()).await?;
     let snapshot = read_store(&settings).await?;
-    let (view, me, saved, data) = (&snapshot.view, &settings.name, &instance.saved, &instance.data);
+    let view = &snapshot.view;
+    let me = &settings.name;
+    let saved = &instance.saved;
+    let data = &instance.data;
     if view.reign.is_none() && Intent::find(&snapshot.contents.notes).is_some() {
         return Err(Failure::not_done(
             "this cluster was removed for a restore, which a rebuild would undo. To continue the restore, move the old data and \
@@ -100,7 +103,9 @@ impl Plan {
         snapshot: &Snapshot,
         hosts: &[String],
     ) -> Result<Plan, Failure> {
-        let (view, me, data) = (&snapshot.view, &settings.name, &instance.data);
+        let view = &snapshot.view;
+        let me = &settings.name;
+        let data = &instance.data;
         let nonce = Nonce(random::nonzero_u64()?);
         let saved = PersistentState { highest: highest_used(instance, view).await, ..instance.saved.clone() };
         let records = rebuild::records(view, me, &saved, data, settings.core.ttl, nonce).ok_or_else(|| {

@@ -34,7 +34,9 @@ pub async fn run(operator: &dyn Operator, settings: &Settings, args: &Removal) -
         contacts.require_stopped(&args.exclude).map_err(|why| Failure::not_done(why + "; nothing was done"))
     };
     require_stopped(operator.contact(settings, members.clone()).await)?;
-    let (scope, prefix, last) = (&settings.scope, &settings.prefix, LastLeader::in_store(&snapshot, &keys));
+    let scope = &settings.scope;
+    let prefix = &settings.prefix;
+    let last = LastLeader::in_store(&snapshot, &keys);
     if let Some(last) = &last {
         operator.notify(&format!(
             "The most recent data is on {}, whose WAL has reached {}.",
@@ -101,11 +103,13 @@ async fn announce_restore(
     members: &Addresses,
     last: Option<LastLeader>,
 ) -> Result<(), Failure> {
-    let (view, earlier) = (&removed.view, Intent::find(&removed.contents.notes).unwrap_or_default());
+    let view = &removed.view;
+    let earlier = Intent::find(&removed.contents.notes).unwrap_or_default();
     let system = view.initialize.as_ref().and_then(|initialize| initialize.system);
     let elected = system.zip(view.rule.as_ref().map(|record| record.epoch).filter(|epoch| epoch.0 > 0));
     let timeline = view.highest_epoch().max(earlier.timeline);
-    let (elected, mut abandoned) = (elected.or(earlier.elected), earlier.abandoned);
+    let elected = elected.or(earlier.elected);
+    let mut abandoned = earlier.abandoned;
     abandoned.extend(earlier.elected.filter(|it| Some(*it) != elected).map(|(_, timeline)| timeline));
     let end = last.map(|last| last.end).or(earlier.end);
     let intent = Intent { end, timeline, elected, abandoned, ..Intent::default() };

@@ -123,8 +123,8 @@ impl<'a> Databases<'a> {
     fn retain_old(&self, servers: &mut Vec<Row>, former: &Destinations) {
         let present = self.destinations();
         servers.retain(|server| {
-            let (entry, peer) =
-                (server.text("database"), (server.text("addr").to_owned(), server.number("port")));
+            let entry = server.text("database");
+            let peer = (server.text("addr").to_owned(), server.number("port"));
             let has_moved =
                 present.get(entry).is_some_and(|now| former.get(entry) != Some(now) && peer != *now);
             has_moved && server.text("state") == "active" && server.number("close_needed") == 1

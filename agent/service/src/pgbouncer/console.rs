@@ -93,7 +93,9 @@ impl Console {
     }
 
     async fn response(&mut self, commands: &[String], subject: &str) -> Result<(Vec<Row>, Vec<String>)> {
-        let (mut columns, mut rows, mut errors) = (None::<Vec<String>>, Vec::new(), Vec::new());
+        let mut columns = None::<Vec<String>>;
+        let mut rows = Vec::new();
+        let mut errors = Vec::new();
         loop {
             match (self.receive().await?, &columns) {
                 (Message::RowDescription(body), _) => {

@@ -62,7 +62,8 @@ pub async fn log_in(
         let password = settings.password.as_ref().context("primacy.pgbouncer.password is not set");
         password.map(|password| password.0.as_bytes())
     };
-    let (mut output, mut scram) = (BytesMut::new(), None::<ScramSha256>);
+    let mut output = BytesMut::new();
+    let mut scram = None::<ScramSha256>;
     let parameters = [("user", user), ("database", database), ("application_name", "primacy")];
     frontend::startup_message(parameters, &mut output)?;
     loop {

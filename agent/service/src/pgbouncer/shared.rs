@@ -27,7 +27,8 @@ impl Shared {
 
     /// Reads the member's state from the node, and wakes the tasks if it has changed.
     pub fn refresh_member(&self) -> Member {
-        let (mut member, before) = (Member::default(), *self.member.borrow());
+        let mut member = Member::default();
+        let before = *self.member.borrow();
         if let Some(node) = self.status.node() {
             let now = now();
             member.is_stopping = node.is_stopping_postgres() || node.is_restarting() || node.is_exiting();

@@ -15,7 +15,8 @@ use tokio::sync::oneshot;
 pub async fn run(live: LiveSettings, status: StatusHandle) {
     let mut changes = live.subscribe();
     loop {
-        let (settings, me) = (live.get().pgbouncer.clone(), live.get().name.to_string());
+        let settings = live.get().pgbouncer.clone();
+        let me = live.get().name.to_string();
         status.pgbouncer.reports.send_replace(settings.as_ref().map(first_reports).unwrap_or_default());
         let (stop, stopped) = oneshot::channel::<()>();
         let (alive, ended) = oneshot::channel::<()>();

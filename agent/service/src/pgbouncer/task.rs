@@ -124,7 +124,9 @@ impl<'a> Task<'a> {
 
     /// Observes PgBouncer and runs one step. Returns the time until the next.
     async fn step(&mut self, console: &mut Console) -> Result<Duration> {
-        let (shared, at, request) = (self.shared, now(), *self.requests.borrow_and_update());
+        let shared = self.shared;
+        let at = now();
+        let request = *self.requests.borrow_and_update();
         if std::mem::replace(&mut self.request, request) != request {
             self.controller.begin_drain(at);
         }
@@ -200,7 +202,8 @@ impl<'a> Task<'a> {
         let is_elsewhere = matches!(seen.target, Target::Other | Target::Unset);
         match self.repointed.take() {
             Some(errors) if is_elsewhere => {
-                let (file, me) = (self.config_file().unwrap_or_default(), &self.shared.me);
+                let file = self.config_file().unwrap_or_default();
+                let me = &self.shared.me;
                 let error = errors.first().map(|error| format!(" ({error})")).unwrap_or_default();
                 return self.set_problem(Some(format!(
                     "it did not load {file}{error}, or that file has no marker with dbname={me}; see PgBouncer's log"

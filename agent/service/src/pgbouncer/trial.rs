@@ -82,7 +82,8 @@ impl Trial {
 
     /// Waits for a time without logins and without an agent's pause, and returns whether the primary's file is loaded.
     async fn wait_quiet(&self, console: &mut Console, address: &Address) -> Result<Target> {
-        let (start, mut busy_at) = (Instant::now(), Instant::now());
+        let start = Instant::now();
+        let mut busy_at = Instant::now();
         loop {
             let databases = Databases::new(&self.settings, console.show("DATABASES").await?);
             let seen = databases.observation(&self.primary, &console.show("POOLS").await?);

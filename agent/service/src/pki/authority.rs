@@ -58,7 +58,8 @@ impl Authority {
     /// # Errors
     /// If a file is unreadable or invalid.
     pub fn load(dir: &Path) -> anyhow::Result<Authority> {
-        let (certificate, key) = (files::read(&dir.join(CA_CERTIFICATE))?, files::read(&dir.join(CA_KEY))?);
+        let certificate = files::read(&dir.join(CA_CERTIFICATE))?;
+        let key = files::read(&dir.join(CA_KEY))?;
         Authority::from_pem(&certificate, &key).with_context(|| {
             format!("the cluster CA in {} is unusable; copy it from another member", dir.display())
         })

@@ -61,7 +61,8 @@ pub fn issue_first(pki: &Pki, member: &str, now: Timestamp) -> anyhow::Result<()
 /// did. This blocks on file I/O.
 fn renew(pki: &Pki, member: &str, now: Timestamp) -> anyhow::Result<bool> {
     let authority = Authority::load(&pki.dir)?;
-    let (path, names) = (pki.dir.join(MEMBER_CERTIFICATE), names(pki));
+    let path = pki.dir.join(MEMBER_CERTIFICATE);
+    let names = names(pki);
     let validity = SignedDuration::try_from(pki.validity)?;
     let found = files::read(&path).and_then(|pem| Certificate::parse(&pem)).ok();
     // Certificates are public, so certifying a key from the time of another CA would make its old copies valid again.
@@ -70,7 +71,8 @@ fn renew(pki: &Pki, member: &str, now: Timestamp) -> anyhow::Result<bool> {
         Some(found) => member_key(pki)?.filter(|key| pin_of(key) == found.pin),
         None => None,
     };
-    let (is_new_key, key) = (kept.is_none(), kept.map_or_else(KeyPair::generate, Ok)?);
+    let is_new_key = kept.is_none();
+    let key = kept.map_or_else(KeyPair::generate, Ok)?;
     let is_current = found.is_some_and(|found| {
         let matches = !is_new_key && found.names == names;
         matches && !is_due(&found, validity, now) && found.not_after <= now + validity + validity / 2
@@ -159,7 +161,8 @@ pub async fn keep_renewed(live: LiveSettings, postgres: Option<Postgres>) {
 
 /// Returns whether a certificate was issued. Errors are logged, and the next check tries again.
 async fn check(settings: &Settings) -> bool {
-    let (pki, member) = (settings.pki.clone(), settings.name.to_string());
+    let pki = settings.pki.clone();
+    let member = settings.name.to_string();
     let work = move || {
         crate::telemetry::standing::resolve("certificate");
         let _files = FILES.lock().unwrap_or_else(PoisonError::into_inner);
@@ -211,7 +214,8 @@ mod tests {
 
     #[test]
     fn renews_after_half_the_validity_and_after_a_change() {
-        let (dir, now) = (tempfile::tempdir().expect("a directory"), Timestamp::now());
+        let dir = tempfile::tempdir().expect("a directory");
+        let now = Timestamp::now();
         let mut pki = member(dir.path(), now);
         let renewed = |pki: &Pki, day| renew(pki, "db1", now + days(day)).expect("a check");
         assert_eq!([0, 0, 44, 46, 46].map(|day| renewed(&pki, day)), [true, false, false, true, false]);
@@ -229,7 +233,8 @@ mod tests {
 
     #[test]
     fn extended_ca_and_its_previous_certificate_verify_the_same_members() {
-        let (dir, now) = (tempfile::tempdir().expect("a directory"), Timestamp::now());
+        let dir = tempfile::tempdir().expect("a directory");
+        let now = Timestamp::now();
         let pki = member(dir.path(), now);
         let before = Authority::load(&pki.dir).expect("the CA");
         std::fs::write(pki.dir.join("old.crt"), before.certificate_pem()).expect("a copy");
@@ -248,7 +253,8 @@ mod tests {
 
     #[test]
     fn new_ca_never_certifies_an_earlier_key() {
-        let (dir, now) = (tempfile::tempdir().expect("a directory"), Timestamp::now());
+        let dir = tempfile::tempdir().expect("a directory");
+        let now = Timestamp::now();
         let pki = member(dir.path(), now);
         let key_at = |day| {
             renew(&pki, "db1", now + days(day))

@@ -60,7 +60,8 @@ pub fn save(dir: &Path, generation: u32) -> anyhow::Result<()> {
 
 /// Keeps the two copies equal. Never ends.
 pub async fn keep_saved(live: LiveSettings, store: StoreClient, directory: Directory) {
-    let (mut agreed, failures) = (None, LogRateLimiter::default());
+    let mut agreed = None;
+    let failures = LogRateLimiter::default();
     loop {
         tick(Duration::from_secs(1)).await;
         let Some(dir) = live.get().pki.as_ref().map(|pki| pki.dir.clone()) else { continue };
@@ -91,7 +92,8 @@ mod tests {
 
     #[test]
     fn generation_never_decreases() {
-        let (dir, now) = (tempfile::tempdir().expect("a directory"), Timestamp::now());
+        let dir = tempfile::tempdir().expect("a directory");
+        let now = Timestamp::now();
         let first = next(7, now);
         assert!(next(first, Timestamp::UNIX_EPOCH) > first, "the clock has been set back");
         assert!(next(0, now + Duration::from_secs(1)) > first, "all copies were lost");

@@ -23,7 +23,9 @@ pub fn reload_server(postgres: &Postgres) -> rustix::io::Result<()> {
 
 /// Never ends. PostgreSQL keeps its certificate if it finds a renewal half done, and the other half causes another reload.
 pub(super) async fn watch(postgres: Postgres) {
-    let (mut paths, mut loaded_at, mut known) = (Vec::new(), 0, None);
+    let mut paths = Vec::new();
+    let mut loaded_at = 0;
+    let mut known = None;
     loop {
         tick(INTERVAL).await;
         // Without SQL, the last known files are watched.
@@ -33,7 +35,9 @@ pub(super) async fn watch(postgres: Postgres) {
         if paths.is_empty() {
             continue;
         }
-        let (postgres, paths, before) = (postgres.clone(), paths.clone(), known.clone());
+        let postgres = postgres.clone();
+        let paths = paths.clone();
+        let before = known.clone();
         let check = spawn_blocking(move || reload_if_changed(&postgres, &paths, before, loaded_at));
         known = check.await.ok().flatten().or(known);
     }

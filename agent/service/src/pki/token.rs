@@ -73,7 +73,8 @@ impl Token {
 
     /// The token as text, which is a secret.
     pub fn encode(&self) -> String {
-        let (expires, generation) = (self.expires.to_be_bytes(), self.generation.to_be_bytes());
+        let expires = self.expires.to_be_bytes();
+        let generation = self.generation.to_be_bytes();
         let mut bytes = [&expires[..], &generation, &self.pin.0, &self.signature].concat();
         bytes.extend(checksum(&bytes));
         format!("{PREFIX}{}", BASE64_URL_SAFE_NO_PAD.encode(bytes))

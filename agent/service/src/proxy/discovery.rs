@@ -131,7 +131,8 @@ impl Discovery {
     ) {
         let mut reloads = self.settings.subscribe();
         loop {
-            let (settings, now) = (reloads.borrow_and_update().clone(), now());
+            let settings = reloads.borrow_and_update().clone();
+            let now = now();
             for endpoint in settings.proxy.members.iter().cloned().chain(settings.own_endpoint()) {
                 self.agent(endpoint);
             }
@@ -197,7 +198,8 @@ impl Discovery {
     }
 
     fn observe_report(&mut self, endpoint: Endpoint, report: &RoutingReport, asked: Time) {
-        let (name, now) = (Name::from(report.name.as_str()), now());
+        let name = Name::from(report.name.as_str());
+        let now = now();
         let Ok(Endpoint { address, .. }) = report.address.parse() else { return };
         self.agent(endpoint).name = Some(name.clone());
         self.router.observe_answer(&name, &report.answer, asked, now);

@@ -39,7 +39,8 @@ fn is_wanted(settings: &Arc<Settings>) -> bool {
 }
 
 async fn run(settings: &LiveSettings) {
-    let (mut reloads, failures) = (settings.subscribe(), LogRateLimiter::default());
+    let mut reloads = settings.subscribe();
+    let failures = LogRateLimiter::default();
     while reloads.wait_for(is_wanted).await.is_ok() {
         match Service::start(settings, true, RESERVED_FILES + crate::host::open_files::for_http_port()).await
         {

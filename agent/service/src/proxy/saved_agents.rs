@@ -48,7 +48,8 @@ impl SavedAgents {
     pub(super) async fn keep_current(self, mut agents: watch::Receiver<BTreeSet<Endpoint>>) {
         while agents.changed().await.is_ok() {
             let agents = agents.borrow_and_update().iter().map(ToString::to_string).collect();
-            let (saved, path) = (Saved { configured: self.configured.clone(), agents }, self.path.clone());
+            let saved = Saved { configured: self.configured.clone(), agents };
+            let path = self.path.clone();
             let text = serde_json::json!(format::versioned(&saved)).to_string();
             let write = move || files::replace(&path, &text, PRIVATE).map_err(|error| format!("{error:#}"));
             if let Err(error) = blocking(write).await {

@@ -14,7 +14,8 @@ const PROBE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Keeps the condition in `report` current. Never ends.
 pub(super) async fn run(monitor: Arc<Monitor>, report: watch::Sender<ProxyReport>) {
-    let (proxy, mut reached) = (&monitor.proxy, None);
+    let proxy = &monitor.proxy;
+    let mut reached = None;
     // A proxy that has just started lacks a route only because the agents have yet to answer.
     let mut destinations = monitor.destinations.clone();
     drop(timeout(CHECK_INTERVAL, destinations.wait_for(|it| !it.read_write.open.is_empty())).await);

@@ -57,7 +57,9 @@ impl Service {
         let ports = settings.get().proxy.ports.clone();
         check_source(&ports)?;
         let reserved_files = reserved_files + ports.http.as_ref().map_or(0, |_| open_files::for_http_port());
-        let (mut listeners, mut kinds, mut http) = (Vec::new(), Vec::new(), None);
+        let mut listeners = Vec::new();
+        let mut kinds = Vec::new();
+        let mut http = None;
         for (key, address) in ports.addresses() {
             let socket = bind(key, address).await?;
             match Port::ALL.into_iter().find(|port| port.label() == key) {
@@ -142,7 +144,8 @@ fn limits(ports: &ProxyPorts, reserved_files: usize) -> Limits {
 }
 
 async fn publish(monitor: Arc<Monitor>) {
-    let (mut destinations, mut before) = (monitor.destinations.clone(), Destinations::default());
+    let mut destinations = monitor.destinations.clone();
+    let mut before = Destinations::default();
     destinations.mark_changed();
     while destinations.changed().await.is_ok() {
         let latest = destinations.borrow_and_update().clone();

@@ -79,7 +79,8 @@ pub(super) async fn follow_agent(
     let report = |result| drop(observations.send(Observation::Agent(endpoint.clone(), result)));
     let mut delay = RETRY_DELAYS.0;
     loop {
-        let (mut seen, mut answers) = (String::new(), 0);
+        let mut seen = String::new();
+        let mut answers = 0;
         let cannot_reconnect = AtomicBool::new(false);
         let follow = async {
             let mut connection = match connect(&endpoint, &settings).await {
@@ -87,7 +88,8 @@ pub(super) async fn follow_agent(
                 Err(error) => return error,
             };
             loop {
-                let (asked, next) = (now(), Instant::now() + REQUEST_INTERVAL);
+                let asked = now();
+                let next = Instant::now() + REQUEST_INTERVAL;
                 let cannot_reconnect = cannot_reconnect.load(Ordering::Relaxed);
                 let own =
                     serde_json::json!(ProxyReport { cannot_reconnect, ..own.borrow().clone() }).to_string();

@@ -24,8 +24,8 @@ pub async fn run(
     reload: impl Fn() -> Result<Settings, String>,
 ) -> anyhow::Result<()> {
     let install = |kind| signal(kind).context("could not install a signal handler");
-    let (mut terminate, mut interrupt) =
-        (install(SignalKind::terminate())?, install(SignalKind::interrupt())?);
+    let mut terminate = install(SignalKind::terminate())?;
+    let mut interrupt = install(SignalKind::interrupt())?;
     let mut hangup = install(SignalKind::hangup())?;
     let mut stop = async || {
         tokio::select! {

@@ -113,7 +113,8 @@ impl Rotator {
     }
 
     async fn apply_authority(&self, pki: &Pki, ca: &NewAuthority, step: &Step) -> anyhow::Result<()> {
-        let (settings, stage) = (self.settings.get(), step.target.stage);
+        let settings = self.settings.get();
+        let stage = step.target.stage;
         pki::change_authority(pki, settings.name.as_str(), || files::write_authority(&pki.dir, ca, stage))?;
         files::check_copies(&settings, &pki.dir, ca, stage)?;
         if let Some((postgres, _)) = &self.database {
@@ -130,7 +131,8 @@ impl Rotator {
         let in_use = self.configured()?.rest.login().map(|(_, password)| password);
         files::write_passwords(&pki.dir, new, in_use, step.target.stage)?;
         let Some((postgres, status)) = self.database.clone() else { return Ok(()) };
-        let (wanted, mut live) = (passwords(&self.configured()?), self.settings.subscribe());
+        let wanted = passwords(&self.configured()?);
+        let mut live = self.settings.subscribe();
         if passwords(&self.settings.get()) != wanted {
             status.request_reload();
         }

@@ -11,7 +11,8 @@ use std::path::{Path, PathBuf};
 
 /// Adds the new CA, signs with it, or removes the old one. Other certificates in `ca.crt` stay.
 pub(super) fn write_authority(dir: &Path, ca: &NewAuthority, stage: Stage) -> anyhow::Result<()> {
-    let (old, new) = (Certificate::parse(&ca.replaces)?, Certificate::parse(&ca.certificate)?);
+    let old = Certificate::parse(&ca.replaces)?;
+    let new = Certificate::parse(&ca.certificate)?;
     let path = dir.join(CA_CERTIFICATE);
     let mut trusted = Certificate::parse_all(&files::read(&path)?);
     match stage {
@@ -34,7 +35,8 @@ pub(super) fn check_copies(
     ca: &NewAuthority,
     stage: Stage,
 ) -> anyhow::Result<()> {
-    let (old, new) = (Certificate::parse(&ca.replaces)?.pin, Certificate::parse(&ca.certificate)?.pin);
+    let old = Certificate::parse(&ca.replaces)?.pin;
+    let new = Certificate::parse(&ca.certificate)?.pin;
     for path in trusted_files(settings).filter(|path| path.is_file()) {
         let pins: Vec<Pin> = Certificate::parse_all(&files::read(&path)?).iter().map(|it| it.pin).collect();
         ensure!(
@@ -48,7 +50,8 @@ pub(super) fn check_copies(
 }
 
 fn trusted_files(settings: &Settings) -> impl Iterator<Item = PathBuf> {
-    let (rest, postgres) = (&settings.rest, &settings.postgres);
+    let rest = &settings.rest;
+    let postgres = &settings.postgres;
     let own = rest.tls.iter().chain([&rest.client_tls]).chain(&settings.store.tls_files);
     let options = postgres.logins().into_iter().flat_map(|login| &login.connection);
     let roots = options.filter(|(option, _)| *option == "sslrootcert").map(|(_, path)| path);
@@ -70,7 +73,8 @@ pub(super) fn write_passwords(
         Stage::Trusting => saved.rest_alternative.clone_from(&new.rest),
         Stage::Switched => {
             if new.rest.is_some() && saved.rest != new.rest {
-                (saved.rest, saved.rest_alternative) = (new.rest.clone(), in_use);
+                saved.rest = new.rest.clone();
+                saved.rest_alternative = in_use;
             }
             saved.roles.extend(new.roles.clone());
         }
@@ -89,13 +93,15 @@ mod tests {
     #[test]
     fn each_stage_can_be_repeated_and_keeps_foreign_certificates() {
         let temporary = tempfile::tempdir().expect("a directory");
-        let (dir, [old, foreign]) =
-            (temporary.path(), [(); 2].map(|()| Authority::generate(Timestamp::now()).expect("a CA")));
+        let dir = temporary.path();
+        let [old, foreign] = [(); 2].map(|()| Authority::generate(Timestamp::now()).expect("a CA"));
         old.save(dir).expect("saved");
         std::fs::write(dir.join(CA_CERTIFICATE), [old.certificate_pem(), foreign.certificate_pem()].concat())
             .expect("written");
         let ca = NewAuthority::generate(dir).expect("a successor");
-        let (old, foreign, new) = (old.pin(), foreign.pin(), ca.authority().expect("a CA").pin());
+        let old = old.pin();
+        let foreign = foreign.pin();
+        let new = ca.authority().expect("a CA").pin();
         let passwords = Passwords { rest: Some("new".to_owned()), ..Passwords::default() };
         let in_use = || Passwords::load(dir).expect("readable").rest.unwrap_or("old".to_owned());
         for (stage, signer, trusted, rest) in [

@@ -89,9 +89,11 @@ mod tests {
         let are_compatible = |hosts: &[Option<Progress>]| {
             hosts.iter().all(|a| hosts.iter().all(|b| credentials(*b).1.contains(&credentials(*a).0)))
         };
-        let (mut open, mut seen) = (vec![([None; 3], [Requests::new(), Requests::new()])], BTreeSet::new());
+        let mut open = vec![([None; 3], [Requests::new(), Requests::new()])];
+        let mut seen = BTreeSet::new();
         while let Some((hosts, queues)) = open.pop() {
-            let (mut resumed, id) = (hosts, unfinished(&hosts).unwrap_or(3));
+            let mut resumed = hosts;
+            let id = unfinished(&hosts).unwrap_or(3);
             while let Some(&(at, target)) = plan(&resumed, id).first() {
                 assert!(are_compatible(&resumed) && may_enter(resumed[at], target), "{hosts:?}");
                 resumed[at] = Some(target);
@@ -110,7 +112,8 @@ mod tests {
                 if let Some(&(at, target)) =
                     queues[command].first().filter(|(at, target)| may_enter(hosts[*at], *target))
                 {
-                    let (mut hosts, mut queues) = (hosts, queues.clone());
+                    let mut hosts = hosts;
+                    let mut queues = queues.clone();
                     hosts[at] = Some(target);
                     queues[command].remove(0);
                     open.push((hosts, queues));

@@ -89,7 +89,8 @@ fn choose(routes: &str, trie: &str) -> anyhow::Result<(Ipv4Addr, String)> {
 
 /// In `/proc/net/fib_trie`, the routes of an address follow the line with that address.
 fn local_addresses(trie: &str) -> BTreeSet<Ipv4Addr> {
-    let (mut found, mut leaf) = (BTreeSet::new(), None);
+    let mut found = BTreeSet::new();
+    let mut leaf = None;
     for line in trie.lines().map(str::trim) {
         if let Some(address) = line.strip_prefix("|-- ") {
             leaf = address.parse::<Ipv4Addr>().ok();
@@ -121,8 +122,9 @@ mod tests {
 
     #[test]
     fn prefers_the_default_route_and_never_guesses() {
-        let (default, lan, docker) =
-            (("eth0", "0.0.0.0", 0), ("eth0", "10.0.0.0", 24), ("docker0", "172.17.0.0", 16));
+        let default = ("eth0", "0.0.0.0", 0);
+        let lan = ("eth0", "10.0.0.0", 24);
+        let docker = ("docker0", "172.17.0.0", 16);
         assert_eq!(chosen(&[default, lan, docker], &["172.17.0.1", "10.0.0.5"]), "10.0.0.5");
         assert_eq!(chosen(&[default, docker], &["172.17.0.1", "10.0.0.5"]), "10.0.0.5");
         assert_eq!(chosen(&[lan], &["10.0.0.5"]), "10.0.0.5");

@@ -131,7 +131,8 @@ pub async fn admit(
     let mut ports =
         Ports { postgres: settings.postgres.port, rest: settings.rest.connect.port, ..Ports::default() };
     if let Some(managed) = managed {
-        (ports.etcd, ports.etcd_peer) = (managed.client.port, managed.peer.port);
+        ports.etcd = managed.client.port;
+        ports.etcd_peer = managed.peer.port;
     }
     let started = etcd.iter().filter(|member| !member.name.is_empty() && member.name != request.name);
     tracing::info!(
@@ -262,7 +263,8 @@ mod tests {
     fn known_name_needs_replace_and_a_running_one_is_never_given_away() {
         let known = [("up", false), ("up", true), ("down", false)];
         let verdict = |name: &str, replace, claimed_from: Option<&str>| {
-            let (token, address) = (String::new(), "here:1".to_owned());
+            let token = String::new();
+            let address = "here:1".to_owned();
             let request =
                 Request { token, name: name.to_owned(), address, witness: false, replace, claim: true };
             let claim =

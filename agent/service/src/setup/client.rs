@@ -185,7 +185,8 @@ mod tests {
     async fn token_is_sent_only_to_a_server_of_the_pinned_ca_with_a_correct_clock() {
         let now = Timestamp::now();
         let [ours, other] = [(); 2].map(|()| Authority::generate(now).expect("a CA"));
-        let (our_ca, other_ca) = (ours.certificate_pem(), other.certificate_pem());
+        let our_ca = ours.certificate_pem();
+        let other_ca = other.certificate_pem();
         assert!(join(ours.pin(), &ours, our_ca.to_owned(), now).await.1);
         for (signer, ca, time, expected) in [
             (&other, other_ca.to_owned(), now, "not the one in the token"),

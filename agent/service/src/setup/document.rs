@@ -92,7 +92,8 @@ pub(super) fn shared(mut document: Value, settings: &Settings, for_witness: bool
 /// The `sslrootcert` of a running member, if it is not the cluster CA's file. That of the replication role is preferred, because
 /// a standby cluster streams with it.
 pub(super) fn other_root_certificates(settings: &Settings) -> Option<String> {
-    let (postgres, own) = (&settings.postgres, settings.pki.as_ref()?.dir.join(CA_CERTIFICATE));
+    let postgres = &settings.postgres;
+    let own = settings.pki.as_ref()?.dir.join(CA_CERTIFICATE);
     let mut options =
         [&postgres.replication, &postgres.superuser].into_iter().flat_map(|login| &login.connection);
     options.find(|(key, path)| *key == "sslrootcert" && own != Path::new(path)).map(|(_, path)| path.clone())

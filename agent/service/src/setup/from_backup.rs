@@ -150,7 +150,8 @@ impl Source {
 
     /// The named stanza, or else the only one that can belong to `scope`. One without backups counts, because its WAL may be the newest.
     async fn stanza(&self, tool: &PgBackRest, scope: &str) -> anyhow::Result<Stanza> {
-        let ((mut stanzas, unreadable), repository) = (tool.all_stanzas().await?, &tool.backup.repository);
+        let (mut stanzas, unreadable) = tool.all_stanzas().await?;
+        let repository = &tool.backup.repository;
         if !unreadable.is_empty() {
             let names = unreadable.join(", ");
             note!(
@@ -195,8 +196,8 @@ impl Source {
     /// Fails unless an earlier `init` has written the file `config` for the same backups and the same target.
     pub(super) fn check_repeated(&self, config: &Path) -> anyhow::Result<()> {
         let document = crate::config::Source::of(Some(config)).document().unwrap_or_default();
-        let (earlier, bootstrap) =
-            (&document["bootstrap"]["from_backup"], &document["bootstrap"]["dcs"]["primacy"]["backup"]);
+        let earlier = &document["bootstrap"]["from_backup"];
+        let bootstrap = &document["bootstrap"]["dcs"]["primacy"]["backup"];
         let recovery = |name: &str| earlier["recovery_conf"][name].as_str();
         let target = recovery("recovery_target_time").or(recovery("recovery_target_lsn")).unwrap_or("latest");
         ensure!(

@@ -88,7 +88,8 @@ pub async fn prepare_from(
 }
 
 fn resume(installed: Installed, options: &Options, scope: &str) -> anyhow::Result<Installed> {
-    let (config, settings) = (installed.config.display(), &installed.settings);
+    let config = installed.config.display();
+    let settings = &installed.settings;
     ensure!(
         installed.is_unfinished_init() && settings.scope == scope,
         "{config} already configures member {} of cluster {}, and is left unchanged. `primacy token` prints the command \

@@ -108,8 +108,10 @@ fn inherit_root_certificates(account: &Account, path: &str, ca: &str, document: 
 
 /// The token is not verified, so that a configuration management tool can repeat the command after it has expired.
 fn resume(installed: Installed, options: &Options, application: &Application) -> anyhow::Result<Installed> {
-    let (config, settings) = (installed.config.display(), &installed.settings);
-    let (name, scope) = (&settings.name, &settings.scope);
+    let config = installed.config.display();
+    let settings = &installed.settings;
+    let name = &settings.name;
+    let scope = &settings.scope;
     ensure!(
         settings.pki.is_some() && installed.authority()?.pin() == application.token.pin,
         "{config} configures member {name} of another cluster, {scope}, and is left unchanged; for a second cluster on \
@@ -132,7 +134,8 @@ async fn first_offer(
     application: &Application,
 ) -> anyhow::Result<(Session, Request, (String, IpAddr), Offer)> {
     let Application { members, token, witness, replace } = application;
-    let (name, given) = (options.member_name()?, options.address.as_deref().map(address::check).transpose()?);
+    let name = options.member_name()?;
+    let given = options.address.as_deref().map(address::check).transpose()?;
     let mut failures = String::new();
     for endpoint in members {
         let error = match Session::open(endpoint, token.pin).await {

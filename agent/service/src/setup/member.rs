@@ -167,7 +167,8 @@ impl Options {
         let StoreFiles { etcd_cacert, etcd_cert, etcd_key } = &self.store_files;
         let files = [("cacert", etcd_cacert), ("cert", etcd_cert), ("key", etcd_key)].into_iter();
         let files = files.filter_map(|(key, path)| Some(absolute(path.as_ref()?).map(|path| (key, path))));
-        let (etcd, store_files) = (etcd.transpose()?, files.collect::<anyhow::Result<Vec<_>>>()?);
+        let etcd = etcd.transpose()?;
+        let store_files = files.collect::<anyhow::Result<Vec<_>>>()?;
         ensure!(
             etcd.is_none() || store_files.is_empty(),
             "--etcd-cacert, --etcd-cert and --etcd-key are for external etcd; managed etcd uses the cluster CA"

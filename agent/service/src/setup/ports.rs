@@ -13,7 +13,8 @@ const PATIENCE: Duration = Duration::from_secs(3);
 
 /// Checks the ports on `ip`, the member's address. The error lists every port in use with its remedy.
 pub(super) async fn check(member: &Member, ip: IpAddr) -> anyhow::Result<()> {
-    let (ports, mut wanted) = (member.ports, Vec::new());
+    let ports = member.ports;
+    let mut wanted = Vec::new();
     wanted.extend(member.postgres.as_ref().map(|_| (ports.postgres, "--port")));
     wanted.push((ports.rest, "--rest-port"));
     wanted.extend(

@@ -158,7 +158,9 @@ struct Cluster {
 
 impl Cluster {
     async fn find(members: &[Endpoint], pin: Pin) -> anyhow::Result<Cluster> {
-        let (mut found, mut silent, mut errors) = (None, Vec::new(), Vec::new());
+        let mut found = None;
+        let mut silent = Vec::new();
+        let mut errors = Vec::new();
         for (member, result) in
             members.iter().zip(join_all(members.iter().map(|it| Cluster::ask(it, pin))).await)
         {

@@ -27,7 +27,8 @@ pub const BLOCKED_PRIMARY: &str = "the waiting primary";
 
 /// The service that runs the member, if this process can control it.
 pub fn unit(installed: &Installed) -> Option<String> {
-    let (config, default) = (&installed.config, Path::new(DEFAULT_PATH));
+    let config = &installed.config;
+    let default = Path::new(DEFAULT_PATH);
     let instance = config.file_name()?.to_str()?.strip_suffix(".yml").filter(|name| is_plain(name))?;
     let unit =
         if config == default { "primacy.service".to_owned() } else { format!("primacy@{instance}.service") };
@@ -98,7 +99,8 @@ pub(super) async fn wait_until_ready(
     limit: Duration,
     mut is_running: impl FnMut() -> anyhow::Result<()>,
 ) -> anyhow::Result<String> {
-    let (mut since, mut notice_at) = (Instant::now(), Some(Instant::now() + NOTICE_DELAY));
+    let mut since = Instant::now();
+    let mut notice_at = Some(Instant::now() + NOTICE_DELAY);
     let mut blocked_since = None;
     loop {
         let state = match state(settings).await {

@@ -62,8 +62,10 @@ fn locate(data_dir: &Path, segment: &Segment) -> Option<PathBuf> {
 
 fn load(path: &Path, span: Range<u64>, wanted: Vec<Range<u64>>, budget: &mut Budget) -> io::Result<Loaded> {
     let file = File::open(path)?;
-    let (length, residency) = (file.metadata()?.len(), Residency::of(&file, span)?);
-    let (mut loaded, mut missing) = (Loaded::default(), Vec::<Range<u64>>::new());
+    let length = file.metadata()?.len();
+    let residency = Residency::of(&file, span)?;
+    let mut loaded = Loaded::default();
+    let mut missing = Vec::<Range<u64>>::new();
     for range in wanted.into_iter().filter(|it| it.start < length).map(|it| it.start..it.end.min(length)) {
         let size = range.end - range.start;
         let read = if residency.has(&range) { 0 } else { size };

@@ -29,7 +29,8 @@ pub(crate) async fn before_switchover(
     if settings.warming_rate().is_none() {
         return;
     }
-    let (view, contents) = (status.view(), directory.get());
+    let view = status.view();
+    let contents = directory.get();
     let Some(leader) = contents.leader_name() else { return };
     let targets: Vec<_> = (view.members.iter())
         .filter(|(name, member)| member.priority > 0 && name.as_str() != leader)

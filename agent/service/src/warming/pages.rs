@@ -60,14 +60,17 @@ impl PageList {
     fn ranges_in(&self, line: &str) -> Option<impl Iterator<Item = (Segment, Range<u64>)>> {
         let mut words = line.split(' ');
         let mut next = || words.next()?.parse::<u32>().ok();
-        let (tablespace, database, filenode) = (next()?, next()?, next()?);
+        let tablespace = next()?;
+        let database = next()?;
+        let filenode = next()?;
         let fork = *["", "_fsm", "_vm"].get(next()? as usize)?;
         let set = |(number, bits): (u32, u64)| {
             (0..64).filter(move |bit| (bits >> bit) & 1 == 1).map(move |bit| u64::from(number) * 64 + bit)
         };
         Some(words.filter_map(bitmap).flat_map(set).map(move |bit| {
             let offset = bit * self.bytes_per_bit;
-            let (number, start) = (offset / self.bytes_per_segment, offset % self.bytes_per_segment);
+            let number = offset / self.bytes_per_segment;
+            let start = offset % self.bytes_per_segment;
             (Segment { tablespace, database, filenode, fork, number }, start..start + self.bytes_per_bit)
         }))
     }

@@ -111,7 +111,9 @@ mod tests {
     #[test]
     fn readers_keep_their_cache_until_the_standby_takes_over() {
         let mut room = Room::default();
-        (room.total, room.available, room.free) = (1000, 800, 60);
+        room.total = 1000;
+        room.available = 800;
+        room.free = 60;
         for (occasion, serves_reads, read) in [
             (Occasion::Routine, false, 600),
             (Occasion::Routine, true, 10),
@@ -125,7 +127,8 @@ mod tests {
 
     #[test]
     fn monitoring_is_no_reader_and_readers_are_remembered() {
-        let (mut readers, start) = (Readers::default(), Instant::now());
+        let mut readers = Readers::default();
+        let start = Instant::now();
         for (second, accesses, has_clients, expected) in [
             (0, 900_000, false, true),
             (30, 905_000, false, false),
@@ -135,7 +138,8 @@ mod tests {
             (3730, 0, true, true),
         ] {
             let mut usage = BufferUse::default();
-            (usage.accesses, usage.has_clients) = (accesses, has_clients);
+            usage.accesses = accesses;
+            usage.has_clients = has_clients;
             assert_eq!(readers.observe(start + Duration::from_secs(second), usage), expected, "{second}");
         }
     }
@@ -144,7 +148,8 @@ mod tests {
     fn full_buffers_are_not_filling_however_often_they_are_replaced() {
         for (listed, allocations, expected) in [(100, 800, true), (100, 20, false), (990, 90_000, false)] {
             let mut new = BufferUse::default();
-            (new.buffers, new.allocations) = (1000, allocations);
+            new.buffers = 1000;
+            new.allocations = allocations;
             assert_eq!(is_filling(listed, &BufferUse::default(), &new), expected, "{listed}");
         }
     }

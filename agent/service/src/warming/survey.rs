@@ -43,7 +43,8 @@ pub(crate) async fn list(postgres: Postgres, for_switchover: bool) -> Result<Byt
     let began = Instant::now();
     let list = postgres.list_hot_pages(usage.buffers, began + SURVEY_TIMEOUT).await;
     let pages = list.as_ref().ok().cloned().and_then(PageList::parse).map_or(0, |list| list.size() >> 13);
-    let (list, took) = (list.map(Bytes::from).map_err(|error| error.to_string()), began.elapsed());
+    let list = list.map(Bytes::from).map_err(|error| error.to_string());
+    let took = began.elapsed();
     tracing::debug!(
         duration_ms = took.as_millis(),
         size_bytes = list.as_ref().map_or(0, Bytes::len),

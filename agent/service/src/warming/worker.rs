@@ -72,9 +72,11 @@ struct State {
 
 impl Worker {
     async fn run(self) {
-        let (mut state, mut requests) = (State::default(), self.status.warming.request.subscribe());
+        let mut state = State::default();
+        let mut requests = self.status.warming.request.subscribe();
         loop {
-            let (part, request) = (self.part(), *requests.borrow_and_update());
+            let part = self.part();
+            let request = *requests.borrow_and_update();
             let is_requested = request.number > self.status.warming.report.borrow().answered;
             let work = async {
                 if is_requested && matches!(part, Part::Candidate { .. }) {
@@ -115,7 +117,8 @@ impl Worker {
         else {
             return Part::None;
         };
-        let (view, now) = (node.view(), now());
+        let view = node.view();
+        let now = now();
         let is_candidate = matches!(node.role(), Role::Standby)
             && node.instance().is_running()
             && view.members.get(&node.config().me).is_some_and(|me| me.priority > 0);
@@ -184,7 +187,8 @@ impl Worker {
         if self.status.details.get().rejects_connections {
             return false;
         }
-        let (postgres, deadline) = (self.postgres.clone(), Instant::now() + READERS_TIMEOUT);
+        let postgres = self.postgres.clone();
+        let deadline = Instant::now() + READERS_TIMEOUT;
         match self.sessions.spawn(async move { postgres.buffer_use(deadline).await }).await {
             Ok(Ok(usage)) => readers.observe(Instant::now(), usage),
             _ => true,
@@ -223,12 +227,16 @@ impl Worker {
         bytes_per_second: Option<u64>,
     ) -> anyhow::Result<()> {
         let Some((_, list)) = &state.list else { return Ok(()) };
-        let (settings, budget) = (self.live.get(), policy::budget(occasion, serves_reads, Room::measure()));
-        let (began, mut cached_bytes, mut read_bytes) = (Instant::now(), 0, 0);
+        let settings = self.live.get();
+        let budget = policy::budget(occasion, serves_reads, Room::measure());
+        let began = Instant::now();
+        let mut cached_bytes = 0;
+        let mut read_bytes = 0;
         let mut step_began = began;
         for step in loader::steps(list, &settings.postgres.data_dir, budget) {
             let step = step?;
-            (cached_bytes, read_bytes) = (cached_bytes + step.cached, read_bytes + step.read);
+            cached_bytes += step.cached;
+            read_bytes += step.read;
             self.report(|report| report.read_bytes += step.read);
             if let Some(rate) = bytes_per_second.filter(|_| step.read > 0) {
                 // Scattered pages can saturate the storage below the rate, so it also rests for as long as it has worked.
@@ -238,7 +246,8 @@ impl Worker {
             tokio::task::yield_now().await;
             step_began = Instant::now();
         }
-        let (listed_bytes, duration_ms) = (list.size(), began.elapsed().as_millis());
+        let listed_bytes = list.size();
+        let duration_ms = began.elapsed().as_millis();
         self.report(|report| (report.listed_bytes, report.cached_bytes) = (listed_bytes, cached_bytes));
         if occasion != Occasion::Routine && read_bytes > 0 {
             tracing::info!(

@@ -79,7 +79,8 @@ fn fsync(status: &EtcdStatus) -> Option<Duration> {
 }
 
 fn text(health: &EtcdHealth, timing: Option<(Duration, Duration)>) -> String {
-    let (mut rows, mut notes) = (Vec::new(), String::new());
+    let mut rows = Vec::new();
+    let mut notes = String::new();
     let time = |time| format!("{:.1} ms", milliseconds(time));
     for member in &health.members {
         let mut cells = [&member.name, &member.endpoint, role(member).unwrap_or_default(), state(member)]
@@ -102,7 +103,8 @@ fn text(health: &EtcdHealth, timing: Option<(Duration, Duration)>) -> String {
         rows.push(cells);
     }
     if let Some((heartbeat, election)) = timing {
-        let (heartbeat, election) = (heartbeat.as_millis(), election.as_millis());
+        let heartbeat = heartbeat.as_millis();
+        let election = election.as_millis();
         notes += &format!("\nThis host: heartbeat interval {heartbeat} ms, election timeout {election} ms");
     }
     format!("{}{notes}", table(&COLUMNS, rows))

@@ -124,8 +124,8 @@ async fn discover(settings: &Settings, snapshot: &Snapshot) -> Result<BTreeMap<S
     if settings.store.managed.is_none() {
         return Ok(all);
     }
-    let (health, store) =
-        (etcd_health(settings).await.map_err(Failure::unreachable)?, store_client(settings)?);
+    let health = etcd_health(settings).await.map_err(Failure::unreachable)?;
+    let store = store_client(settings)?;
     if !health.has_quorum || health.members.iter().any(|member| member.id.is_some() && member.name.is_empty())
     {
         return Err(Failure::not_done(
@@ -137,7 +137,8 @@ async fn discover(settings: &Settings, snapshot: &Snapshot) -> Result<BTreeMap<S
         let claimed = claim.and_then(|claim| claim.address.parse::<Endpoint>().ok());
         let port = claimed.map_or(settings.rest.connect.port, |it| it.address.port);
         let at_port = |etcd: Endpoint| Endpoint { tls: true, address: Address { port, ..etcd.address } };
-        let (name, endpoint) = (member.name, member.endpoint.parse().ok().map(at_port));
+        let name = member.name;
+        let endpoint = member.endpoint.parse().ok().map(at_port);
         all.entry(name.clone()).or_insert(Host { name, is_witness: true, endpoint });
     }
     Ok(all)

@@ -44,7 +44,8 @@ pub async fn run(args: &RotateArgs) -> Result<(), Failure> {
         None => rotation.begin(&survey)?,
     };
     rotation.confirm(&survey, &secrets)?;
-    let (names, claim) = (survey.names(), claim(&settings).await?);
+    let names = survey.names();
+    let claim = claim(&settings).await?;
     rotation.complete(survey, id, &secrets).await.map_err(|Failure(code, why)| {
         Failure(code, format!("{why}\nThe rotation is unfinished, and old credentials may still be valid. Repeat the command to continue it"))
     })?;
@@ -166,7 +167,8 @@ impl Rotation<'_> {
     }
 
     async fn complete(&self, mut survey: Survey, id: u64, secrets: &Secrets) -> Result<(), Failure> {
-        let (names, mut awaits_clients) = (survey.names(), secrets.ca.is_some() && !self.args.clients_ready);
+        let names = survey.names();
+        let mut awaits_clients = secrets.ca.is_some() && !self.args.clients_ready;
         while let Some((stage, mut due)) = plan::next(&survey.progress, id) {
             let enter = |at| self.enter(&survey, at, Progress { id, stage }, secrets);
             match stage {

@@ -21,7 +21,8 @@ pub fn history(view: &View, contents: &Contents) -> Vec<Value> {
     let changes = path.iter().filter_map(|(epoch, _)| {
         let record = view.epochs.get(epoch)?;
         let fork = record.fork.filter(|fork| fork.epoch.0 > 0)?;
-        let (timeline, lsn) = (json!(fork.epoch), json!(fork.lsn));
+        let timeline = json!(fork.epoch);
+        let lsn = json!(fork.lsn);
         let stored = contents.history.iter().find(|line| line[0] == timeline && line[1] == lsn);
         let when = stored.and_then(|line| line[3].as_str()).unwrap_or_default();
         Some(json!([timeline, lsn, PROMOTED, when, record.holder]))
@@ -167,7 +168,8 @@ mod tests {
 
     #[test]
     fn leader_is_shown_only_with_a_current_heartbeat() {
-        let (received, contents) = (Time(1_000_000), contents("a"));
+        let received = Time(1_000_000);
+        let contents = contents("a");
         let other = node("b", "a", received);
         let last = Time(received.0 + TTL.0 - 1);
         assert_eq!(leader(&other, &contents, last), Some("a"));
@@ -178,7 +180,8 @@ mod tests {
 
     #[test]
     fn lag_is_unknown_without_a_leader() {
-        let (received, contents) = (Time(1_000_000), contents("a"));
+        let received = Time(1_000_000);
+        let contents = contents("a");
         let node = node("b", "a", received);
         assert_eq!(node.status(received).lag_bytes, Some(1_000));
         assert_eq!(node.status(received + TTL).lag_bytes, None);
@@ -203,7 +206,8 @@ mod tests {
 
     #[test]
     fn sync_role_needs_the_recorded_data_dir_and_a_current_leader() {
-        let (received, contents) = (Time(1_000_000), contents("a"));
+        let received = Time(1_000_000);
+        let contents = contents("a");
         let mut node = node("b", "a", received);
         let member = |name: &str, copy| {
             Record::Member(store::Member {

@@ -60,7 +60,8 @@ const FROM_DOCUMENT: &[(&str, &str, &str)] = &[
 
 /// Renders all metrics. `last_contact` is the time of the last response from the store, in Unix seconds.
 pub fn metrics(snapshot: &Overview, settings: &Settings, last_contact: u64, now: Time) -> String {
-    let (node, status) = (snapshot.status(now), status(snapshot, settings, last_contact, now));
+    let node = snapshot.status(now);
+    let status = status(snapshot, settings, last_contact, now);
     let state = state(snapshot, node.as_ref());
     let mut page = new_page("", settings);
     page.put("patroni_version", "Version of Patroni whose interface the agent provides", version());

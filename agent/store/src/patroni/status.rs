@@ -134,7 +134,8 @@ pub fn status(snapshot: &Overview, settings: &Settings, last_contact: u64, now: 
 
 /// The same document as a struct.
 pub fn member_status(snapshot: &Overview, settings: &Settings, last_contact: u64, now: Time) -> MemberStatus {
-    let (node, details) = (snapshot.status(now), &snapshot.details);
+    let node = snapshot.status(now);
+    let details = &snapshot.details;
     let node = node.as_ref();
     let instance = snapshot.node.as_deref().map(Node::instance);
     let data = instance.and_then(Instance::data);
@@ -247,7 +248,8 @@ mod tests {
     fn inconsistent_standby_is_starting() {
         let state = |ready| {
             let position = Position { epoch: Epoch(1), lsn: Lsn(100) };
-            let (data, source) = (Data { system: SystemId(1), position, forks: Arc::default() }, None);
+            let data = Data { system: SystemId(1), position, forks: Arc::default() };
+            let source = None;
             let instance = Instance::Standby { data, source, streaming: false, ready, starved: false };
             let mut node = Node::new(
                 Arc::new(Config::new("b".into(), Span::secs(5))),
@@ -277,7 +279,8 @@ mod tests {
         drop(node.handle(Time(1), Input::Instance(Observation { instance, ..Observation::NOTHING })));
         let is_unknown = |has_checked: bool, slots: &[&str]| {
             let logical_slots = slots.iter().map(|name| (name.to_string(), SlotHealth::Ready)).collect();
-            let (node, unreplicated) = (Some(Arc::new(node.clone())), has_checked.then(Default::default));
+            let node = Some(Arc::new(node.clone()));
+            let unreplicated = has_checked.then(Default::default);
             let overview = Overview { node, unreplicated, logical_slots, ..Overview::default() };
             member_status(&overview, &settings, 0, Time(1)).losses().is_none()
         };

@@ -59,7 +59,8 @@ impl Contact {
     /// Contacts one member.
     pub async fn ask(settings: &Settings, name: String, urls: Option<MemberUrls>) -> Contact {
         let endpoint = |url: fn(&MemberUrls) -> &String| Endpoint::from_url(url(urls.as_ref()?));
-        let (api, server) = (endpoint(|urls| &urls.api_url), endpoint(|urls| &urls.conn_url));
+        let api = endpoint(|urls| &urls.api_url);
+        let server = endpoint(|urls| &urls.conn_url);
         let probe = async |endpoint: &Option<Endpoint>| match endpoint {
             Some(endpoint) => Port::probe(&endpoint.address).await,
             None => Port::Unknown("its address is not known".to_owned()),

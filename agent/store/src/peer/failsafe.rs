@@ -161,7 +161,8 @@ mod tests {
 
     #[tokio::test(flavor = "current_thread")]
     async fn only_the_addressed_member_can_grant() {
-        let (mine, others) = (request("b").accepted(), request("c").accepted());
+        let mine = request("b").accepted();
+        let others = request("c").accepted();
         assert!(request_grant(Duration::ZERO, 200, &mine).await.0);
         for (code, body) in [(200, others.as_str()), (200, "Accepted"), (409, mine.as_str())] {
             assert!(!request_grant(Duration::ZERO, code, body).await.0);

@@ -75,10 +75,8 @@ mod tests {
 
     /// Probes a member with the given agent and PostgreSQL ports. Port 1 is closed.
     async fn probe_ports(agent: u16, postgres: u16) -> bool {
-        let (conn_url, api_url) = (
-            format!("postgres://127.0.0.1:{postgres}/postgres"),
-            format!("http://127.0.0.1:{agent}/patroni"),
-        );
+        let conn_url = format!("postgres://127.0.0.1:{postgres}/postgres");
+        let api_url = format!("http://127.0.0.1:{agent}/patroni");
         let member = Member { conn_url, api_url, ..Member::default() };
         let Answer::Liveness(answered) = probe(&member, PROBE_TIMEOUT).await else { panic!("no result") };
         answered

@@ -123,7 +123,8 @@ mod tests {
 
     #[test]
     fn a_member_is_known_after_its_key_has_expired_until_it_is_removed() {
-        let (mut contents, (key, value)) = (Contents::default(), note(&settings()));
+        let mut contents = Contents::default();
+        let (key, value) = note(&settings());
         contents.update_note(&key, value.to_string().as_bytes());
         let found = in_store(&contents, &View::default());
         assert_eq!(found["a"].as_ref().expect("addresses").conn_url, "postgres://127.0.0.1:5432/");

@@ -105,7 +105,8 @@ impl FormerKeys {
 
     /// The name of the last leader, if a key has it, and the last WAL position that it has published.
     pub fn last_leader(&self) -> Option<(Option<String>, Position)> {
-        let (history, sync): (Vec<Value>, Value) = (self.json("history"), self.json("sync"));
+        let history: Vec<Value> = self.json("history");
+        let sync: Value = self.json("sync");
         let optime = self.json::<Value>("status")["optime"].as_u64();
         let lsn = optime.or_else(|| self.text("optime/leader")?.parse().ok())?;
         let last = history.last().cloned().unwrap_or_default();
@@ -291,7 +292,8 @@ mod tests {
 
     #[test]
     fn the_last_leader_is_known_after_its_keys_have_expired() {
-        let (status, history) = (("status", r#"{"optime":900}"#), ("history", r#"[[2,500,"","","b"]]"#));
+        let status = ("status", r#"{"optime":900}"#);
+        let history = ("history", r#"[[2,500,"","","b"]]"#);
         let at = |epoch| Position { epoch: Epoch(epoch), lsn: Lsn(900) };
         assert_eq!(keys(&[status, history]).last_leader(), Some((Some("b".to_owned()), at(3))));
         assert_eq!(keys(&[status]).last_leader(), Some((None, at(1))));
@@ -301,7 +303,8 @@ mod tests {
     #[tokio::test]
     async fn takeover_fails_if_patroni_has_written_since_the_decision() {
         let store = TestStore::start().await;
-        let (client, former) = (store.client(), keys(&[("members/b", "{}")]));
+        let client = store.client();
+        let former = keys(&[("members/b", "{}")]);
         let records = [Record::Beat(Heartbeat { epoch: Epoch(1), end: Lsn(1), mark: Nonce(1) })];
         for name in ["config", "leader", "members/b", "status"] {
             let snapshot = Snapshot::read(&client).await.expect("an answer");

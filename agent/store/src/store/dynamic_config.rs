@@ -200,7 +200,8 @@ pub async fn save_pause(section: Section, run_dir: &Path) -> anyhow::Result<()> 
 /// # Errors
 /// If the file cannot be written.
 pub async fn save_patroni_copy(section: &Section, data_dir: &Path) -> anyhow::Result<()> {
-    let (path, text) = (data_dir.join(PATRONI_COPY_FILE), encode(section));
+    let path = data_dir.join(PATRONI_COPY_FILE);
+    let text = encode(section);
     let existing = path.clone();
     if tokio::task::spawn_blocking(move || fs::read(existing)).await?.is_ok_and(|existing| existing == text) {
         return Ok(());
@@ -255,7 +256,8 @@ mod tests {
         let prefix = client.paths().prefix.clone();
         fs::create_dir_all(&run_dir).expect("a directory");
         assert_eq!(at_start(&client, &run_dir, true).await, Vec::new());
-        let (old, new) = (section(json!({"ttl": 5})), section(json!({"ttl": 6})));
+        let old = section(json!({"ttl": 5}));
+        let new = section(json!({"ttl": 6}));
         save_copy(&old, &prefix, &run_dir).await.expect("saved");
         put(&client, &new, None).await.expect("an answer");
         assert_eq!(at_start(&client, &run_dir, true).await, [new, old.clone()]);
@@ -272,7 +274,8 @@ mod tests {
     async fn copy_of_another_or_a_removed_cluster_is_not_used() {
         let store = TestStore::start().await;
         let run_dir = std::env::temp_dir().join(format!("dynamic-scope-{}", std::process::id()));
-        let (client, copy) = (store.client(), section(json!({"ttl": 5})));
+        let client = store.client();
+        let copy = section(json!({"ttl": 5}));
         fs::create_dir_all(&run_dir).expect("a directory");
         save_copy(&copy, "/service/other/", &run_dir).await.expect("saved");
         assert_eq!(at_start(&client, &run_dir, true).await, Vec::new());

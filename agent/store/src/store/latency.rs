@@ -17,7 +17,8 @@ const INTERVAL: Duration = Duration::from_secs(5);
 pub(super) async fn recover(client: StoreClient, settings: LiveSettings, directory: Directory) {
     let warnings = LogRateLimiter::default();
     loop {
-        let (since, limit) = (unix_seconds(), timeout_limit(&settings.get().core));
+        let since = unix_seconds();
+        let limit = timeout_limit(&settings.get().core);
         sleep(span(INTERVAL.max(limit * 4))).await;
         if directory.get().last_contact >= since {
             continue;

@@ -124,8 +124,8 @@ mod tests {
     fn the_end_of_a_change_of_the_leader_is_sent_without_another_change() {
         let config = primacy_core::Config::new("a".into(), Span::secs(5));
         let node = Node::new(config.into(), primacy_core::Incarnation(1), Default::default());
-        let (directory, (sender, mut receiver)) =
-            (Directory::default(), watch::channel(Published::default()));
+        let directory = Directory::default();
+        let (sender, mut receiver) = watch::channel(Published::default());
         directory
             .leader_change
             .set(LeaderChange { promoting: Some(primacy_core::Epoch(2)), is_in_progress: true });

@@ -106,8 +106,8 @@ impl<B: Backend> Publisher<B> {
     /// Runs until the sender of `state` is dropped.
     pub(super) async fn run(mut self, mut state: watch::Receiver<Published>) {
         let mut settings = self.settings.subscribe();
-        let (yields, mut has_waited) =
-            (matches!(self.settings.get().store.kind, StoreKind::Kubernetes(_)), true);
+        let yields = matches!(self.settings.get().store.kind, StoreKind::Kubernetes(_));
+        let mut has_waited = true;
         let change = self.directory.leader_change.clone();
         loop {
             if yields && !has_waited {
@@ -235,7 +235,8 @@ impl<B: Backend> Publisher<B> {
     /// Returns a live lease. A store cannot change the lifetime of a lease, so a changed `ttl` needs a new one; the keys
     /// then move to it, and the old lease expires unused.
     async fn renew_lease(&mut self) -> Result<LeaseId, StoreError> {
-        let (now, ttl) = (Instant::now(), duration(self.settings.get().core.ttl.max(self.node_ttl)));
+        let now = Instant::now();
+        let ttl = duration(self.settings.get().core.ttl.max(self.node_ttl));
         if let Some(lease) = self.lease.get().filter(|_| self.lease_ttl == ttl) {
             if self.renewed_at.elapsed() < ttl / 2 - Duration::from_millis(50) {
                 return Ok(lease);
@@ -248,7 +249,8 @@ impl<B: Backend> Publisher<B> {
         }
         let lease = self.client.grant_lease(ttl, REQUEST_TIMEOUT).await?;
         self.lease.set(lease);
-        (self.renewed_at, self.lease_ttl) = (now, ttl);
+        self.renewed_at = now;
+        self.lease_ttl = ttl;
         Ok(lease)
     }
 
@@ -306,8 +308,8 @@ impl<B: Backend> Publisher<B> {
             if self.written_notes.get(name) == Some(value) {
                 continue;
             }
-            let (key, stored) =
-                (self.client.paths().note(name), self.directory.get().notes.get(name).cloned());
+            let key = self.client.paths().note(name);
+            let stored = self.directory.get().notes.get(name).cloned();
             if let Some(Err(newer)) =
                 stored.as_ref().map(|note| primacy_postgres::format::check(note.to_string().as_bytes()))
             {
@@ -329,7 +331,8 @@ mod tests {
     #[test]
     fn detects_duplicate_agent_by_address() {
         let at = |url: &str| serde_json::from_value::<Member>(json!({"api_url": url})).expect("a member");
-        let (own, other) = (at("http://10.0.0.1:8008/patroni"), at("http://10.0.0.9:8008/patroni"));
+        let own = at("http://10.0.0.1:8008/patroni");
+        let other = at("http://10.0.0.9:8008/patroni");
         assert_eq!(duplicate_agent(&own, Some(&other)).expect("a duplicate").to_string(), "10.0.0.9:8008");
         assert_eq!(duplicate_agent(&own, Some(&own)), None);
         assert_eq!(duplicate_agent(&own, None), None);

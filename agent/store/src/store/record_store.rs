@@ -74,7 +74,8 @@ impl RecordStore {
             invalid_records: InvalidRecordLog::default(),
             may_bootstrap: client.bootstrap_check(&settings.get()),
         };
-        let (newest, invalid_records) = (store.newest.clone(), store.invalid_records.clone());
+        let newest = store.newest.clone();
+        let invalid_records = store.invalid_records.clone();
         spawn_permanent(Watcher { client, settings, directory, newest, invalid_records, events }.run());
         store
     }
@@ -91,7 +92,8 @@ impl RecordStore {
         if bootstraps(txn) && !(self.may_bootstrap)() {
             return TxnResult::Unknown;
         }
-        let (lease, sent) = (self.lease.get(), now());
+        let lease = self.lease.get();
+        let sent = now();
         let first = self.send(txn, lease, deadline).await;
         let result = match first {
             // The store lease has expired, so nothing was written. The record matters more than Patroni's `leader` key,
@@ -118,7 +120,8 @@ impl RecordStore {
     }
 
     async fn send(&self, txn: &Txn, lease: Option<LeaseId>, deadline: Time) -> Result<Outcome, StoreError> {
-        let (expected, writes) = (self.translator.conditions(txn), self.translator.writes(txn, lease));
+        let expected = self.translator.conditions(txn);
+        let writes = self.translator.writes(txn, lease);
         self.client.transact(expected, writes, time_left(deadline)).await
     }
 
@@ -140,7 +143,8 @@ impl RecordStore {
         if availability == Availability::Available {
             self.directory.note_contact();
         }
-        let (changed, store) = (last.replace(availability) != availability, self.client.name());
+        let changed = last.replace(availability) != availability;
+        let store = self.client.name();
         match (error, error.and_then(|error| error.cause)) {
             (None, _) if changed => {
                 tracing::info!(target: LOG, endpoint = %self.client.endpoint(), "{store} {requests} succeed again");

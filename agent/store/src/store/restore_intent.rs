@@ -62,7 +62,8 @@ impl Removals {
     /// The choice that an operator must make if a backup on timeline `backup` leads to several histories.
     pub fn timeline_choice(&self, intent: &Intent, backup: Epoch) -> Option<String> {
         let timelines: BTreeSet<_> = intent.abandoned.iter().copied().chain([intent.elected?.1]).collect();
-        let (mut choices, mut from) = (Vec::new(), String::new());
+        let mut choices = Vec::new();
+        let mut from = String::new();
         for timeline in timelines {
             let until = self.removed_at.get(&timeline.0).map_or("an unrecorded time", String::as_str);
             choices.extend((timeline >= backup).then(|| format!("{timeline} ({from}until {until})")));

@@ -77,7 +77,8 @@ impl Snapshot {
     /// # Errors
     /// If the store did not confirm the transaction.
     pub async fn write_records(&self, store: &impl Backend, records: &[Record]) -> Result<bool, StoreError> {
-        let (mut expected, mut writes) = (Vec::new(), Vec::new());
+        let mut expected = Vec::new();
+        let mut writes = Vec::new();
         for record in records {
             let key = store.paths().of(&record.key());
             expected.push(self.unchanged(key.clone()));

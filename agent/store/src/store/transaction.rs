@@ -76,7 +76,8 @@ impl Translator {
 
     /// The change of Patroni's keys that corresponds to `record`.
     fn patroni_key(&self, record: &Record, txn: &Txn, lease: Option<LeaseId>) -> Option<Write> {
-        let (paths, settings) = (&self.paths, self.settings.get());
+        let paths = &self.paths;
+        let settings = self.settings.get();
         match record {
             Record::Initialize(initialize) => {
                 let (key, value) = patroni_keys::initialize(paths, initialize.system);

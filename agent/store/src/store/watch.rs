@@ -33,11 +33,14 @@ impl Watcher {
     /// Runs until the receiver of the events is dropped.
     pub(super) async fn run(self) {
         // A leader changes a key with every heartbeat.
-        let (mut position, quiet) = (None, || self.settings.get().core.beat_every.times(2));
+        let mut position = None;
+        let quiet = || self.settings.get().core.beat_every.times(2);
         // Sending fails only while the agent shuts down.
         let send = |event| drop(self.events.send(event));
         while !self.events.is_closed() {
-            let (starts_fresh, mut is_open, began) = (position.is_none(), false, tokio::time::Instant::now());
+            let starts_fresh = position.is_none();
+            let mut is_open = false;
+            let began = tokio::time::Instant::now();
             let report = |news| match news {
                 News::Opened => {
                     is_open = true;

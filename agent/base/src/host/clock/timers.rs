@@ -133,7 +133,9 @@ async fn serve(timer: AsyncFd<OwnedFd>, queue: Arc<Mutex<Queue>>) -> io::Result<
 
 /// Removes the sleeps that have ended, and returns their wakers and the end of the next one.
 fn take_ended(queue: &Mutex<Queue>, task: &Waker) -> (Vec<Waker>, Option<Time>) {
-    let (mut queue, mut ended, now) = (lock(queue), Vec::new(), now());
+    let mut queue = lock(queue);
+    let mut ended = Vec::new();
+    let now = now();
     queue.task = Some(task.clone());
     while let Some(sleep) = queue.sleeps.first_entry().filter(|sleep| sleep.key().0 <= now) {
         ended.push(sleep.remove());

@@ -28,9 +28,12 @@ pub struct Moment {
 
 /// Reads journal files, given as name and content with the oldest first, up to `around` after `at`.
 pub fn moment(files: &[(&str, &str)], at: Timestamp, around: SignedDuration) -> Moment {
-    let (mut moment, mut parser, mut clock, mut replay) =
-        (Moment::default(), Parser::default(), Clock::default(), Replay::default());
-    let (mut now, mut core) = (Time(0), CORE_VERSION);
+    let mut moment = Moment::default();
+    let mut parser = Parser::default();
+    let mut clock = Clock::default();
+    let mut replay = Replay::default();
+    let mut now = Time(0);
+    let mut core = CORE_VERSION;
     let lines = files.iter().flat_map(|(file, text)| text.lines().zip(1..).map(move |line| (file, line)));
     for (file, (text, number)) in lines {
         let Some(Parsed { line, unknown_event }) = parser.parse(text, file, number) else {
@@ -44,7 +47,8 @@ pub fn moment(files: &[(&str, &str)], at: Timestamp, around: SignedDuration) -> 
         moment.events.extend(event.map(|event| (when, event)));
         if when <= at {
             now = line.t + Span(u64::try_from(at.duration_since(when).as_micros()).unwrap_or_default());
-            (moment.covered, core) = (true, parser.core.unwrap_or(CORE_VERSION));
+            moment.covered = true;
+            core = parser.core.unwrap_or(CORE_VERSION);
             replay.apply(line);
         }
     }
@@ -85,7 +89,8 @@ impl Parser {
         // A killed agent can leave half a line, to which the next agent appends its header.
         let text = text.find("{\"at\":").map_or(text, |start| &text[start..]);
         if let Ok(header) = serde_json::from_str::<Header>(text) {
-            (self.core, self.newer) = (Some(header.core_version()), format::check(text.as_bytes()).err());
+            self.core = Some(header.core_version());
+            self.newer = format::check(text.as_bytes()).err();
         }
         let error = match (self.newer, serde_json::from_str(text)) {
             (Some(newer), _) => newer.to_string(),

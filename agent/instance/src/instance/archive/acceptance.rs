@@ -23,7 +23,8 @@ impl Archiver {
     /// On the leader: settles the doubtful timelines in order, and returns whether none is left. The history files of confirmed
     /// ones are no longer `missing`. The first upload of the leader's own file is left to the caller.
     pub(super) async fn confirm_timelines(&self, survey: &Survey, missing: &mut BTreeSet<Epoch>) -> bool {
-        let (own, ledger) = (survey.history.timeline(), self.state().persistent.ledger.clone());
+        let own = survey.history.timeline();
+        let ledger = self.state().persistent.ledger.clone();
         let reported = shared_timelines(&self.directory, || Some(survey.history.clone()));
         let unconfirmed = ledger.unconfirmed(&survey.history, survey.archive.segment_size());
         let ancestors = unconfirmed.into_iter().filter(|timeline| *timeline < own);
@@ -102,7 +103,8 @@ impl Archiver {
 
     /// On the leader: keeps a refusal in the store until the file is accepted, because all members may lose their ledgers.
     pub(super) fn note_refusal(&self, survey: &Survey, ledger: &Ledger, is_failing: bool) {
-        let (own, refused) = (survey.history.timeline(), self.refused_timelines(&survey.history));
+        let own = survey.history.timeline();
+        let refused = self.refused_timelines(&survey.history);
         for accepted in refused.iter().filter(|timeline| ledger.is_accepted(**timeline)) {
             self.note_foreign(*accepted, false);
         }
@@ -145,7 +147,8 @@ impl Archiver {
         let Some((history, view)) = view.and_then(|view| Some((History::elected(&view)?, view))) else {
             return Ok(());
         };
-        let (own, others) = (self.state().persistent.ledger.clone(), self.others());
+        let own = self.state().persistent.ledger.clone();
+        let others = self.others();
         let ledgers = || others.iter().map(|(_, status)| &status.ledger).chain([&own]);
         // A segment size of 1 includes every timeline, and spares clusters without doubts from reading the configuration.
         let ledger = Ledger::merged(&view, &history, 1, ledgers());
@@ -163,7 +166,8 @@ impl Archiver {
 
     /// Whether PostgreSQL's archiver must not get past `file`, because the WAL after it could join another server's.
     pub(super) fn blocks_archiver(&self, survey: &Survey, file: &WalFile, lookup: Lookup) -> bool {
-        let (timeline, ledger) = (Epoch(file.timeline), self.state().persistent.ledger.clone());
+        let timeline = Epoch(file.timeline);
+        let ledger = self.state().persistent.ledger.clone();
         let is_reported =
             shared_timelines(&self.directory, || Some(survey.history.clone())).contains(&timeline);
         let is_unconfirmed =

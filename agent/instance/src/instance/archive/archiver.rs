@@ -48,7 +48,9 @@ pub struct Archiver {
 impl Archiver {
     /// Loads the state from the run directory.
     pub(super) fn new(ctx: &Context) -> Archiver {
-        let (postgres, status, directory) = (ctx.postgres.clone(), ctx.status.clone(), ctx.directory.clone());
+        let postgres = ctx.postgres.clone();
+        let status = ctx.status.clone();
+        let directory = ctx.directory.clone();
         let mut state = State::load(&postgres);
         let site = state.persistent.promoted_site.take();
         let state = Arc::new(Mutex::new(state));

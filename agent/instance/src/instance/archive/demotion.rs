@@ -35,7 +35,8 @@ impl Archiver {
 
     /// Retries a failed upload, and drops the retention slot, which nothing advances in a standby cluster.
     pub(super) async fn maintain_standby_cluster(self) {
-        let (mut released, errors) = (None, LogRateLimiter::default());
+        let mut released = None;
+        let errors = LogRateLimiter::default();
         let mut interval = TICK;
         loop {
             tick(interval).await;

@@ -252,7 +252,9 @@ impl Archiver {
 /// The timeline to which `latest` resolves from `timeline`, as far as the archive can be read, and the last promotion of a
 /// standby cluster on the way.
 pub(super) async fn newest(archive: &Archive, timeline: Epoch) -> (Epoch, Option<Foreign>) {
-    let (mut newest, mut site, limit) = (timeline.0, None, timeline.0.saturating_add(RESERVED_MAX));
+    let mut newest = timeline.0;
+    let mut site = None;
+    let limit = timeline.0.saturating_add(RESERVED_MAX);
     while newest < limit
         && let Ok(Some(file)) = archive.history(newest + 1, lookup_deadline()).await
     {

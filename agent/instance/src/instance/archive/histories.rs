@@ -47,7 +47,8 @@ impl Archiver {
         let mut backlog = Backlog::default();
         loop {
             let survey = self.next_survey().await;
-            let (timeline, ledger) = (survey.history.timeline(), self.state().persistent.ledger.clone());
+            let timeline = survey.history.timeline();
+            let ledger = self.state().persistent.ledger.clone();
             if !survey.leads
                 || ledger.timeline != timeline
                 || ledger.histories >= timeline
@@ -126,7 +127,8 @@ impl Archiver {
 
     /// Whether a file keeps failing for a reason of its own, and not because the archive is down.
     fn is_refused(&self, survey: &Survey, number: Epoch, backlog: &mut Backlog) -> bool {
-        let (state, since) = (self.state(), *backlog.failing_since.get_or_insert_with(Instant::now));
+        let state = self.state();
+        let since = *backlog.failing_since.get_or_insert_with(Instant::now);
         let works = state.succeeded_at.is_some_and(|at| at > since);
         // The history file of an ancestor timeline was normally archived by that timeline's leader, so a
         // failed upload is probably a refused duplicate.
@@ -153,7 +155,8 @@ impl Archiver {
     }
 
     pub(super) async fn upload_history(&self, survey: &Survey, number: Epoch) -> bool {
-        let (archive, name) = (&survey.archive, history_name(number.0));
+        let archive = &survey.archive;
+        let name = history_name(number.0);
         let archived = self.push_history(archive, &survey.history, &survey.view, number).await;
         if archived && survey.history.begin(number).is_some() {
             tracing::info!(name, "archived a timeline history file");

@@ -35,7 +35,8 @@ impl Archiver {
         let first =
             ledger.segments.ranges().find(|range| Some(range.end) > ledger.since).map(|range| range.start);
         let Some(first) = first.filter(|_| survey.pending.is_empty()) else { return false };
-        let (archive, size) = (&survey.archive, survey.archive.segment_size());
+        let archive = &survey.archive;
+        let size = survey.archive.segment_size();
         let Some(last) = first.checked_sub(1) else { return true };
         if survey.history.has_since_promotion(survey.history.owner(last, size)) || !archive.is_readable() {
             return true;

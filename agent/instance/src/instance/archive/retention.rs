@@ -18,8 +18,10 @@ const COPIES_MAX: u64 = 8;
 
 impl Archiver {
     pub(super) async fn retain_wal(self) {
-        let (mut advanced, mut checked) = (None, Instant::now());
-        let (errors, shortage) = (LogRateLimiter::default(), LogRateLimiter::default());
+        let mut advanced = None;
+        let mut checked = Instant::now();
+        let errors = LogRateLimiter::default();
+        let shortage = LogRateLimiter::default();
         loop {
             let survey = self.next_survey().await;
             let unspooled = || survey.pending.iter().filter(|file| !file.spooled);
@@ -33,10 +35,12 @@ impl Archiver {
                     "not enough disk space to retain all unarchived WAL; repair archiving on the leader"
                 );
             }
-            let (wanted, mut result) = (Some((from, survey.current, survey.data_dir_id)), Ok(()));
+            let wanted = Some((from, survey.current, survey.data_dir_id));
+            let mut result = Ok(());
             if self.accepts_sql() && (advanced != wanted || checked.elapsed() >= SLOT_CHECK) {
                 let retained = survey.archive.retain(from, survey.current, query_deadline()).await;
-                (advanced, checked) = (wanted, Instant::now());
+                advanced = wanted;
+                checked = Instant::now();
                 result = retained.map(|first| self.state().retained = Some((first, survey.data_dir_id)));
             }
             if let Err(error) =
@@ -86,7 +90,8 @@ impl Archiver {
 
     /// Removes archived files from the spool and from PostgreSQL's queue, where a duplicate would block the archiver.
     async fn remove_archived(&self, survey: &Survey) -> Result<(), Error> {
-        let (archive, ledger) = (&survey.archive, self.state().persistent.ledger.clone());
+        let archive = &survey.archive;
+        let ledger = self.state().persistent.ledger.clone();
         for file in &survey.inventory.files {
             if !file.spooled && file.marker != Marker::Ready {
                 continue;

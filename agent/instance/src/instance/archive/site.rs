@@ -32,7 +32,8 @@ impl Archiver {
     }
 
     pub(super) async fn yield_to_promoted_site(self) {
-        let (mut reported, mut reader) = (None, None);
+        let mut reported = None;
+        let mut reader = None;
         loop {
             tick(IDLE_TICK).await;
             let Some(node) = self.status.node() else { continue };
@@ -43,7 +44,8 @@ impl Archiver {
                 is_other(&node, site) && (reported.is_some() || self.state().startup.yields_to(site.fork));
             self.set_promoted_site(applies.then_some(site));
             if !applies || self.is_gone(site, &mut reader).await {
-                (reported, reader) = (None, None);
+                reported = None;
+                reader = None;
                 self.set_promoted_site(None);
                 continue;
             }

@@ -46,7 +46,8 @@ impl Persistent {
         // The lock is fair, so the newest state is written last.
         static WRITING: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
         let _writing = WRITING.lock().await;
-        let (path, text) = (postgres.current_settings().run_dir.join(FILE), format::encode(self)?);
+        let path = postgres.current_settings().run_dir.join(FILE);
+        let text = format::encode(self)?;
         Ok(tokio::task::spawn_blocking(move || files::replace(&path, &text)).await??)
     }
 
@@ -110,7 +111,8 @@ impl State {
     }
 
     pub fn may_open(&self, timeline: Epoch) -> bool {
-        let (ledger, history) = (&self.persistent.ledger, self.survey.as_ref().map(|survey| &survey.history));
+        let ledger = &self.persistent.ledger;
+        let history = self.survey.as_ref().map(|survey| &survey.history);
         let is_early = history.is_some_and(|it| it.timeline() == timeline && ledger.may_open_early(it));
         self.is_cleared(timeline) && (self.without_command || ledger.may_open(timeline) || is_early)
     }
@@ -182,8 +184,9 @@ pub async fn record_adoption(
     let Some(&(timeline, nonce)) = saved.lineage.last() else { return Ok(()) };
     let consecutive = (1..).map(Epoch).take_while(|number| data.forks.contains_key(number));
     let mut ledger = Ledger::default();
-    (ledger.timeline, ledger.nonce, ledger.histories) =
-        (timeline, nonce, consecutive.last().unwrap_or_default());
+    ledger.timeline = timeline;
+    ledger.nonce = nonce;
+    ledger.histories = consecutive.last().unwrap_or_default();
     Persistent { ledger, led: Some((timeline, saved.copy)), ..Persistent::default() }.store(postgres).await
 }
 

@@ -145,7 +145,8 @@ fn failure(survey: &Survey, state: &State) -> Option<String> {
 }
 
 fn gap(survey: &Survey, state: &mut State, held: &Segments) -> Option<String> {
-    let (mut held, now) = (held.clone(), seconds(SystemTime::now()));
+    let mut held = held.clone();
+    let now = seconds(SystemTime::now());
     survey.others.iter().flat_map(|(_, status)| status.held.ranges()).for_each(|range| held.insert(range));
     let persistent = &mut state.persistent;
     let last = persistent.ledger.gaps(&held).last();

@@ -52,7 +52,8 @@ impl Survey {
     /// The timelines whose history files PostgreSQL has archived on this member, oldest first. With `archive_mode = always`, a member
     /// with an older agent may have archived any of them.
     pub fn accepted(&self) -> Vec<Epoch> {
-        let (timeline, always) = (self.history.timeline(), self.archive.is_always());
+        let timeline = self.history.timeline();
+        let always = self.archive.is_always();
         let files =
             self.inventory.files.iter().filter(|file| file.kind == Kind::History && self.is_elected(file));
         let accepted: Vec<_> =

@@ -28,8 +28,9 @@ type Trigger = (i32, u64, Option<Value>);
 
 impl Archiver {
     pub(super) async fn survey_files(self) {
-        let (mut config, mut stored, errors) =
-            (None, self.state().persistent.clone(), LogRateLimiter::default());
+        let mut config = None;
+        let mut stored = self.state().persistent.clone();
+        let errors = LogRateLimiter::default();
         loop {
             tick(TICK).await;
             let trigger = self.trigger();
@@ -89,7 +90,8 @@ impl Archiver {
         };
         *cached = Some((archive.clone(), Instant::now()));
         archive.remove_stages().await;
-        let (mut state, archives) = (self.state(), archive.has_command() || archive.uses_library());
+        let mut state = self.state();
+        let archives = archive.has_command() || archive.uses_library();
         state.without_command = !archive.is_enabled() || !archive.has_command();
         state.without_lookups = !archive.is_enabled() || !archives || !archive.is_readable();
         Ok(archive)
@@ -119,7 +121,9 @@ impl Archiver {
         if !node.instance().is_running() && self.postgres.end_before_recovery()?.is_some() {
             return Ok(true);
         }
-        let (view, size, timeline) = (node.view().clone(), archive.segment_size(), history.timeline());
+        let view = node.view().clone();
+        let size = archive.segment_size();
+        let timeline = history.timeline();
         let end = node
             .instance()
             .data()
@@ -136,8 +140,9 @@ impl Archiver {
         };
         let inventory =
             archive.inventory(move |number| number < current && !archived.contains(number)).await?;
-        let (data_dir_id, leads, since) =
-            (node.persistent_state().copy, leads(&node, timeline), Instant::now());
+        let data_dir_id = node.persistent_state().copy;
+        let leads = leads(&node, timeline);
+        let since = Instant::now();
         let survey = Survey {
             archive,
             view,
@@ -162,7 +167,8 @@ impl Archiver {
 
     /// Updates the ledger from the status files, and makes the survey the current one.
     fn finish_survey(&self, mut survey: Survey) {
-        let (state, timeline) = (&mut *self.state(), survey.history.timeline());
+        let state = &mut *self.state();
+        let timeline = survey.history.timeline();
         state.observed_from.take_if(|(_, data_dir_id)| *data_dir_id != survey.data_dir_id);
         state.observed_from.get_or_insert((survey.current + 1, survey.data_dir_id));
         state.persistent.record(&survey);

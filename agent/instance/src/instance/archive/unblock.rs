@@ -28,7 +28,8 @@ const DUPLICATES_MAX: usize = 64;
 
 impl Archiver {
     pub(super) async fn watch_archiver(self) {
-        let (mut read, mut examined) = (None::<Instant>, (String::new(), Instant::now()));
+        let mut read = None::<Instant>;
+        let mut examined = (String::new(), Instant::now());
         let mut round = 0;
         loop {
             let survey = self.next_survey().await;
@@ -65,7 +66,8 @@ impl Archiver {
     /// Unless the archive has an identical copy, the agent keeps the file in the spool directory and retries
     /// it from there.
     async fn unblock(&self, survey: &Survey, file: &WalFile, round: u32) -> Result<(), Error> {
-        let (archive, name) = (&survey.archive, file.name.as_str());
+        let archive = &survey.archive;
+        let name = file.name.as_str();
         let lookup = archive.look_up(name, lookup_deadline()).await;
         if self.blocks_archiver(survey, file, lookup) {
             if lookup == Lookup::Different {
@@ -173,7 +175,8 @@ impl Archiver {
             return Ok(false);
         }
         // Another standby may have used the name of the previous round.
-        let (file, by) = (duplicates[round as usize % duplicates.len()], self.state().push_deadline());
+        let file = duplicates[round as usize % duplicates.len()];
+        let by = self.state().push_deadline();
         Ok(survey.archive.push_as_partial(&file.name, by).await.is_ok())
     }
 

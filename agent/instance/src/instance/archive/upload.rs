@@ -39,7 +39,8 @@ impl Archiver {
     /// The oldest file that is due. Files that have failed go last, so that they block no others.
     fn next_file<'a>(&self, survey: &'a Survey, except: Option<&str>) -> Option<&'a WalFile> {
         let is_shared = !shared_timelines(&self.directory, || Some(survey.history.clone())).is_empty();
-        let (state, leader) = (self.state(), &survey.view.rule.as_ref()?.leader);
+        let state = self.state();
+        let leader = &survey.view.rule.as_ref()?.leader;
         let early = survey.since.elapsed() < EXCHANGE && !(survey.leads && survey.archive.is_readable());
         let is_unchecked = survey.leads && !state.is_cleared(survey.history.timeline());
         if early || is_shared || is_unchecked || !state.can_upload(survey) {
@@ -70,7 +71,8 @@ impl Archiver {
 
     /// Archives one file, and returns whether the archive has it now.
     pub(super) async fn upload(&self, survey: &Survey, file: &WalFile) -> bool {
-        let (archive, name) = (&survey.archive, file.name.as_str());
+        let archive = &survey.archive;
+        let name = file.name.as_str();
         // On a full disk, archiving must work without a copy in the spool.
         let in_place = survey.spool_room() == 0 && (self.is_retained(survey, file) || survey.is_queued(file));
         let by = self.state().push_deadline();

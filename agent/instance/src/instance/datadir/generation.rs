@@ -52,7 +52,8 @@ impl Generations {
             return;
         }
         self.last.set(Some((now(), data.position)));
-        let (ctx, path) = (ctx.clone(), ctx.data_dir.join(FILE));
+        let path = ctx.data_dir.join(FILE);
+        let ctx = ctx.clone();
         let inside = std::fs::read(&path).ok().and_then(|content| format::decode(&content).ok());
         let known = [inside, recorded(&ctx, id)].into_iter().flatten().filter(|it| it.data_dir == id);
         let number = known.map(|it| it.number).max().unwrap_or(0).saturating_add(1);
@@ -106,7 +107,8 @@ pub fn check(ctx: &Context, id: DataDirId, is_writable: bool) -> Result<(), Fail
 /// Why no server may run on the data directory, with the remedy.
 fn refusal(ctx: &Context, id: DataDirId, is_writable: bool) -> std::io::Result<Option<String>> {
     // The file is written first, so it must be read last.
-    let (recorded, dir) = (recorded(ctx, id), ctx.data_dir.display());
+    let recorded = recorded(ctx, id);
+    let dir = ctx.data_dir.display();
     let content = match std::fs::read(ctx.data_dir.join(FILE)) {
         Err(error) if error.kind() == std::io::ErrorKind::NotFound => None,
         content => Some(content?),

@@ -17,7 +17,8 @@ const INTERVAL: Duration = Duration::from_secs(1);
 
 /// Keeps the status current. Never ends.
 pub async fn run(ctx: Context) {
-    let (found, mut examined) = (ctx.status.kept_wal.writer(), None);
+    let found = ctx.status.kept_wal.writer();
+    let mut examined = None;
     let diverged = ctx.status.extra.diverged.writer();
     loop {
         tick(INTERVAL).await;

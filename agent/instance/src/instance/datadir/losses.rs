@@ -113,7 +113,8 @@ pub(in crate::instance) async fn describe(
                 // A restore discards commits in every mode.
                 let synchronous =
                     ctx.settings().core.acks > 0 && !ctx.status.node().is_some_and(|node| node.is_replaced());
-                let (member, at) = (aside.member.clone(), aside.at.clone());
+                let member = aside.member.clone();
+                let at = aside.at.clone();
                 // Nonce 0 marks the timeline of a manual promotion.
                 let upper_bound = state.lineage.iter().any(|(_, nonce)| nonce.0 == 0);
                 emit(ctx, &LossReport { member, at, synchronous, upper_bound, loss: loss.clone() });

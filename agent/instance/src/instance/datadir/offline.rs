@@ -66,7 +66,8 @@ pub async fn inspect(mut settings: Settings) -> anyhow::Result<OfflineInstance> 
     match postgres.inspect(Instant::now() + TIMEOUT).await? {
         DataDirState::Present(present) => {
             let data = data(present.system_id, present.position, &present.forks);
-            let (clean, signal) = (present.clean, present.signal);
+            let clean = present.clean;
+            let signal = present.signal;
             saved.detect_manual_promotion(&Instance::Stopped { data: data.clone(), clean, signal });
             Ok(OfflineInstance {
                 saved,
@@ -103,7 +104,8 @@ fn process_in(dir: &Path) -> io::Result<Option<(i32, PathBuf)>> {
 
 /// The error message for such a process, which may also be an operator's shell.
 fn refusal(dir: &Path, pid: i32, program: &Path) -> String {
-    let (path, name) = (dir.display(), program.file_name().unwrap_or_default().display());
+    let path = dir.display();
+    let name = program.file_name().unwrap_or_default().display();
     if program.ends_with("postgres") {
         format!("PostgreSQL is running on {path} (pid {pid}); stop it first")
     } else {

@@ -22,12 +22,15 @@ const LOW_SPACE_REPEAT: Duration = Duration::from_secs(6 * 3_600);
 /// Applies the retention settings periodically, for as long as the runtime runs.
 pub async fn run(ctx: Context) {
     spawn_permanent(update_inventory(ctx.clone()));
-    let (mut reported, mut next_error) = (BTreeSet::new(), Instant::now());
+    let mut reported = BTreeSet::new();
+    let mut next_error = Instant::now();
     loop {
         let until = Instant::now() + INTERVAL;
         remove_lost_and_found(&ctx.postgres).await;
         // Pruning syncs directories, and the thread that sends heartbeats must not wait for the disk.
-        let (runtime, postgres, keep) = (Handle::current(), ctx.postgres.clone(), ctx.settings().aside);
+        let runtime = Handle::current();
+        let postgres = ctx.postgres.clone();
+        let keep = ctx.settings().aside;
         let pruned =
             spawn_blocking(move || runtime.block_on(async { postgres.prune_quarantine(keep, until).await }));
         let pruned = match pruned.await {
@@ -71,14 +74,16 @@ pub async fn run(ctx: Context) {
 /// Takes the inventory whenever an entry of the data directory or a tablespace has come or gone, and at times in any case,
 /// because a certificate can be renewed in place.
 async fn update_inventory(ctx: Context) {
-    let (mut known, mut due) = (None, Instant::now());
+    let mut known = None;
+    let mut due = Instant::now();
     loop {
         tick(INVENTORY_INTERVAL).await;
         let dirs = [ctx.data_dir.clone(), ctx.data_dir.join("pg_tblspc")];
         let changed = move || dirs.map(|dir| dir.metadata().and_then(|found| found.modified()).ok());
         let changed = spawn_blocking(changed).await.ok();
         if changed != known || Instant::now() >= due {
-            (known, due) = (changed, Instant::now() + INTERVAL);
+            known = changed;
+            due = Instant::now() + INTERVAL;
             take_inventory(&ctx.postgres, false).await;
         }
     }

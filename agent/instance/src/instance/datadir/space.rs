@@ -89,7 +89,8 @@ impl Assessment {
 
     /// Describes the shortage on a volume and the operator's choices.
     fn describe(&self, volume: usize, member: &str) -> String {
-        let (space, missing) = (&self.survey.volumes[volume], Bytes(self.volumes()[volume].shortage()));
+        let space = &self.survey.volumes[volume];
+        let missing = Bytes(self.volumes()[volume].shortage());
         let copies = self.survey.copies.iter().zip(&self.redundant).filter(|(it, _)| it.bytes[volume] > 0);
         let copies = copies.map(|(copy, is_redundant)| {
             let name = copy
@@ -141,7 +142,8 @@ pub fn consent(ctx: &Context) -> Consent {
 /// # Errors
 /// If the operator must choose. That is published, and the call returns once something has changed or after [`WAIT`].
 pub async fn require_room(ctx: &Context, source: &Upstream, operation: &Operation) -> Result<Room, Failure> {
-    let (assessed, allowed) = (Assessment::measure(ctx, source).await, consent(ctx));
+    let assessed = Assessment::measure(ctx, source).await;
+    let allowed = consent(ctx);
     let (assessed, volume) = match assessed.map(|it| (it.plan(allowed), it)) {
         Some((Plan::Wait { volume }, assessed)) => (assessed, volume),
         other => {
@@ -156,7 +158,8 @@ pub async fn require_room(ctx: &Context, source: &Upstream, operation: &Operatio
     if !ctx.clone_request.wait_for_space(Some(reason.clone())) {
         tracing::error!("{reason}");
     }
-    let (space, until) = (&assessed.survey.volumes[volume], now() + WAIT);
+    let space = &assessed.survey.volumes[volume];
+    let until = now() + WAIT;
     let enough = space.free.saturating_add(assessed.volumes()[volume].shortage());
     let has_leader = |node: &Node| node.is_leader_current(now()) && node.view().epoch() == operation.epoch;
     loop {
@@ -196,10 +199,12 @@ pub async fn check_request(
     options: CloneOptions,
 ) -> Option<Shortage> {
     let settings = live.get();
-    let (data_dir, run_dir) =
-        (directories::resolve(&settings.postgres.data_dir).ok()?, settings.postgres.run_dir());
+    let data_dir = directories::resolve(&settings.postgres.data_dir).ok()?;
+    let run_dir = settings.postgres.run_dir();
     let postgres = adapter::create(&settings, run_dir.clone()).ok()?;
-    let (live, status, directory) = (live.clone(), status.clone(), directory.clone());
+    let live = live.clone();
+    let status = status.clone();
+    let directory = directory.clone();
     // This context only assesses the request, and owns no topic.
     let clone_request = Default::default();
     let ctx = Context { live, data_dir, run_dir, status, directory, postgres, clone_request };

@@ -185,7 +185,8 @@ mod tests {
     #[tokio::test(flavor = "current_thread")]
     async fn the_highest_epoch_outlives_the_data_directory() {
         let dir = std::env::temp_dir().join(format!("primacy-saved-{}", std::process::id()));
-        let (data, run) = (dir.join("data"), dir.join("run"));
+        let data = dir.join("data");
+        let run = dir.join("run");
         std::fs::create_dir_all(&run).expect("a folder");
         assert_eq!(load(&data, &run).expect("nothing yet"), PersistentState::default());
         let older = PersistentState { highest: Epoch(7), ..PersistentState::default() };
@@ -193,7 +194,9 @@ mod tests {
         assert_eq!(load(&data, &run).expect("the highest"), older);
         std::fs::create_dir_all(&data).expect("a folder");
         let lineage = vec![(Epoch(1), Nonce(5))];
-        let (highest, led, pledged) = (Epoch(1), Epoch(1), Epoch(1));
+        let highest = Epoch(1);
+        let led = Epoch(1);
+        let pledged = Epoch(1);
         let copy = PersistentState {
             copy: DataDirId(1),
             lineage,

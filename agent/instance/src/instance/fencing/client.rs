@@ -109,7 +109,8 @@ impl GuardClient {
     /// reset from the kill budget with which the kill deadline was computed.
     pub fn set_watchdog_timing(&self, config: &Config, policy: WatchdogPolicy) {
         if let Some(watchdog) = &mut Rc::make_mut(&mut self.location.borrow_mut()).options.watchdog {
-            (watchdog.authority, watchdog.beyond) = (config.lease_duration().0, config.stop_budget.0);
+            watchdog.authority = config.lease_duration().0;
+            watchdog.beyond = config.stop_budget.0;
             self.margin.set(policy.margin(config.ttl));
         }
         self.connected().into_iter().for_each(|client| self.pass_watchdog_timing(&client));
@@ -420,7 +421,8 @@ impl GuardClient {
             if !self.has_processes().await {
                 return;
             }
-            let (end, is_exiting) = (Instant::now() + BUSY_TIMEOUT, self.is_exiting().await);
+            let end = Instant::now() + BUSY_TIMEOUT;
+            let is_exiting = self.is_exiting().await;
             tokio::time::sleep(EXIT_POLL).await;
             while is_exiting && Instant::now() < end && self.has_processes().await {
                 tokio::time::sleep(EXIT_POLL).await;

@@ -97,7 +97,8 @@ fn is_gone(local: IpAddr) -> bool {
 }
 
 fn standbys(ctx: &Context) -> Standbys {
-    let (names, directory) = (ctx.with_node(successors).unwrap_or_default(), ctx.directory.get());
+    let names = ctx.with_node(successors).unwrap_or_default();
+    let directory = ctx.directory.get();
     let mut reports = directory.members.values().filter(|it| it.role == "replica").map(|it| it.as_report());
     if !names.iter().filter_map(|name| directory.members.get(name.as_str())).any(|it| it.state == "running") {
         Standbys::Absent

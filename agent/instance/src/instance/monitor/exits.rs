@@ -53,7 +53,8 @@ mod tests {
 
     #[test]
     fn the_delay_grows_while_the_server_keeps_exiting() {
-        let (mut exits, mut now) = (Exits::default(), Time(0));
+        let mut exits = Exits::default();
+        let mut now = Time(0);
         let delays = [1, 1, 1, 1, 1, 1, 1, 1, 31].map(|uptime| {
             exits.running();
             now = now + exits.delay + Span::secs(uptime);

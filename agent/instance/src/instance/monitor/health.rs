@@ -175,7 +175,8 @@ impl HealthCheck {
 
     /// The signals of a primary that rejects connections during crash recovery.
     fn recovery_signals(&self) -> Signals {
-        let (current, mut history) = (self.ctx.postgres.activity(), self.history.borrow_mut());
+        let current = self.ctx.postgres.activity();
+        let mut history = self.history.borrow_mut();
         let (recovery, previous) = history
             .recovery
             .get_or_insert_with(|| (CrashRecovery::new(now(), RECOVERY_STALL), current.clone()));

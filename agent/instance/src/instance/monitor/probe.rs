@@ -256,7 +256,8 @@ impl Monitor {
     }
 
     async fn examine(&self) -> Result<(Instance, Details), Error> {
-        let (postgres, by) = (&self.ctx.postgres, probe_deadline());
+        let postgres = &self.ctx.postgres;
+        let by = probe_deadline();
         let query = || postgres.probe(postgres.brief_deadline(by));
         // A query is cheaper than a search of the process table, so try it first if the server was running.
         let was_running = self.last.borrow().is_running();
@@ -296,7 +297,8 @@ impl Monitor {
 
     /// Whether no process can change the data directory any more. Those of a crashed server get a moment to end.
     async fn has_ended(&self) -> bool {
-        let (postgres, end) = (&self.ctx.postgres, now() + CRASH_WAIT);
+        let postgres = &self.ctx.postgres;
+        let end = now() + CRASH_WAIT;
         let leads = self.ctx.with_node(|node| node.lease().is_some() && !node.is_paused()) == Some(true);
         let is_killed = leads && postgres.end_crashed_postmaster();
         while self.guard.has_running_processes().await {
@@ -336,7 +338,8 @@ impl Monitor {
         }
         let data = data(probe.system_id, probe.position, &probe.forks);
         if probe.in_recovery {
-            let (source, streaming) = (self.follower.source(), probe.streaming);
+            let source = self.follower.source();
+            let streaming = probe.streaming;
             let starved = self.follower.is_wal_missing(streaming, probe.paused);
             return Instance::Standby { data, source, streaming, ready: true, starved };
         }
@@ -384,8 +387,9 @@ impl Monitor {
         if observed.in_recovery {
             details.received = Some(data.position.lsn);
             details.replayed = details.replayed.max(observed.replaying.map(Lsn));
-            let (source, streaming, ready) =
-                (self.follower.source(), observed.streaming, observed.consistent);
+            let source = self.follower.source();
+            let streaming = observed.streaming;
+            let ready = observed.consistent;
             let starved = self.follower.is_wal_missing(streaming, details.paused);
             return Ok((Instance::Standby { data, source, streaming, ready, starved }, details));
         }

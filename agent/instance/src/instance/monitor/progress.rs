@@ -68,7 +68,9 @@ impl RateMeter {
 /// because no probe runs during an operation. `operations` is notified when one begins.
 pub async fn publish(postgres: Postgres, status: StatusHandle, operations: Arc<Notify>) {
     let topic = status.progress.writer();
-    let (mut meter, mut emitted, mut busy_at) = (RateMeter::default(), None, Instant::now());
+    let mut meter = RateMeter::default();
+    let mut emitted = None;
+    let mut busy_at = Instant::now();
     loop {
         let report = postgres.progress().map(|progress| meter.read(&progress, Instant::now()));
         if let Some(report) = &report
@@ -148,7 +150,8 @@ mod tests {
         let line = |seconds, progress: &Progress| {
             RateMeter::default().read(progress, began + Duration::from_secs(seconds)).to_string()
         };
-        let (half, none) = (clone(began, 420 * MB, Some(1_000 * MB)), clone(began, 0, None));
+        let half = clone(began, 420 * MB, Some(1_000 * MB));
+        let none = clone(began, 0, None);
         assert_eq!(line(12, &half), "copy, 42 %, 35 MB/s, 16 s left");
         assert_eq!(line(125, &none), "copy, for 2 min");
         let recovery = Progress { position: Some(0x1_0500_0060), ..clone(began, 50 << 30, None) };

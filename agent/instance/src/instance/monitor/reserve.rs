@@ -54,11 +54,15 @@ struct Volume {
 /// Runs until the agent exits.
 pub fn run(ctx: &Context, shared: &Shared) {
     let _permanent = crate::host::tasks::Permanent::here();
-    let (topic, mut volumes) = (ctx.status.disk.writer(), BTreeMap::<u64, Volume>::new());
+    let topic = ctx.status.disk.writer();
+    let mut volumes = BTreeMap::<u64, Volume>::new();
     loop {
-        let (reserve, dirs) = (ctx.settings().postgres.disk_reserve, directories(ctx));
+        let reserve = ctx.settings().postgres.disk_reserve;
+        let dirs = directories(ctx);
         volumes.retain(|device, _| dirs.contains_key(device));
-        let (mut levels, mut spaces, mut low_databases) = (Vec::new(), Vec::new(), Vec::new());
+        let mut levels = Vec::new();
+        let mut spaces = Vec::new();
+        let mut low_databases = Vec::new();
         for (device, (dir, contents)) in &dirs {
             let volume = volumes.entry(*device).or_default();
             let Some((free, capacity)) = measure(dir) else { continue };

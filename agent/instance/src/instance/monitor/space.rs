@@ -30,8 +30,8 @@ impl SpaceCheck {
     /// Starts the thread that measures, and the task that restricts PostgreSQL.
     pub fn start(ctx: Context) -> SpaceCheck {
         let shared = Arc::new(Shared::default());
-        let (thread, arguments) =
-            (std::thread::Builder::new().name("space".to_owned()), (ctx.clone(), shared.clone()));
+        let thread = std::thread::Builder::new().name("space".to_owned());
+        let arguments = (ctx.clone(), shared.clone());
         if let Err(error) = thread.spawn(move || reserve::run(&arguments.0, &arguments.1)) {
             tracing::error!(standing = "disk", %error, "cannot watch the free disk space; restart the agent");
         }
@@ -67,7 +67,8 @@ fn is_leader(ctx: &Context) -> bool {
 
 /// The levels that the other members have published.
 fn other_levels(ctx: &Context) -> BTreeMap<Name, Level> {
-    let (settings, directory) = (ctx.settings(), ctx.directory.get());
+    let settings = ctx.settings();
+    let directory = ctx.directory.get();
     let others = directory.members.iter().filter(|(name, _)| *name != settings.name.as_str());
     others.map(|(name, key)| (name.as_str().into(), key.disk_level())).collect()
 }
@@ -78,13 +79,15 @@ async fn restrict(check: SpaceCheck) {
     let mut limit =
         Limit { applied, terminated: Restriction::None, checkpointed: now(), locks: TableLocks::default() };
     let topic = ctx.status.disk_limit.writer();
-    let (warnings, mut logged) = (LogRateLimiter::default(), None);
+    let warnings = LogRateLimiter::default();
+    let mut logged = None;
     loop {
         shared.measured.notified().await;
         check.report();
         let disk = ctx.status.disk.get();
         topic.set(decide(&ctx, disk.level));
-        let (wanted, problem) = (topic.get().restriction, topic.get().problem(&disk));
+        let wanted = topic.get().restriction;
+        let problem = topic.get().problem(&disk);
         match &problem {
             _ if problem == logged => {}
             Some(problem) => tracing::error!(standing = "disk", "{problem}"),
@@ -104,7 +107,8 @@ async fn restrict(check: SpaceCheck) {
 
 /// The restriction for this member, whose space is at `level`.
 fn decide(ctx: &Context, level: Level) -> DiskLimit {
-    let (others, is_leader) = (other_levels(ctx), is_leader(ctx));
+    let others = other_levels(ctx);
+    let is_leader = is_leader(ctx);
     let has_reserve = ctx.settings().postgres.disk_reserve > 0;
     let wanted = disk_space::restriction(level, is_leader, &Vec::from_iter(others.values().copied()));
     let restriction = if has_reserve { wanted } else { Restriction::None };
@@ -129,7 +133,8 @@ struct Limit {
 impl Limit {
     async fn apply(&mut self, ctx: &Context, wanted: Restriction) -> Result<(), Error> {
         let is_up = |node: &Node| node.instance().is_running() && !node.is_restarting();
-        let (postgres, is_running) = (&ctx.postgres, ctx.with_node(is_up) == Some(true));
+        let postgres = &ctx.postgres;
+        let is_running = ctx.with_node(is_up) == Some(true);
         let is_limited = is_running && matches!(wanted, Restriction::ReadOnly | Restriction::NoClients);
         let is_writable =
             ctx.with_node(|node| matches!(node.instance(), Instance::Primary { .. })) == Some(true);
@@ -139,7 +144,8 @@ impl Limit {
             self.locks = TableLocks::default();
         }
         if self.applied != Some(wanted) {
-            (self.applied, self.checkpointed) = (None, now());
+            self.applied = None;
+            self.checkpointed = now();
             postgres.limit_writes(wanted >= Restriction::ReadOnly, wanted >= Restriction::NoClients).await?;
             self.applied = Some(wanted);
         }

@@ -190,7 +190,8 @@ mod tests {
         let (ends, ended) = channel::<()>();
         let ended = Arc::new(Mutex::new(ended));
         let write = || {
-            let (begins, ended) = (begins.clone(), Arc::clone(&ended));
+            let begins = begins.clone();
+            let ended = Arc::clone(&ended);
             let write = move || {
                 begins.send(()).expect("the test is waiting");
                 ended.lock().expect("one at a time").recv().expect("the test ends the write");

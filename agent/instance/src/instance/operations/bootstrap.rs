@@ -98,8 +98,8 @@ pub async fn forget_logical_slots(ctx: &Context, by: Instant) -> Result<(), Fail
 
 /// Starts the script in the background if it is pending. No operation waits for it.
 pub fn start_hook(ctx: &Context) {
-    let (pending, running) =
-        (ctx.data_dir.join(POST_BOOTSTRAP_PENDING), ctx.data_dir.join(POST_BOOTSTRAP_RUNNING));
+    let pending = ctx.data_dir.join(POST_BOOTSTRAP_PENDING);
+    let running = ctx.data_dir.join(POST_BOOTSTRAP_RUNNING);
     let Some(command) = ctx.settings().callbacks.get(HOOK).filter(|_| pending.exists()).cloned() else {
         return;
     };

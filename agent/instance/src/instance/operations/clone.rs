@@ -142,7 +142,8 @@ async fn watch_space(ctx: &Context, room: &Room, by: Instant) -> Infallible {
 
 /// Whether a volume that still holds a directory which is planned to be deleted has less free space than this.
 async fn has_less_free_than(room: &Room, bytes: u64) -> bool {
-    let (volumes, dirs) = (room.short.clone(), room.delete.clone());
+    let volumes = room.short.clone();
+    let dirs = room.delete.clone();
     let is_short = move || {
         dirs.iter().any(|dir| dir.path.exists())
             && volumes.iter().any(|volume| volume.free_now().is_some_and(|free| free < bytes))
@@ -156,7 +157,9 @@ async fn reclaim(ctx: &Context, room: &Room, by: Instant) -> bool {
     let consent = space::consent(ctx);
     let view = ctx.with_node(|node| node.view().clone()).filter(|_| consent != Consent::Never);
     let Some(view) = view else { return false };
-    let (postgres, runtime, planned) = (ctx.postgres.clone(), Handle::current(), room.delete.clone());
+    let postgres = ctx.postgres.clone();
+    let runtime = Handle::current();
+    let planned = room.delete.clone();
     let removed = spawn_blocking(move || {
         // The leader may have changed since the plan was made, so each directory is judged again.
         let dirs =

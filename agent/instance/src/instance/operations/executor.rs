@@ -172,7 +172,9 @@ impl Executor {
     }
 
     async fn dispatch(&self, operation: &Operation) -> Result<(), Failure> {
-        let (ctx, postgres, by) = (&self.ctx, &self.ctx.postgres, instant(operation.until));
+        let ctx = &self.ctx;
+        let postgres = &self.ctx.postgres;
+        let by = instant(operation.until);
         let has_password = ctx.settings().postgres.replication.password.is_some();
         let runner =
             GuardRunner { guard: &self.guard, epoch: operation.epoch, until: operation.until, has_password };
@@ -251,7 +253,9 @@ impl Executor {
     }
 
     async fn promote(&self, operation: &Operation) -> Result<(), Failure> {
-        let (ctx, postgres, by) = (&self.ctx, &self.ctx.postgres, instant(operation.until));
+        let ctx = &self.ctx;
+        let postgres = &self.ctx.postgres;
+        let by = instant(operation.until);
         hooks::pre_promote(ctx, &self.guard, operation).await?;
         self.slots.before_promotion().await;
         postgres.promote(operation.epoch.0, by).await.map_err(failure)?;
@@ -265,7 +269,8 @@ impl Executor {
 
     /// Writes a checkpoint and drains PgBouncer. After a long drain the checkpoint is repeated, so that the shutdown stays short.
     async fn prepare_stop(&self, by: Instant) -> Result<(), Failure> {
-        let (ctx, postgres) = (&self.ctx, &self.ctx.postgres);
+        let ctx = &self.ctx;
+        let postgres = &self.ctx.postgres;
         // A checkpoint without space would crash the server before the standbys have all WAL.
         if ctx.status.disk.get().level == Level::Exhausted {
             return Ok(());
@@ -297,7 +302,8 @@ impl Executor {
     /// writes the state file itself. A directory with another ID keeps its file: it was created by an operation whose
     /// result the core has not received.
     async fn save_state(&self, operation: &Operation) -> Result<(), Failure> {
-        let (state, data_dir) = (&operation.saved, &self.ctx.data_dir);
+        let state = &operation.saved;
+        let data_dir = &self.ctx.data_dir;
         let highest = PersistentState { highest: state.highest, ..PersistentState::default() };
         state_file::store(&self.ctx.run_dir, &highest).await.map_err(state_failure)?;
         // During a rewind the marker holds the state, and is already durable.

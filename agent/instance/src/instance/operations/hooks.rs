@@ -15,7 +15,8 @@ const URGENT_STOP: Span = Span::secs(2);
 
 /// Runs `pre_promote`, whose failure cancels the promotion. It can, for example, power off the former primary.
 pub async fn pre_promote(ctx: &Context, guard: &GuardClient, operation: &Operation) -> Result<(), Failure> {
-    let (hook, settings) = ("pre_promote", ctx.settings());
+    let hook = "pre_promote";
+    let settings = ctx.settings();
     let Some(command) = settings.callbacks.get(hook) else { return Ok(()) };
     tracing::info!("running the {hook} script");
     ctx.postgres.run_hook(hook, command, hook_deadline(operation)).await.map_err(failure)?;
@@ -25,7 +26,8 @@ pub async fn pre_promote(ctx: &Context, guard: &GuardClient, operation: &Operati
 
 /// Runs `before_stop`, unless the stop is urgent. PostgreSQL is stopped regardless of the result.
 pub async fn before_stop(ctx: &Context, guard: &GuardClient, operation: &Operation) {
-    let (hook, settings) = ("before_stop", ctx.settings());
+    let hook = "before_stop";
+    let settings = ctx.settings();
     let Some(command) = settings.callbacks.get(hook) else { return };
     if guard.kill_deadline().await.is_some_and(|kill_at| kill_at < now() + URGENT_STOP) {
         return tracing::warn!("skipping the {hook} script because the leader lease is about to expire");

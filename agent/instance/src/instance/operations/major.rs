@@ -74,7 +74,8 @@ pub async fn match_leader(ctx: &Context, leader: &Name) -> Result<(), Failure> {
 
 /// Chooses the programs of the `wanted` version.
 pub async fn match_version(ctx: &Context, wanted: Option<Version>) -> Result<(), String> {
-    let (settings, present) = (ctx.settings(), ctx.postgres.current_settings());
+    let settings = ctx.settings();
+    let present = ctx.postgres.current_settings();
     let found = blocking(move || {
         // Programs that the user has named give way only to later ones.
         let differs = |wanted: &Version, own: Version| {

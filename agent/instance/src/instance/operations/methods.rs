@@ -131,7 +131,8 @@ impl ReplicaCreator {
         operation: &Operation,
         origin: Origin,
     ) -> Result<(), MethodError> {
-        let (ctx, settings) = (&self.ctx, self.ctx.settings());
+        let ctx = &self.ctx;
+        let settings = self.ctx.settings();
         if let Some(error) = self.failures.pending(ctx, &method.name) {
             return Err(error);
         }
@@ -165,7 +166,8 @@ impl ReplicaCreator {
         operation: &Operation,
         origin: Origin,
     ) -> Result<PersistentState, String> {
-        let (ctx, mut state) = (&self.ctx, operation.saved.clone());
+        let ctx = &self.ctx;
+        let mut state = operation.saved.clone();
         if origin == Origin::Cluster {
             let inherited =
                 state_file::read(&ctx.data_dir).map_err(|error| error.to_string())?.unwrap_or_default();

@@ -38,7 +38,8 @@ impl PrimarySetup {
     /// Writes the epoch marker on a server that has become writable and, in a new cluster, creates the roles.
     /// Only a failure in a new cluster fails the operation, because standbys cannot connect without the roles.
     pub async fn initialize(&self, operation: &Operation) -> Result<(), Failure> {
-        let (postgres, by) = (&self.ctx.postgres, instant(operation.until.min(now() + STEP_TIMEOUT)));
+        let postgres = &self.ctx.postgres;
+        let by = instant(operation.until.min(now() + STEP_TIMEOUT));
         let nonce = operation.saved.lineage.last().map_or(Nonce(0), |(_, nonce)| *nonce);
         let epoch = Some((operation.epoch, nonce));
         if self.initialized.get() == epoch {
@@ -84,7 +85,8 @@ impl PrimarySetup {
 
     /// Enables archiving and starts a checkpoint. No member can be rewound to this primary before that is complete.
     pub async fn finish_promotion(&self, instance: &Instance, by: Instant) -> Result<(), Failure> {
-        let (postgres, by) = (self.ctx.postgres.clone(), by.min(deadline(STEP_TIMEOUT)));
+        let postgres = self.ctx.postgres.clone();
+        let by = by.min(deadline(STEP_TIMEOUT));
         // The configured names and passwords may have changed since the roles were created. This does not wait, because
         // another session may hold a lock on the roles.
         postgres.ensure_roles(Duration::ZERO).await;

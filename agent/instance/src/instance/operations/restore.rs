@@ -49,7 +49,8 @@ pub async fn install(ctx: &Context, operation: &Operation) -> Result<(), Failure
 
 /// Fails if the cluster is to be restored from a backup.
 pub fn check_not_restoring(ctx: &Context) -> Result<(), Failure> {
-    let (settings, stored) = (ctx.settings(), Intent::find(&ctx.directory.get().notes));
+    let settings = ctx.settings();
+    let stored = Intent::find(&ctx.directory.get().notes);
     let finding = match stored {
         Some(intent) if intent.member.is_empty() => "this cluster was removed with --for-restore".to_owned(),
         Some(Intent { member, method, .. }) if member != settings.name.as_str() => {
@@ -143,7 +144,8 @@ async fn run(
     reporter: &OperationReporter,
     operation: &Operation,
 ) -> Result<(), MethodError> {
-    let (settings, dir) = (ctx.settings(), ctx.data_dir.to_string_lossy());
+    let settings = ctx.settings();
+    let dir = ctx.data_dir.to_string_lossy();
     let argv =
         method.argv(&[("scope", &settings.scope), ("datadir", &dir)]).map_err(MethodError::permanent)?;
     let configured = method.recovery_conf().map_err(MethodError::permanent)?;
@@ -221,7 +223,8 @@ async fn choose_timeline(
 
 /// Recovers the backup onto a timeline well above those in the cluster's archive.
 async fn recover(ctx: &Context, mut parameters: Parameters, backup: &Data, by: Instant) -> Result<(), Error> {
-    let (postgres, stall) = (&ctx.postgres, ctx.settings().methods.stall_timeout);
+    let postgres = &ctx.postgres;
+    let stall = ctx.settings().methods.stall_timeout;
     let target = parameters.iter().find(|(name, _)| RECOVERY_TARGETS.contains(&name.as_str()));
     let has_target = target.is_some();
     let target = target.map_or("the end of the WAL".to_owned(), |(name, value)| format!("{name} = {value}"));

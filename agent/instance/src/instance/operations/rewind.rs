@@ -41,8 +41,10 @@ impl Rewinder {
         operation: &Operation,
         instance: &Instance,
     ) -> Result<(), Failure> {
-        let (ctx, postgres) = (&self.ctx, &self.ctx.postgres);
-        let (source, by) = (ctx.upstream(leader)?, instant(operation.until));
+        let ctx = &self.ctx;
+        let postgres = &self.ctx.postgres;
+        let source = ctx.upstream(leader)?;
+        let by = instant(operation.until);
         postgres.kill_orphans(by).await.map_err(failure)?;
         let reason = format!("rewound to the history of {leader}");
         losses::describe(ctx, instance, &reason, operation.left, report_deadline(operation)).await;
@@ -84,7 +86,8 @@ impl Rewinder {
     /// Waits while `source` accepts replication connections but refuses SQL sessions for `pg_rewind`. Returns
     /// true if the wait timed out, in which case the member is re-cloned instead.
     async fn is_refused_too_long(&self, source: &Upstream, by: Instant) -> bool {
-        let (since, mut timeout) = (now(), None);
+        let since = now();
+        let mut timeout = None;
         while self.ctx.postgres.source_refuses_rewind(source, by).await {
             if timeout.is_none() {
                 let limit = rejoin::rewind_timeout(self.ctx.postgres.data_bytes(by).await.unwrap_or(0));
@@ -110,7 +113,8 @@ async fn discard_unreplayed(
     operation: &Operation,
 ) -> Result<bool, Failure> {
     let Some(left) = operation.left else { return Ok(false) };
-    let (fork, by) = (Position { timeline: left.epoch.0, lsn: left.lsn.0 }, instant(operation.until));
+    let fork = Position { timeline: left.epoch.0, lsn: left.lsn.0 };
+    let by = instant(operation.until);
     let begin = || state_file::begin_rewind(&ctx.data_dir, &operation.saved);
     let discarded = ctx.postgres.discard_unreplayed(fork, begin, by).await.map_err(failure)?;
     if discarded {
@@ -125,7 +129,8 @@ async fn discard_unreplayed(
 /// Lets a former primary start after an abandoned rewind: its recovery has only extended its own timeline.
 pub fn accept_own_recovery(ctx: &Context, instance: &Instance) -> Result<(), Failure> {
     let Some(end) = ctx.postgres.end_before_recovery().map_err(failure)? else { return Ok(()) };
-    let (timeline, settings) = (Epoch(end.timeline), ctx.settings());
+    let timeline = Epoch(end.timeline);
+    let settings = ctx.settings();
     let was_leader =
         |node: &Node| node.view().epochs.get(&timeline).is_some_and(|it| it.holder == settings.name);
     let is_on_timeline = instance.data().is_some_and(|data| data.position.epoch == timeline);

@@ -60,7 +60,8 @@ pub struct Failures(RefCell<BTreeMap<String, LastFailure>>);
 impl Failures {
     /// The failure that keeps `method` from running now, if there is one.
     pub fn pending(&self, ctx: &Context, method: &str) -> Option<MethodError> {
-        let (mut failures, reloads) = (self.0.borrow_mut(), *ctx.status.reloads_completed.borrow());
+        let mut failures = self.0.borrow_mut();
+        let reloads = *ctx.status.reloads_completed.borrow();
         failures.retain(|_, failure| failure.reloads == reloads);
         let last = failures.get(method).filter(|last| last.error.is_final || last.at.elapsed() < last.delay);
         last.map(|last| last.error.clone())
@@ -71,7 +72,8 @@ impl Failures {
         let earlier = self.0.borrow_mut().remove(method);
         if let Some(error) = error.cloned() {
             let delay = earlier.map_or(RETRY_MIN, |earlier| RETRY_MAX.min(earlier.delay * 2));
-            let (at, reloads) = (Instant::now(), *ctx.status.reloads_completed.borrow());
+            let at = Instant::now();
+            let reloads = *ctx.status.reloads_completed.borrow();
             self.0.borrow_mut().insert(method.to_owned(), LastFailure { error, delay, at, reloads });
         }
     }
@@ -102,11 +104,12 @@ pub async fn restore(
     operation: &Operation,
     finish: impl AsyncFnOnce(Data) -> Result<PersistentState, String>,
 ) -> Result<(), MethodError> {
-    let (postgres, by) = (&ctx.postgres, instant(operation.until));
+    let postgres = &ctx.postgres;
+    let by = instant(operation.until);
     check_own_files(&ctx.settings(), &ctx.data_dir)?;
     postgres.prepare_restore(by).await.map_err(MethodError::transient)?;
-    let (existed, unfinished) =
-        (ctx.data_dir.exists(), PersistentState { mending: true, ..operation.saved.clone() });
+    let existed = ctx.data_dir.exists();
+    let unfinished = PersistentState { mending: true, ..operation.saved.clone() };
     state_file::begin_rewind(&ctx.data_dir, &unfinished).map_err(MethodError::transient)?;
     if method.keeps_data() {
         reuse_old_data(ctx).map_err(MethodError::transient)?;
@@ -144,7 +147,8 @@ async fn complete(
     finish: impl AsyncFnOnce(Data) -> Result<PersistentState, String>,
     by: Instant,
 ) -> Result<bool, String> {
-    let (postgres, text) = (&ctx.postgres, |error: Error| error.to_string());
+    let postgres = &ctx.postgres;
+    let text = |error: Error| error.to_string();
     let unusable =
         |why: &dyn std::fmt::Display| format!("the command did not restore a usable data directory: {why}");
     if ctx.with_node(|node| matches!(node.role(), primacy_core::Role::Bootstrap)) == Some(true) {

@@ -24,7 +24,9 @@ pub async fn set_aside_leftovers(ctx: &Context, operation: &Operation) -> Result
     if let Some(system) = ctx.with_node(|node| node.view().initialize.as_ref()?.system).flatten() {
         ctx.postgres.record_leftover_wal(system.0, instant(operation.until)).await.map_err(failure)?;
     }
-    let (why, at, member) = (EMPTIED.to_owned(), calendar_now(), ctx.settings().name.to_string());
+    let why = EMPTIED.to_owned();
+    let at = calendar_now();
+    let member = ctx.settings().name.to_string();
     let aside = QuarantineInfo { why, at, member, ..QuarantineInfo::default() };
     if let Some(path) =
         ctx.postgres.quarantine_leftovers(&aside, instant(operation.until)).await.map_err(failure)?
@@ -50,7 +52,8 @@ fn left_leaders_history(ctx: &Context, instance: &Instance, judged: Option<Posit
 
 /// Quarantines the database, with a manifest that says why and what it contains.
 pub async fn set_aside(ctx: &Context, operation: &Operation, instance: &Instance) -> Result<(), Failure> {
-    let (postgres, by) = (&ctx.postgres, instant(operation.until));
+    let postgres = &ctx.postgres;
+    let by = instant(operation.until);
     postgres.kill_orphans(by).await.map_err(failure)?;
     let still_wanted = || ctx.with_node(|node| node.may_quarantine(operation, now())).unwrap_or(true);
     // Check before writing the loss report as well as after it, so that no loss is reported for a directory

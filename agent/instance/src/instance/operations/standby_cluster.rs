@@ -32,7 +32,8 @@ pub async fn clone(ctx: &Context, creator: &ReplicaCreator, operation: &Operatio
 
 /// Rewinds a stopped standby leader to the upstream's history, unless that would discard a commit.
 pub async fn rewind(ctx: &Context, operation: &Operation, instance: &Instance) -> Result<(), Failure> {
-    let (postgres, by) = (&ctx.postgres, instant(operation.until));
+    let postgres = &ctx.postgres;
+    let by = instant(operation.until);
     let own = instance.data().ok_or(Failure::TooLate)?;
     let cluster = remote::configured(&ctx.settings())?;
     let found = remote::find_server(postgres, &cluster, Some(own.system)).await;

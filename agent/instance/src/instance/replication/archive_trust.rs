@@ -39,7 +39,8 @@ impl ArchiveTrust {
     /// The timelines to fetch. If some are left out, a timeline that has no files takes their place, so that the last of the others
     /// still ends at its switch point.
     pub fn history(&self, ctx: &Context) -> TimelineHistory {
-        let (mut history, first) = (ctx.elected_history(), self.first_excluded(ctx));
+        let mut history = ctx.elected_history();
+        let first = self.first_excluded(ctx);
         self.applied.set((first, needs_archive(ctx)));
         let excluded = first.map(|first| history.split_off(&first.0)).unwrap_or_default();
         history.extend(excluded.into_values().min_by_key(|fork| fork.lsn).map(|fork| (u32::MAX, fork)));
@@ -83,7 +84,8 @@ impl ArchiveTrust {
 /// its recorded end, which lies in abandoned WAL.
 fn needs_archive(ctx: &Context) -> bool {
     let precedes_recovery = |node: &Node| {
-        let (epochs, own) = (&node.view().epochs, node.instance().data()?.position.epoch);
+        let epochs = &node.view().epochs;
+        let own = node.instance().data()?.position.epoch;
         let mut fork = epochs.get(&node.view().epoch())?.fork?;
         while fork.epoch > own {
             let parent = epochs.get(&fork.epoch)?;

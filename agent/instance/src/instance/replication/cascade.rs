@@ -62,7 +62,8 @@ impl Router {
 
     /// The upstream for following `leader` in `epoch`. `instance` is the last probe, if it follows that epoch already.
     pub fn choose(&self, leader: &Name, epoch: Epoch, instance: Option<&Instance>) -> Upstream {
-        let (settings, topology) = (self.ctx.settings(), self.topology(leader, epoch, instance));
+        let settings = self.ctx.settings();
+        let topology = self.topology(leader, epoch, instance);
         let avoided = self.fallback.borrow().avoided(now()).cloned();
         let route = self.ctx.with_node(|node| topology.route(&settings.name, node.view(), avoided.as_ref()));
         let route = route.unwrap_or_default();
@@ -112,11 +113,14 @@ impl Router {
 
     /// The members' reports, with this member's current state in place of its published one.
     fn topology(&self, leader: &Name, epoch: Epoch, instance: Option<&Instance>) -> Topology {
-        let (settings, mut own) = (self.ctx.settings(), Report::default());
+        let settings = self.ctx.settings();
+        let mut own = Report::default();
         own.replicate_from = settings.tags.get("replicatefrom").and_then(tags::member_name);
         own.no_stream = has_nostream(&settings) && settings.postgres.restore_command.is_some();
         if let Some(Instance::Standby { data, streaming, .. }) = instance {
-            (own.upstream, own.receiving, own.end) = (self.upstream(), *streaming, data.position.lsn);
+            own.upstream = self.upstream();
+            own.receiving = *streaming;
+            own.end = data.position.lsn;
             own.epoch = Some(epoch);
         }
         let mut reports = self.ctx.directory.get().reports();

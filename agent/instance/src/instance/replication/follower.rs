@@ -193,8 +193,8 @@ impl Follower {
         if let Instance::Standby { streaming, .. } = instance {
             let is_current = self.ctx.is_standby_cluster() || !is_before(instance, epoch);
             self.receiver.maintain(&self.ctx, *streaming && is_current).await;
-            let (current, chosen) =
-                (self.router.upstream(), self.router.choose(&leader, epoch, Some(instance)));
+            let current = self.router.upstream();
+            let chosen = self.router.choose(&leader, epoch, Some(instance));
             let result = if chosen != current {
                 self.connect(&leader, chosen, probe_deadline()).await
             } else if self.outdated.get() || self.is_watched.get() != self.is_watching(&leader, &current) {
@@ -221,7 +221,8 @@ impl Follower {
                     "PostgreSQL is not consistent yet; fetching WAL from the upstream of the standby cluster"
                 );
             }
-            let (data, source) = (data.clone(), Some((REMOTE.into(), Epoch(0))));
+            let data = data.clone();
+            let source = Some((REMOTE.into(), Epoch(0)));
             let following =
                 Instance::Standby { data, source, streaming: *streaming, ready: false, starved: false };
             self.remote.maintain(&following).await;
@@ -330,7 +331,8 @@ impl Follower {
     /// can cause a re-clone.
     async fn reconnect_if_stalled(&self, leader: &Name, epoch: Epoch, instance: &Instance) {
         let Some(stalled_for) = self.stall.borrow_mut().take_retry(now()) else { return };
-        let (by, upstream) = (probe_deadline(), self.router.upstream());
+        let by = probe_deadline();
+        let upstream = self.router.upstream();
         let paused = self.ctx.status.details.get().paused;
         let member = if let Upstream::Member(name) = &upstream { name } else { leader };
         if member != leader {
@@ -366,7 +368,8 @@ impl Follower {
                  max_standby_streaming_delay has passed, and the agent ends it if commits need this standby"
             );
         }
-        let (postgres_error, archive_error) = (self.ctx.postgres.last_failure(), self.wal_search.error());
+        let postgres_error = self.ctx.postgres.last_failure();
+        let archive_error = self.wal_search.error();
         tracing::warn!(
             stalled_s,
             error = result.err().map(tracing::field::display),

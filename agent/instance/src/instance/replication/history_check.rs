@@ -68,7 +68,8 @@ impl LocalHistory {
     /// If either WAL cannot be read.
     pub async fn check_server(&self, server: &Upstream, theirs: &Data) -> Result<Verdict, Error> {
         let own = with_ancestors(&self.data, theirs);
-        let (end, by) = (common_end(&own, theirs), deadline(CHECK_TIMEOUT));
+        let end = common_end(&own, theirs);
+        let by = deadline(CHECK_TIMEOUT);
         let decide = |contents| standby_cluster::verdict(&own, theirs, self.wrote, contents);
         let markers = match self.postgres.epoch_marker(None, by).await.filter(|_| end.epoch > Epoch(1)) {
             Some(ours) => Some(ours).zip(self.postgres.epoch_marker(Some(server), by).await),
@@ -108,7 +109,9 @@ impl LocalHistory {
     /// # Errors
     /// If the local WAL or the configuration cannot be read.
     pub async fn check_archive(&self, command: &str) -> Result<Verdict, Error> {
-        let (archive, by, own) = (self.archive(command).await?, deadline(CHECK_TIMEOUT), &self.data);
+        let archive = self.archive(command).await?;
+        let by = deadline(CHECK_TIMEOUT);
+        let own = &self.data;
         let endless = |epoch| Position { epoch, lsn: Lsn(u64::MAX) };
         let latest = archive::latest_history(&archive, own.position.epoch, by).await;
         let latest =
@@ -148,7 +151,8 @@ impl LocalHistory {
     /// # Errors
     /// If the configuration cannot be read.
     pub async fn check_latest_timeline(&self, command: &str) -> Result<Verdict, Error> {
-        let (archive, own) = (self.archive(command).await?, &self.data);
+        let archive = self.archive(command).await?;
+        let own = &self.data;
         let latest = archive::latest_history(&archive, own.position.epoch, deadline(CHECK_TIMEOUT)).await;
         let point = latest.filter(|(epoch, _)| *epoch > own.position.epoch).and_then(|(epoch, file)| {
             let theirs =
@@ -204,7 +208,8 @@ fn compare(local: &LocalSegment, other: &[u8]) -> Contents {
 
 /// The timeline and name of the file from which recovery along `history` reads the byte before `end`.
 fn segment_of(archive: &Archive, history: &Data, end: Position) -> (Epoch, String) {
-    let (size, last) = (archive.segment_size(), end.lsn.0.saturating_sub(1));
+    let size = archive.segment_size();
+    let last = end.lsn.0.saturating_sub(1);
     let owner = history.forks.iter().rfind(|(_, fork)| fork.lsn.0 / size <= last / size);
     let timeline = owner.map_or(end.epoch, |(timeline, _)| *timeline);
     (timeline, archive.segment_name(timeline.0, last / size))

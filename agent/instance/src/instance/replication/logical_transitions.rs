@@ -17,7 +17,8 @@ const TIMEOUT: Span = Span::secs(10);
 
 /// Installs the missing copies while a standby is stopped, so that it needs no second restart after a clone or a rewind.
 pub(super) async fn before_start(ctx: &Context, topic: &Health, plan: &Plan) -> Result<(), Error> {
-    let (postgres, health) = (&ctx.postgres, topic.set(Default::default()));
+    let postgres = &ctx.postgres;
+    let health = topic.set(Default::default());
     let leader = ctx.with_node(live_leader).flatten().and_then(|name| ctx.upstream(&name).ok());
     for name in plan.logical.keys().filter(|name| postgres.has_slot_on_disk(name)) {
         postgres.set_slot_synced(name, !plan.cascaded).await?;
@@ -84,7 +85,8 @@ async fn fetch<'a>(
     names: &[&'a str],
     leader: &Upstream,
 ) -> Result<Vec<(&'a str, primacy_postgres::SlotCopy)>, Error> {
-    let (postgres, by) = (&ctx.postgres, deadline(TIMEOUT));
+    let postgres = &ctx.postgres;
+    let by = deadline(TIMEOUT);
     let on_leader = postgres.list_slots_on(leader, probe_deadline()).await?;
     let exists = |name: &&str| original(ctx, &on_leader, name, &plan.logical[*name]).is_some();
     let names: Vec<&str> = names.iter().copied().filter(exists).collect();
@@ -112,7 +114,9 @@ pub(super) async fn after_cluster_promotion(ctx: &Context) -> Result<(), Error> 
 
 /// Makes the copies safe for their consumers, after the promotion and before the first commit.
 pub(super) async fn after_promotion(ctx: &Context, topic: &Health) -> Result<(), Error> {
-    let (postgres, settings, by) = (&ctx.postgres, ctx.settings(), deadline(TIMEOUT));
+    let postgres = &ctx.postgres;
+    let settings = ctx.settings();
+    let by = deadline(TIMEOUT);
     let health = topic.set(Default::default());
     let local = postgres.list_slots(probe_deadline()).await?;
     let fork = Lsn(local.replayed);

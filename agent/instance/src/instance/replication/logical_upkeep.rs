@@ -165,9 +165,11 @@ impl LogicalUpkeep {
             !plan.cascaded && (leftovers || !plan.logical.is_empty() && others.any(is_stale));
         // The feedback reaches the primary through the first slot on the path that is in use there.
         let feedback = plan.path.iter().filter_map(|name| on_leader.get(name)).find(|slot| slot.active);
-        let (feedback, replayed) = (feedback.and_then(|slot| slot.catalog_xmin), Lsn(found.local.replayed));
+        let feedback = feedback.and_then(|slot| slot.catalog_xmin);
+        let replayed = Lsn(found.local.replayed);
         for (name, wanted) in &plan.logical {
-            let (memory, copy) = (self.slots.entry(name.clone()).or_default(), logical(&found.local, name));
+            let memory = self.slots.entry(name.clone()).or_default();
+            let copy = logical(&found.local, name);
             let Some(original) = original(ctx, on_leader, name, wanted) else {
                 memory.check = CopyCheck::default();
                 // The copy is kept, because it may be the last one.
@@ -232,8 +234,9 @@ impl LogicalUpkeep {
         plan: &Plan,
         found: &Findings,
     ) -> Result<bool, Error> {
-        let (settings, managed, mut leftovers) =
-            (ctx.settings(), ctx.postgres.managed_slots()?, BTreeSet::new());
+        let settings = ctx.settings();
+        let managed = ctx.postgres.managed_slots()?;
+        let mut leftovers = BTreeSet::new();
         for slot in
             found.local.slots.iter().filter(|slot| slot.plugin.is_some() && managed.contains(&slot.name))
         {
@@ -365,7 +368,8 @@ impl Memory {
 
     /// Advances a copy towards `target`. Returns false if it can never be advanced.
     async fn advance(&mut self, ctx: &Context, name: &str, copy: &LogicalSlot, target: Lsn) -> bool {
-        let (target, by) = (target.0.min(copy.confirmed.0 + STEP_BYTES), deadline(STEP_TIMEOUT));
+        let target = target.0.min(copy.confirmed.0 + STEP_BYTES);
+        let by = deadline(STEP_TIMEOUT);
         let Err(error) = ctx.postgres.advance_logical_slot(name, &copy.decoding.database, target, by).await
         else {
             return true;

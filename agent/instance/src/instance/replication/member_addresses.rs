@@ -91,7 +91,9 @@ pub fn track(ctx: Context) {
 impl Tracker {
     async fn run(mut self, topic: Writer<status::Addresses>) {
         let changed = self.ctx.directory.member_changed.clone();
-        let (mut applied, mut cached, mut failed) = (None, Vec::new(), false);
+        let mut applied = None;
+        let mut cached = Vec::new();
+        let mut failed = false;
         loop {
             tokio::select! {
                 () = changed.notified() => {}

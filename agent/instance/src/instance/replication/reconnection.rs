@@ -50,7 +50,8 @@ pub async fn release_slots(ctx: Context) {
 
 /// Ends the queries that keep this standby from reconnecting while commits wait for it. Never ends.
 pub async fn end_conflicts(ctx: Context) {
-    let (mut needed_since, mut cut_since) = (None, None);
+    let mut needed_since = None;
+    let mut cut_since = None;
     loop {
         if needed_since.is_some() {
             sleep(FAST_PROBE_INTERVAL).await

@@ -412,9 +412,11 @@ async fn examine(
     stalled: Option<Upstream>,
     may_rewind: bool,
 ) -> Result<Finding, String> {
-    let (postgres, cluster) = (&local.postgres, settings.standby_cluster.as_ref().ok_or(NOT_CONFIGURED)?);
+    let postgres = &local.postgres;
+    let cluster = settings.standby_cluster.as_ref().ok_or(NOT_CONFIGURED)?;
     let (server, history) = find_server(postgres, cluster, Some(local.data.system)).await?;
-    let (upstream, remedy) = (cluster.describe(), remedy(&settings));
+    let upstream = cluster.describe();
+    let remedy = remedy(&settings);
     let verdict = local.check_server(&server, &data(history.system_id, history.end, &history.forks)).await;
     let verdict = verdict.map_err(|error| {
         format!("could not compare this cluster's WAL with that of the upstream {upstream}: {error}")

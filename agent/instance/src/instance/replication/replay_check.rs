@@ -16,7 +16,9 @@ const INTERVAL: Duration = Duration::from_secs(3);
 
 /// Keeps the status current. Never ends.
 pub async fn run(ctx: Context) {
-    let (topic, mut last, mut was_found) = (ctx.status.extra.replay_conflict.writer(), None, false);
+    let topic = ctx.status.extra.replay_conflict.writer();
+    let mut last = None;
+    let mut was_found = false;
     let mut flushed = None;
     loop {
         tick(INTERVAL).await;

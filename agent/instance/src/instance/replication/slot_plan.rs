@@ -42,8 +42,11 @@ pub(super) struct Plan {
 
 impl Plan {
     pub fn new(ctx: &Context, retention: &mut SlotRetention) -> Plan {
-        let (settings, view) = (ctx.settings(), ctx.status.view());
-        let (contents, me, slots) = (ctx.directory.get(), &settings.name, &settings.slots);
+        let settings = ctx.settings();
+        let view = ctx.status.view();
+        let contents = ctx.directory.get();
+        let me = &settings.name;
+        let slots = &settings.slots;
         let placement = placement(&settings, &view, &contents);
         let name = |name: &String| Name::from(name.as_str());
         let present: BTreeSet<Name> = contents.members.keys().map(name).collect();

@@ -103,7 +103,8 @@ impl Upkeep {
         report: &SlotReport,
     ) -> Result<(), Error> {
         let is_standby = matches!(server, Server::Standby { .. });
-        let (mut before, mut result) = (std::mem::take(&mut self.idle_since), Ok(()));
+        let mut before = std::mem::take(&mut self.idle_since);
+        let mut result = Ok(());
         for slot in report.slots.iter().filter(|slot| slot.has_xmin && !slot.active) {
             let since = before.remove(&slot.name);
             self.idle_since.insert(slot.name.clone(), since.unwrap_or_else(now));
@@ -173,10 +174,12 @@ fn is_settled(ctx: &Context, plan: &Plan, local: &SlotList, report: &SlotReport)
 }
 
 async fn create_and_drop(ctx: &Context, plan: &Plan) -> Result<(), Error> {
-    let (postgres, settings) = (&ctx.postgres, ctx.settings());
+    let postgres = &ctx.postgres;
+    let settings = ctx.settings();
     let existing = postgres.list_slots(probe_deadline()).await?;
-    let (mut wanted, managed, mut misplaced) =
-        (plan.create.clone(), postgres.managed_slots()?, BTreeSet::new());
+    let mut wanted = plan.create.clone();
+    let managed = postgres.managed_slots()?;
+    let mut misplaced = BTreeSet::new();
     for slot in existing.slots.iter().filter(|slot| slot.plugin.is_none()) {
         let is_ignored = as_idle(slot).is_ignored(&settings.slots.ignored);
         if plan.keep.contains(&slot.name) || is_ignored && managed.contains(&slot.name) {
@@ -196,7 +199,8 @@ async fn drop_unknown(
     local: &SlotList,
     on_leader: &SlotList,
 ) -> Result<(), Error> {
-    let (settings, managed) = (ctx.settings(), ctx.postgres.managed_slots()?);
+    let settings = ctx.settings();
+    let managed = ctx.postgres.managed_slots()?;
     let synchronizes = local.has_sync_worker || !plan.logical.is_empty() && !plan.cascaded;
     for slot in local.slots.iter().filter(|slot| !slot.active && !slot.synced) {
         let name = &slot.name;
@@ -259,9 +263,11 @@ async fn advance(
     report: &SlotReport,
     positions: Option<&BTreeMap<String, u64>>,
 ) -> Result<(), Error> {
-    let (postgres, wal, is_standby) =
-        (&ctx.postgres, volume(report), matches!(server, Server::Standby { .. }));
-    let (mut result, mut released) = (Ok(()), false);
+    let postgres = &ctx.postgres;
+    let wal = volume(report);
+    let is_standby = matches!(server, Server::Standby { .. });
+    let mut result = Ok(());
+    let mut released = false;
     for slot in report.slots.iter().filter(|slot| is_advanced(slot, server, plan)) {
         let target = positions.filter(|_| !slot.active).and_then(|positions| {
             let position = positions.get(&slot.name).copied();

@@ -123,15 +123,21 @@ impl SlotManager {
             return;
         }
         let Some(server) = self.server(instance, is_primary) else { return };
-        let (ctx, worker, plan) = (self.ctx.clone(), Arc::clone(&rounds.worker), inputs.0.clone());
+        let ctx = self.ctx.clone();
+        let worker = Arc::clone(&rounds.worker);
+        let plan = inputs.0.clone();
         let health = self.health.clone();
         let task = tokio::spawn(async move { worker.lock().await.run(ctx, health, server, plan).await });
-        (rounds.inputs, rounds.began, rounds.task) = (inputs, Some(now()), Some(task));
+        rounds.inputs = inputs;
+        rounds.began = Some(now());
+        rounds.task = Some(task);
     }
 
     /// Updates the settings of PostgreSQL that depend on the slots. Returns whether a standby must start or stop using its slot.
     pub async fn configure(&self, instance: &Instance) -> bool {
-        let (postgres, settings, plan) = (&self.ctx.postgres, self.ctx.settings(), self.plan());
+        let postgres = &self.ctx.postgres;
+        let settings = self.ctx.settings();
+        let plan = self.plan();
         let mut wanted = postgres.slot_settings();
         let changes_stream =
             wanted.no_member_slot != settings.slots.no_member_slots || plan.feedback && !wanted.feedback;

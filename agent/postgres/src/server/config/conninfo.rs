@@ -58,7 +58,8 @@ impl Settings {
             let password = user.password.as_ref()?;
             Some(format!("*:*:*:{}:{}\n", escaped(&user.name), escaped(password)))
         });
-        let (path, text) = (self.passfile(), lines.collect::<String>());
+        let path = self.passfile();
+        let text = lines.collect::<String>();
         // A new primary's first commit waits for this, and the file rarely changes. libpq ignores a file that others can read.
         let is_private = path.metadata().is_ok_and(|file| file.mode() & 0o077 == 0);
         if is_private && files::has_content(&path, &text) {

@@ -85,14 +85,16 @@ impl Postgres {
 
     /// Writes `postgresql.conf`.
     pub(crate) async fn write_parameters(&self, config: &DesiredConfig) -> Result<(), Error> {
-        let (config, sockets) =
-            (&self.binaries.without_unknown(config).await, self.sockets.directories(config).await);
+        let known = self.binaries.without_unknown(config).await;
+        let sockets = self.sockets.directories(config).await;
+        let config = &known;
         let ident = if config.pg_ident.is_empty() {
             ident_source(&self.setup(), &self.requested.for_role())
         } else {
             Some(self.setup().ident_path())
         };
-        let (path, text) = (self.setup().run_dir.join(PATHS_CONF), self.setup().paths_conf(&sockets, ident));
+        let path = self.setup().run_dir.join(PATHS_CONF);
+        let text = self.setup().paths_conf(&sockets, ident);
         if !files::has_content(&path, &text) {
             files::write(path, text.into_bytes()).await?;
         }
@@ -111,7 +113,8 @@ impl Settings {
         if !lines.is_empty() {
             return self.write_generated_ident(IDENT_HEADER.to_owned() + &lines.join("\n") + "\n").await;
         }
-        let (path, base_ident) = (self.ident_path(), self.data_dir.join(BASE_IDENT));
+        let path = self.ident_path();
+        let base_ident = self.data_dir.join(BASE_IDENT);
         let generated = self.generated_ident().is_some();
         if files::exists(&base_ident)? && (generated || !files::exists(&path)?) {
             files::rename(base_ident, path).await
@@ -203,7 +206,8 @@ impl Settings {
             parameters.insert("promote_trigger_file", "");
         }
         let sockets = sockets.iter().filter(|directory| **directory != self.run_dir);
-        let (port, sockets) = (self.port.to_string(), self.socket_list(sockets));
+        let port = self.port.to_string();
+        let sockets = self.socket_list(sockets);
         parameters.insert("port", &port);
         parameters.insert("listen_addresses", &self.listen_addresses);
         parameters.insert("unix_socket_directories", &sockets);

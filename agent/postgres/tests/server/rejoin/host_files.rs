@@ -69,10 +69,8 @@ async fn assert_streams(node: &Node, source: &Node) {
 fn quarantined_directory_does_not_link_into_its_successor() {
     if as_postgres("rejoin::host_files::quarantined_directory_does_not_link_into_its_successor") {
         runtime().block_on(async {
-            let (a, script) = (
-                primary("a").await,
-                "mkdir ts; ln -s $PWD/ts pg_tblspc/7; mv pg_wal wal; ln -s $PWD/wal pg_wal",
-            );
+            let a = primary("a").await;
+            let script = "mkdir ts; ln -s $PWD/ts pg_tblspc/7; mv pg_wal wal; ln -s $PWD/wal pg_wal";
             a.runner.kill_all().await.unwrap();
             let data = a.root.join("data");
             sh(&data, script, "");
@@ -95,7 +93,8 @@ fn a_rewind_neither_touches_nor_reads_the_files_of_either_host() {
     if as_postgres("rejoin::host_files::a_rewind_neither_touches_nor_reads_the_files_of_either_host") {
         runtime().block_on(async {
             let (a, b) = diverged_pair(primary("a").await, "b").await;
-            let (own, sources) = (furnish(&a, "a"), furnish(&b, "b"));
+            let own = furnish(&a, "a");
+            let sources = furnish(&b, "b");
             a.runner.kill_all().await.unwrap();
             elect(&b).await;
             b.query("CREATE TABLE wide AS SELECT repeat(md5(n::text), 30) FROM generate_series(1, 5000) n");
@@ -160,8 +159,8 @@ fn a_restore_command_gets_an_empty_directory_and_the_hosts_files_return() {
             unlock(&a);
             let own = furnish(&b, "b");
             quarantine(&b).await;
-            let (data, login) =
-                (b.root.join("data").display().to_string(), b.postgres.restore_conninfo(&a.upstream()));
+            let data = b.root.join("data").display().to_string();
+            let login = b.postgres.restore_conninfo(&a.upstream());
             let argv = [&format!("{BIN}/pg_basebackup"), "-cfast", "-N", "-D", &data, "-d", &login]
                 .map(String::from);
             for is_interrupted in [true, false] {
@@ -189,7 +188,8 @@ fn a_member_whose_data_directory_was_emptied_is_cloned_with_its_own_key() {
     if as_postgres("rejoin::host_files::a_member_whose_data_directory_was_emptied_is_cloned_with_its_own_key")
     {
         runtime().block_on(async {
-            let (a, b) = (primary("a").await, Node::new("b"));
+            let a = primary("a").await;
+            let b = Node::new("b");
             let option = format!("--waldir={}/wal", b.root.display());
             let b = b.reconfigured(|settings| settings.basebackup.push(option));
             sh(&a.root, "echo a > data/server.key; echo a > data/server.crt", "");

@@ -65,7 +65,8 @@ pub(super) struct Collector {
 
 impl Collector {
     pub(super) fn new(host: Host) -> Collector {
-        let (agents, keys) = (Sampler::new(AGENTS_INTERVAL), Sampler::new(AGENTS_INTERVAL));
+        let agents = Sampler::new(AGENTS_INTERVAL);
+        let keys = Sampler::new(AGENTS_INTERVAL);
         Collector { host, agents, keys, etcd: Sampler::new(ETCD_INTERVAL) }
     }
 
@@ -92,7 +93,8 @@ impl Collector {
 
         let (answers, etcd) = tokio::join!(self.ask_agents(&facts, own), self.ask_etcd(&facts));
         if let Some(sample) = answers.filter(|sample| sample.began.elapsed() < AGENTS_AGE_MAX) {
-            (facts.answers, facts.answers_age) = (sample.value.clone(), sample.began.elapsed());
+            facts.answers = sample.value.clone();
+            facts.answers_age = sample.began.elapsed();
         }
         if let Some(sample) = etcd {
             let age = sample.began.elapsed();
@@ -128,7 +130,8 @@ impl Collector {
     }
 
     async fn ask_etcd(&self, facts: &Facts) -> Option<Arc<Sample<StoreFacts>>> {
-        let (settings, view) = (self.settings(), facts.view.clone());
+        let settings = self.settings();
+        let view = facts.view.clone();
         let names = view.members.keys().map(ToString::to_string);
         let absent = names.filter(|name| !facts.contents.members.contains_key(name)).collect();
         let ask = async move |previous: Option<Arc<Sample<StoreFacts>>>| {
@@ -141,8 +144,11 @@ impl Collector {
 
 /// The facts in a member's memory, and its own status document.
 fn cached(api: &Api) -> (Facts, Value) {
-    let (now, snapshot, settings) = (now(), status::snapshot(api), api.settings.get());
-    let (contents, me) = (Arc::unwrap_or_clone(api.directory.get()), settings.name.as_str());
+    let now = now();
+    let snapshot = status::snapshot(api);
+    let settings = api.settings.get();
+    let contents = Arc::unwrap_or_clone(api.directory.get());
+    let me = settings.name.as_str();
     let node = snapshot.status(now);
     let holder =
         node.as_ref().and_then(|node| node.is_leader.then_some(me).or(patroni::leader(me, node, &contents)));

@@ -63,7 +63,8 @@ fn status(facts: &Facts, name: &str) -> (&'static str, Value) {
 
 fn member(facts: &Facts, name: &str, is_leader: bool, end: Option<u64>) -> Value {
     let (source, status) = status(facts, name);
-    let (text, flag) = (|field: &str| status[field].as_str(), |field: &str| status[field] == true);
+    let text = |field: &str| status[field].as_str();
+    let flag = |field: &str| status[field] == true;
     let role = match text("role") {
         // A key outlives its agent, so it does not show that a member still leads.
         Some("primary" | "standby_leader") if source == "etcd" && !is_leader => None,
@@ -72,7 +73,8 @@ fn member(facts: &Facts, name: &str, is_leader: bool, end: Option<u64>) -> Value
         other => other,
     };
     let xlog = &status["xlog"];
-    let (received, replayed) = (xlog["received_location"].as_u64(), xlog["replayed_location"].as_u64());
+    let received = xlog["received_location"].as_u64();
+    let replayed = xlog["replayed_location"].as_u64();
     let lag =
         |lsn: Option<u64>| lsn.zip(end).filter(|_| !is_leader).map(|(lsn, end)| end.saturating_sub(lsn));
     let sync = [SyncRole::Sync, SyncRole::Quorum].map(SyncRole::as_str).into_iter().find(|role| flag(role));

@@ -28,7 +28,8 @@ pub(super) async fn agents(settings: &Settings, agents: Vec<(String, Endpoint)>)
     let mut rest = settings.rest.clone();
     if rest.clients != ClientAuth::MustProve {
         // The dashboard's client may have no certificate, and must not learn more than it could by asking itself.
-        (rest.client_tls.certificate, rest.client_tls.key) = (None, None);
+        rest.client_tls.certificate = None;
+        rest.client_tls.key = None;
     }
     let ask = async |(name, endpoint): (String, Endpoint)| {
         let status = tokio::time::timeout(AGENT_TIMEOUT, status(&rest, &endpoint)).await.ok()??;

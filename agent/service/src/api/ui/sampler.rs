@@ -70,7 +70,8 @@ mod tests {
     #[tokio::test]
     async fn clients_share_one_observation() {
         static RUNS: AtomicU32 = AtomicU32::new(0);
-        let (sampler, long) = (Sampler::new(Duration::from_secs(600)), Duration::from_secs(60));
+        let sampler = Sampler::new(Duration::from_secs(600));
+        let long = Duration::from_secs(60);
         let get = || sampler.get(long, async |_| RUNS.fetch_add(1, Ordering::Relaxed));
         let mut samples = join_all((0..20).map(|_| get())).await;
         samples.push(get().await);

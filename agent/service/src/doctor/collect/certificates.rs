@@ -73,7 +73,8 @@ async fn served_validity(settings: &Settings) -> Option<(i64, i64)> {
 
 /// The files with this member's own certificates, and those with the certificates that it trusts.
 fn paths(settings: &Settings) -> (BTreeSet<PathBuf>, BTreeSet<PathBuf>) {
-    let (mut own, mut trusted) = (BTreeSet::new(), BTreeSet::new());
+    let mut own = BTreeSet::new();
+    let mut trusted = BTreeSet::new();
     let rest = &settings.rest;
     for files in rest.tls.iter().chain([&rest.client_tls]).chain(&settings.store.tls_files) {
         own.extend(files.certificate.clone());

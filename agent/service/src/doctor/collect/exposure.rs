@@ -10,7 +10,8 @@ use std::path::Path;
 
 /// Each finding with its remedy.
 pub(super) async fn inspect(settings: &Settings) -> Vec<(String, String)> {
-    let (secret, settings) = (masking::exposure(settings), settings.clone());
+    let secret = masking::exposure(settings);
+    let settings = settings.clone();
     // The check of the certificates reports unreadable files.
     let (shared, rotation) =
         read_files(move || Ok((shared_authority(&settings), unfinished_rotation(&settings))))
@@ -32,7 +33,9 @@ fn unfinished_rotation(settings: &Settings) -> Option<String> {
 /// Managed etcd gives full access to every certificate of a CA that it trusts.
 fn shared_authority(settings: &Settings) -> Option<String> {
     let read = |path: &Path| Certificate::parse_all(&files::read(path).unwrap_or_default());
-    let (store, rest, postgres) = (&settings.store, &settings.rest, &settings.postgres);
+    let store = &settings.store;
+    let rest = &settings.rest;
+    let postgres = &settings.postgres;
     let of_etcd = read(store.managed.as_ref().and(store.tls_files.as_ref())?.trusted.as_ref()?);
     // With the cluster CA, the members themselves are the clients of the REST API.
     let of_rest = rest.tls.as_ref().filter(|_| rest.clients != ClientAuth::Anybody && settings.pki.is_none());

@@ -92,7 +92,9 @@ fn parse(text: &str) -> Vec<Unit> {
 /// `debian` is the directory in which Debian's `postgresql-common` keeps its clusters.
 fn find(units: &[Unit], claims: &Claims, debian: &Path) -> Vec<Competitor> {
     let by_unit = units.iter().filter(|unit| unit.is_enabled || unit.is_running).filter_map(|unit| {
-        let (unit, is_running, conflict) = (unit.name.clone(), unit.is_running, conflict(unit, claims)?);
+        let is_running = unit.is_running;
+        let conflict = conflict(unit, claims)?;
+        let unit = unit.name.clone();
         Some(Competitor { unit, conflict, is_running, start_conf: None })
     });
     let subdirectories =
@@ -139,7 +141,8 @@ fn debian_cluster(directory: &Path, units: &[Unit], claims: &Claims) -> Option<C
     let parameters = parameters_in(&directory.join("postgresql.conf"));
     let data_dir = Path::new(parameters.get("data_directory")?);
     let conflict = postgres_conflict(data_dir, parameters.get("port").map(String::as_str), claims)?;
-    let (version, name) = (directory.parent()?.file_name()?.display(), directory.file_name()?.display());
+    let version = directory.parent()?.file_name()?.display();
+    let name = directory.file_name()?.display();
     let unit = format!("postgresql@{version}-{name}.service");
     let is = |name: &str, test: fn(&Unit) -> bool| units.iter().any(|unit| unit.name == name && test(unit));
 

@@ -63,7 +63,8 @@ pub async fn switchover_warnings(
         *name == leader || candidate.map_or(is_promotable, |chosen| chosen == *name)
     });
     let mut reports = query(rest, asked).await;
-    let (primary, mut warnings) = (reports.remove(leader).and_then(Result::ok), Vec::new());
+    let primary = reports.remove(leader).and_then(Result::ok);
+    let mut warnings = Vec::new();
     for (name, report) in reports {
         let found = report.iter().flat_map(|report| problems(report, primary.as_ref()));
         warnings.extend(found.map(|problem| format!("on {name}, {problem}")));

@@ -77,7 +77,8 @@ pub(super) fn members(facts: &Facts) -> Vec<Outcome> {
 pub(super) fn redundancy(facts: &Facts) -> Vec<Outcome> {
     with_members(facts, |members| {
         let voters = members.iter().filter(|member| !member.is_learner);
-        let (total, working) = (voters.clone().count(), voters.filter(|it| is_working(it)).count());
+        let total = voters.clone().count();
+        let working = voters.filter(|it| is_working(it)).count();
         let counted = format!("{working} of {total} voting members are working");
         let (add, recover) = if facts.etcd.is_managed {
             (
@@ -179,12 +180,14 @@ pub(super) fn elections(facts: &Facts) -> Vec<Outcome> {
             }
             (true, false) => {
                 let suited = Timeouts::suited_to(Span::millis(round_trip.as_millis() as u64), Span::ZERO);
-                let (heartbeat, election) = (suited.heartbeat.0 / 1_000, suited.election.0 / 1_000);
+                let heartbeat = suited.heartbeat.0 / 1_000;
+                let election = suited.election.0 / 1_000;
                 format!("start all etcd members with --heartbeat-interval={heartbeat} --election-timeout={election}")
             }
         };
         if metrics.leader_changes >= LEADER_CHANGES_MIN.max(metrics.uptime_seconds / 3_600.0) {
-            let (changes, uptime) = (metrics.leader_changes, period(metrics.uptime_seconds));
+            let changes = metrics.leader_changes;
+            let uptime = period(metrics.uptime_seconds);
             Outcome::warning(format!("etcd's leader has changed {changes} times in {uptime}; {trip}"), remedy)
         } else if !is_slow {
             Outcome::ok(trip)

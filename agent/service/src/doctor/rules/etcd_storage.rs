@@ -37,7 +37,8 @@ pub(super) fn fsync(facts: &Facts) -> Vec<Outcome> {
             *bound > timeout / 3.0 && is_frequent(total - count) && total - count >= SLOW_FSYNCS_MIN
         });
         if let Some((bound, count)) = frequently_exceeded {
-            let (share, milliseconds) = ((total - count) / total * 100.0, bound * 1e3);
+            let share = (total - count) / total * 100.0;
+            let milliseconds = bound * 1e3;
             let message = format!("{share:.0}% of etcd's WAL fsyncs took over {milliseconds:.0} ms; {limit}");
             return Outcome::warning(message, remedy).critical_if(*bound > timeout);
         }
@@ -71,7 +72,8 @@ fn growth(metrics: &EtcdMetrics) -> Option<Growth> {
 pub(super) fn compaction(facts: &Facts) -> Vec<Outcome> {
     let is_managed = facts.etcd.is_managed;
     each_etcd(facts, |metrics| {
-        let (has_compacted, growth) = (metrics.compacted_revision > 0.0, growth(metrics));
+        let has_compacted = metrics.compacted_revision > 0.0;
+        let growth = growth(metrics);
         let is_steady = metrics.uptime_seconds >= STEADY_AFTER;
         // The age of the history is an estimate, so it may exceed the retention by a wide margin.
         let history_max =

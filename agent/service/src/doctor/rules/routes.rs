@@ -30,7 +30,8 @@ pub(super) fn access(facts: &Facts) -> Vec<Outcome> {
 }
 
 fn judge(facts: &Facts, unused: &str, rule: fn(&Reports) -> Vec<Outcome>) -> Vec<Outcome> {
-    let (mut reports, mut outcomes) = (Vec::new(), Vec::new());
+    let mut reports = Vec::new();
+    let mut outcomes = Vec::new();
     for host in facts.hosts.iter().filter(|host| facts.members.iter().any(|it| it.name == host.name)) {
         match host.report.as_ref().map(|report| &report.routes) {
             Ok(Some(routes)) => reports.push((host.name.as_str(), routes)),
@@ -114,7 +115,8 @@ fn by_proxy<'a>(reports: &Reports<'a>) -> BTreeMap<&'a str, Vec<Seen<'a>>> {
 }
 
 fn judge_proxies(reports: &Reports) -> Vec<Outcome> {
-    let (mut proxies, mut outcomes) = (by_proxy(reports), Vec::new());
+    let mut proxies = by_proxy(reports);
+    let mut outcomes = Vec::new();
     for (member, routes) in reports {
         if let Some(error) = routes.proxy_errors.first() {
             let outcome = Outcome::warning(

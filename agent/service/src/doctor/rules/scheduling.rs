@@ -56,7 +56,8 @@ fn protection(host: &Scheduling) -> (String, Option<&'static str>) {
 /// A leader is kept while its requests succeed within a quarter of `ttl`.
 pub(super) fn delay(facts: &Facts) -> Vec<Outcome> {
     each_agent(facts, |host| {
-        let (longest, limit) = (host.wake_up_delay_ms.max(host.write_latency_ms), host.ttl_ms / 4);
+        let longest = host.wake_up_delay_ms.max(host.write_latency_ms);
+        let limit = host.ttl_ms / 4;
         let message = format!(
             "the agent has recently waited up to {} ms to run and {} ms for a write to {STORE}; a ttl of {} s allows {limit} ms",
             host.wake_up_delay_ms,

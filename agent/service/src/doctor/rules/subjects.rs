@@ -46,7 +46,8 @@ pub(super) fn same_version<'a>(
     versions: impl Iterator<Item = (&'a str, Fact<String>)>,
     remedy: &str,
 ) -> Vec<Outcome> {
-    let (mut outcomes, mut by_version) = (Vec::new(), BTreeMap::<String, Vec<&str>>::new());
+    let mut outcomes = Vec::new();
+    let mut by_version = BTreeMap::<String, Vec<&str>>::new();
     for (name, version) in versions {
         match version {
             Ok(version) => by_version.entry(version).or_default().push(name),

@@ -75,7 +75,8 @@ fn etcd_member(name: &str) -> EtcdMember {
 
 fn healthy() -> Facts {
     let timing = |ttl_seconds, ms| Timing { ttl_seconds, request_timeout: Duration::from_millis(ms) };
-    let (timing, longer_timings) = (timing(5, 350), vec![timing(10, 1_150), timing(15, 1_950)]);
+    let longer_timings = vec![timing(10, 1_150), timing(15, 1_950)];
+    let timing = timing(5, 350);
     Facts {
         split: Vec::new(),
         now: NOW,
@@ -167,8 +168,10 @@ fn commits_may_wait_a_minute_longer_than_archive_timeout() {
 #[test]
 fn nothing_passes_without_facts() {
     let mut facts = healthy();
-    (facts.leader, facts.config) = (missing(), missing());
-    (facts.etcd.members, facts.etcd.read_latency) = (missing(), missing());
+    facts.leader = missing();
+    facts.config = missing();
+    facts.etcd.members = missing();
+    facts.etcd.read_latency = missing();
     facts.members.iter_mut().for_each(|it| (it.status, it.is_registered) = (missing(), None));
     facts.hosts.iter_mut().for_each(|it| (it.report, it.clock_offset_ms) = (missing(), missing()));
     let without_members = Facts { members: Vec::new(), hosts: Vec::new(), ..facts.clone() };
@@ -199,7 +202,8 @@ fn silent_leader_is_unknown_until_its_key_expires() {
 fn a_failover_is_recommended_only_if_nothing_less_harmful_fits() {
     let advice = |change: fn(&mut Facts)| {
         let outcomes = after(|facts| {
-            (facts.leader, status(facts, 0).role) = (Ok(None), "replica".to_owned());
+            facts.leader = Ok(None);
+            status(facts, 0).role = "replica".to_owned();
             change(facts);
         });
         format!("{:?}", outcomes[0])
@@ -292,7 +296,8 @@ fn short_lived_certificate_is_reported_only_if_its_renewal_is_overdue() {
     let with = |hours_left: i64| {
         findings(|it| {
             let certificate = &mut report(it).certificates[0];
-            (certificate.renewed_for, certificate.validity) = (Some(DAY), Ok((0, NOW + hours_left * 3_600)));
+            certificate.renewed_for = Some(DAY);
+            certificate.validity = Ok((0, NOW + hours_left * 3_600));
         })
     };
     assert_eq!([with(12), with(7), with(2)], ["", "WARNING host.certificates", "CRITICAL host.certificates"]);
@@ -370,7 +375,8 @@ fn days_to_quota_follow_the_measured_growth() {
     let forecast = |days: f64, uptime_share: f64| {
         let outcomes = after(|it| {
             let metrics = metrics(it);
-            (metrics.compacted_revision, metrics.quota_bytes) = (0.0, metrics.in_use_bytes * 10.0);
+            metrics.compacted_revision = 0.0;
+            metrics.quota_bytes = metrics.in_use_bytes * 10.0;
             metrics.uptime_seconds = days * DAY as f64 * uptime_share;
             metrics.puts = metrics.revision * uptime_share;
         });
@@ -385,10 +391,13 @@ fn days_to_quota_follow_the_measured_growth() {
 fn managed_etcd_may_be_uncompacted_only_while_young() {
     let aged = |seconds: f64| {
         findings(|it| {
-            (it.etcd.is_managed, it.etcd.retention) = (true, Some(Duration::from_secs(600)));
+            it.etcd.is_managed = true;
+            it.etcd.retention = Some(Duration::from_secs(600));
             let metrics = metrics(it);
-            (metrics.compacted_revision, metrics.uptime_seconds) = (0.0, seconds);
-            (metrics.revision, metrics.puts) = (seconds, seconds);
+            metrics.compacted_revision = 0.0;
+            metrics.uptime_seconds = seconds;
+            metrics.revision = seconds;
+            metrics.puts = seconds;
         })
     };
     assert_eq!([aged(30.0), aged(86_400.0)], ["", "WARNING etcd.compaction"]);

@@ -34,7 +34,8 @@ pub fn compare(postgres: &Postgres, [hba, ident]: [&Path; 2], stored: bool, repo
 
 /// Keeps a copy of the `pg_hba.conf` in use if configured lines replace any of its own.
 pub fn save_replaced(operator: &dyn Operator, postgres: &Postgres, hba: &Path) -> anyhow::Result<()> {
-    let (bytes, kept) = (read(hba)?, postgres.data_dir.join("pg_hba.conf.before-primacy"));
+    let bytes = read(hba)?;
+    let kept = postgres.data_dir.join("pg_hba.conf.before-primacy");
     let before = rules(&String::from_utf8_lossy(&bytes));
     let roles = configured(postgres, &postgres.hba, |role| &role.hba, &before);
     if roles.iter().any(|after| !missing(&before, after).is_empty()) && !kept.exists() {

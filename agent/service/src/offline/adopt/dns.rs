@@ -22,7 +22,8 @@ pub(super) fn advise(args: &Adoption<'_>) {
 
 pub async fn hold(args: &Adoption<'_>) -> Result<(), Failure> {
     let source = Source::read(args, &mut Report::default()).await?;
-    let (settings, me) = (&source.settings, &source.settings.name);
+    let settings = &source.settings;
+    let me = &source.settings.name;
     if !is_registered(settings) {
         return args
             .operator

@@ -52,8 +52,10 @@ async fn newer_copy(
     others: &Contacts,
     args: &Adoption<'_>,
 ) -> Option<String> {
-    let (excluded, mut is_running) = (&args.exclude, false);
-    let (me, end) = (source.settings.name.as_str(), local.data.position);
+    let excluded = &args.exclude;
+    let mut is_running = false;
+    let me = source.settings.name.as_str();
+    let end = local.data.position;
     let (holders, finding) = match last_leader(source, local) {
         Some(last) if last.is_contained_in(&local.data) => {
             if last.is_final || last.name.as_deref().map_or(!local.standby, |it| it == me) {

@@ -31,7 +31,8 @@ async fn manager(api_url: Option<&str>) -> Manager {
 
 /// Every other member of which the store or the primary has a trace.
 pub async fn peers(source: &Source, server: &RunningServer, excluded: &[String]) -> BTreeMap<Name, Peer> {
-    let (me, mut known) = (source.settings.name.as_str(), source.keys.known_members());
+    let me = source.settings.name.as_str();
+    let mut known = source.keys.known_members();
     known.insert(me.to_owned(), None);
     if !server.in_recovery {
         // A member that is down and whose key has expired is known only by the name of its slot.

@@ -97,7 +97,8 @@ async fn plan(args: &Adoption<'_>, checks: Checks) -> Result<Plan, Failure> {
             "PostgreSQL is not running on this member; start it, or omit --running",
         ));
     };
-    let (view, data) = (&source.snapshot.view, &local.data);
+    let view = &source.snapshot.view;
+    let data = &local.data;
     match adopt::check(view, &local.saved, data) {
         // The policy reports another system.
         Ok(()) | Err(Refusal::OtherSystem(_)) => {}
@@ -115,7 +116,8 @@ async fn plan(args: &Adoption<'_>, checks: Checks) -> Result<Plan, Failure> {
         source.compare(args, &local, Some(&server), &mut report).await;
     }
     for (used, own) in local.postgres.external_files(&server) {
-        let (used, own) = (used.display(), own.display());
+        let used = used.display();
+        let own = own.display();
         report.files.push(format!(
             "{used} will refer to {own}; the original is kept with the suffix .before-primacy"
         ));
@@ -185,7 +187,8 @@ async fn write(plan: &Plan) -> Result<bool, Failure> {
     let written = if adopt::cluster_exists(&snapshot.view) {
         Ok(true)
     } else if plan.local.standby {
-        let (priority, sync_priority) = (settings.core.priority, settings.core.sync_priority);
+        let priority = settings.core.priority;
+        let sync_priority = settings.core.sync_priority;
         let member = Member { name: settings.name.clone(), copy: plan.state.copy, priority, sync_priority };
         let standby = running::Registration { member, lineage: plan.state.lineage.clone() };
         register(&client, snapshot, &Registration { standby, api_url: settings.rest.url("/patroni") }).await

@@ -77,7 +77,8 @@ impl Source {
         server: Option<&RunningServer>,
         report: &mut Report,
     ) -> PathBuf {
-        let (settings, postgres) = (&self.settings, &local.postgres);
+        let settings = &self.settings;
+        let postgres = &local.postgres;
         report.check(preflight::check_keys(settings, false));
         report.check(try_parameters(settings).await);
         (args.check_host)(settings, report).await;

@@ -25,7 +25,8 @@ pub async fn run(args: &Adoption<'_>) -> Result<(), Failure> {
     preflight::check_data_version(&args.settings).await?;
     let mut report = Report::default();
     let source = Source::read(args, &mut report).await?;
-    let (me, view) = (&source.settings.name, &source.snapshot.view);
+    let me = &source.settings.name;
+    let view = &source.snapshot.view;
     let locked = if args.dry_run { None } else { Some(offline::inspect(source.settings.clone()).await?) };
     let local = Candidate::examine(&source.settings).await?;
     check(&source, &local, locked.as_ref().map_or(&local.saved, |instance| &instance.saved), &mut report);
@@ -40,7 +41,8 @@ pub async fn run(args: &Adoption<'_>) -> Result<(), Failure> {
     report.require_clear()?;
     report.announce_changes(args.operator);
 
-    let (data, joins) = (&instance.data, adopt::cluster_exists(view));
+    let data = &instance.data;
+    let joins = adopt::cluster_exists(view);
     let fresh =
         FreshIds { data_dir: DataDirId(random::nonzero_u64()?), nonce: Nonce(random::nonzero_u64()?) };
     let state = adopt::adopted_state(view, &instance.saved, data, instance.standby, fresh);
@@ -66,7 +68,8 @@ pub async fn run(args: &Adoption<'_>) -> Result<(), Failure> {
 }
 
 fn check(source: &Source, local: &Candidate, saved: &PersistentState, report: &mut Report) {
-    let (view, postgres) = (&source.snapshot.view, &source.settings.postgres);
+    let view = &source.snapshot.view;
+    let postgres = &source.settings.postgres;
     let other_system =
         source.system().filter(|system| *system != local.data.system).map(Refusal::OtherSystem);
     let refusal = adopt::check(view, saved, &local.data).err().or(other_system);
@@ -149,7 +152,8 @@ async fn start_cluster(
     state: &PersistentState,
 ) -> Result<(), Failure> {
     let Source { settings, snapshot, keys, dynamic } = source;
-    let (me, data) = (&settings.name, &instance.data);
+    let me = &settings.name;
+    let data = &instance.data;
     let used =
         archive::highest_used(&instance.postgres, adopt::highest_timeline(data, keys.ended_timelines()))
             .await;
@@ -164,7 +168,8 @@ async fn start_cluster(
         archive::record_adoption(&instance.postgres, data, state).await?;
     }
     if keys.in_v2 {
-        let (client, resumed) = (store_client(settings)?, dynamic.clone().map(pause::without));
+        let client = store_client(settings)?;
+        let resumed = dynamic.clone().map(pause::without);
         if !keys.import(&client, snapshot, resumed.as_ref()).await.map_err(Failure::write_failed)? {
             return Err(Failure::not_done("the cluster's keys changed meanwhile; stop all agents and retry"));
         }

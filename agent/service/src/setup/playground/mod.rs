@@ -117,7 +117,8 @@ impl Playground {
 
     /// Points the link `primary` to that member's directory, so that the suggested commands stay valid.
     fn link_primary(&self, name: &str) -> anyhow::Result<()> {
-        let (staged, link) = (self.dir.join("primary.new"), self.dir.join("primary"));
+        let staged = self.dir.join("primary.new");
+        let link = self.dir.join("primary");
         self.account.run(|| Ok(symlink(name, &staged).and_then(|()| std::fs::rename(&staged, link))?))
     }
 
@@ -133,7 +134,8 @@ impl Playground {
     /// # Errors
     /// If an agent cannot be started.
     pub async fn supervise(&mut self) -> anyhow::Result<()> {
-        let (mut primary, mut restarts) = (String::new(), Vec::new());
+        let mut primary = String::new();
+        let mut restarts = Vec::new();
         loop {
             for config in self.agents.exited() {
                 note!(

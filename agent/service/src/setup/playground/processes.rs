@@ -61,7 +61,8 @@ impl Agents {
 
     /// This executable, or a copy of it if the members' user cannot run it, as in root's home directory.
     fn program(&self, playground: &Path) -> anyhow::Result<PathBuf> {
-        let (own, copy) = (std::env::current_exe()?, playground.join("primacy"));
+        let own = std::env::current_exe()?;
+        let copy = playground.join("primacy");
         let mut source = File::open("/proc/self/exe")?;
         self.account.run(move || {
             if access(&own, Access::EXEC_OK).is_ok() {
@@ -93,7 +94,8 @@ impl Agents {
     }
 
     fn signal_until_gone(&mut self, signal: Signal, is_target: impl Fn(&Agents, Pid, &str) -> bool) {
-        let (deadline, mut signaled) = (Instant::now() + STOP_TIMEOUT, Vec::new());
+        let deadline = Instant::now() + STOP_TIMEOUT;
+        let mut signaled = Vec::new();
         while Instant::now() < deadline {
             self.exited();
             let mut targets = descendants();
@@ -124,7 +126,8 @@ fn descendants() -> Vec<(Pid, String)> {
     let entries = fs::read_dir("/proc").into_iter().flatten().flatten();
     let mut all: Vec<_> =
         entries.filter_map(|entry| parse(fs::read_to_string(entry.path().join("stat")).ok()?)).collect();
-    let (mut found, mut parents) = (Vec::new(), vec![getpid()]);
+    let mut found = Vec::new();
+    let mut parents = vec![getpid()];
     while let Some(next) = parents.pop() {
         for (pid, _, program) in all.extract_if(.., |(_, parent, _)| *parent == next) {
             parents.push(pid);

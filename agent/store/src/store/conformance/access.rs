@@ -28,7 +28,8 @@ async fn assert_read_fails(client: &StoreClient, remedy: &str) {
 async fn consul_needs_a_valid_token_with_rights() {
     let Some(mut server) = TestServer::new(Store::Consul) else { return };
     server.shell(CERTIFICATES);
-    let ([plain, .., secure], directory) = (server.files.ports, server.files.directory.display().to_string());
+    let [plain, .., secure] = server.files.ports;
+    let directory = server.files.directory.display().to_string();
     let settings = format!(
         r#"ports {{ dns = -1, https = {secure} }}, verify_incoming_https = true, ca_file = "ca.crt", cert_file = "own.crt",
            key_file = "own.key", acl {{ enabled = true, default_policy = "deny", tokens {{ master = "root", agent = "root" }} }}"#
@@ -111,7 +112,8 @@ async fn consul_services_follow_a_new_token() {
 async fn zookeeper_applies_acls_to_certificates_and_passwords() {
     let Some(mut server) = TestServer::new(Store::ZooKeeper) else { return };
     server.shell(CERTIFICATES);
-    let ([.., secure], directory) = (server.files.ports, server.files.directory.display().to_string());
+    let [.., secure] = server.files.ports;
+    let directory = server.files.directory.display().to_string();
     let settings = format!(
         "secureClientPort={secure}\nsecureClientPortAddress=127.0.0.1\nssl.keyStore.location=own.pem\nssl.trustStore.location=ca.crt\nssl.trustStore.type=PEM\n\
          serverCnxnFactory=org.apache.zookeeper.server.NettyServerCnxnFactory"

@@ -150,7 +150,8 @@ async fn only_a_removed_cluster_is_bootstrapped_again(server: &ApiServer) {
     let slice = json!({"metadata": {"name": "c-primary", "annotations": {"primacy/epoch": "9"}}, "addressType": "IPv4"});
     let options = format!("-H 'Content-Type: application/json' -d '{slice}'");
     server.curl(&options, "apis/discovery.k8s.io/v1/namespaces/default/endpointslices");
-    let (client, bootstrap) = (server.client(), [put(LEASE, "a"), put("initialize", "")]);
+    let client = server.client();
+    let bootstrap = [put(LEASE, "a"), put("initialize", "")];
     assert_fails(&client, &bootstrap, "not running initdb").await;
     commit(&client, &[], &[put("initialize", "7")]).await;
     commit(&client, &[], &[Write::DeletePrefix(key(""))]).await;

@@ -81,8 +81,10 @@ async fn transactions_are_atomic_and_ordered(client: &StoreClient) {
 /// Writers of different records never refuse each other, and writers of one record lose no update.
 async fn only_a_changed_condition_refuses(connect: &impl Fn() -> StoreClient) {
     let write = async |writer: usize| {
-        let (client, own) = (connect(), format!("primacy/pledge/{writer}"));
-        let (mut revision, mut increments) = (0, 0);
+        let client = connect();
+        let own = format!("primacy/pledge/{writer}");
+        let mut revision = 0;
+        let mut increments = 0;
         while increments < 5 {
             revision = commit(&client, &[(&own, revision)], &[put(&own, "x")]).await;
             let counter = get(&client, "primacy/rule").await;
@@ -102,7 +104,9 @@ async fn a_watch_converges(client: &StoreClient) {
     let (entries, revision) = client.get_all(TIMEOUT).await.expect("a read");
     let by_key =
         |entries: Vec<Entry>| BTreeMap::from_iter(entries.into_iter().map(|it| (it.key.clone(), it)));
-    let (seen, mut position, mut last) = (watch::Sender::new(by_key(entries)), Some(revision), revision);
+    let seen = watch::Sender::new(by_key(entries));
+    let mut position = Some(revision);
+    let mut last = revision;
     commit(client, &[], &[put(LEASE, "before the watch")]).await;
     let report = |news| {
         let News::Changed(at, changes) = news else { return };
@@ -142,7 +146,8 @@ async fn a_watch_converges(client: &StoreClient) {
 }
 
 async fn keys_move_between_leases(connect: &impl Fn() -> StoreClient) {
-    let (old, new) = (connect(), connect());
+    let old = connect();
+    let new = connect();
     for client in [&old, &new] {
         let lease = client.grant_lease(Duration::from_secs(30), TIMEOUT).await.expect("a lease");
         let writes = ["leader", "members/a"].map(|name| Write::PutExpiring(key(name), "a".into(), lease));

@@ -81,7 +81,8 @@ impl TestServer {
         self.process = Some(
             command.stdout(log.try_clone().expect("the log")).stderr(log).spawn().expect("the server starts"),
         );
-        let (client, deadline) = (self.client(keys), Instant::now() + TIMEOUT * 3);
+        let client = self.client(keys);
+        let deadline = Instant::now() + TIMEOUT * 3;
         while let Err(error) = client.get_all(Duration::from_secs(1)).await {
             let log = || std::fs::read_to_string(self.files.directory.join("log")).unwrap_or_default();
             if let Some(Ok(Some(status))) = self.process.as_mut().map(Child::try_wait) {

@@ -64,7 +64,8 @@ impl Wanted {
         let (StoreKind::Consul(consul), member) = (&settings.store.kind, &published.member) else {
             return None;
         };
-        let (address, token) = (member.address()?, consul.token.clone());
+        let address = member.address()?;
+        let token = consul.token.clone();
         let primary = match (member.state.as_str(), member.role.as_str()) {
             ("running", "primary") => Some((address.clone(), published.lease_revision?)),
             ("running", "replica" | "standby_leader") => None,
@@ -163,7 +164,8 @@ impl Registrar {
     /// The primary's instance is on a node of its own, because an agent would remove an instance that it does not know. A
     /// primary that does not register itself still overwrites its predecessor.
     async fn update_primary(&mut self, wanted: &Wanted) -> Result<(), StoreError> {
-        let (may_create, wanted) = (wanted.instance.is_some(), wanted.primary.as_ref());
+        let may_create = wanted.instance.is_some();
+        let wanted = wanted.primary.as_ref();
         let Some(own) = wanted.map(|(address, _)| address.clone()).or(self.listed_as_primary.clone()) else {
             return Ok(());
         };
@@ -223,7 +225,8 @@ pub async fn register(
     live: LiveSettings,
     mut state: watch::Receiver<Published>,
 ) {
-    let (initial, mut settings) = (live.get(), live.subscribe());
+    let initial = live.get();
+    let mut settings = live.subscribe();
     let is_enabled = matches!(&initial.store.kind, StoreKind::Consul(consul) if consul.service.is_some());
     let mut registrar = Registrar {
         api: client.native.api.clone(),
@@ -236,7 +239,9 @@ pub async fn register(
         registered: is_enabled.then_some(Value::Null),
         listed_as_primary: is_enabled.then(|| initial.postgres.connect.clone()),
     };
-    let (mut applied, mut due, errors) = (None, Instant::now(), LogRateLimiter::default());
+    let mut applied = None;
+    let mut due = Instant::now();
+    let errors = LogRateLimiter::default();
     loop {
         let wanted = Wanted::new(&live.get(), &state.borrow_and_update());
         if wanted != applied || Instant::now() >= due {
@@ -249,8 +254,8 @@ pub async fn register(
                     "the DNS names in Consul may be wrong, because this member cannot update them: {error}"
                 );
             }
-            (applied, due) =
-                (wanted, Instant::now() + if is_transient { RETRY_DELAY } else { REFRESH_INTERVAL });
+            applied = wanted;
+            due = Instant::now() + if is_transient { RETRY_DELAY } else { REFRESH_INTERVAL };
         }
         tokio::select! {
             () = sleep_until(due) => {}
@@ -279,9 +284,10 @@ async fn limited<T>(
 /// If Consul is unreachable or denies the request.
 pub async fn hold_consul_dns(settings: &Settings) -> Result<bool, StoreError> {
     let StoreKind::Consul(consul) = &settings.store.kind else { return Ok(false) };
-    let (api, id) = (Api::new(&settings.store, consul), instance_id(settings));
-    let (rule, check) =
-        (format!("service_prefix \"{}\"", service_name(&settings.scope)), format!("service:{id}"));
+    let api = Api::new(&settings.store, consul);
+    let id = instance_id(settings);
+    let rule = format!("service_prefix \"{}\"", service_name(&settings.scope));
+    let check = format!("service:{id}");
     limited(&api, async {
         let services: Value = api.call(Method::GET, "agent/services", &Value::Null, &rule).await?;
         let checks: Value = api.call(Method::GET, "agent/checks", &Value::Null, &rule).await?;
@@ -303,8 +309,8 @@ pub async fn hold_consul_dns(settings: &Settings) -> Result<bool, StoreError> {
 /// If Consul is unreachable or denies the request.
 pub async fn remove_consul_primary(settings: &Settings) -> Result<Option<String>, StoreError> {
     let StoreKind::Consul(consul) = &settings.store.kind else { return Ok(None) };
-    let (api, name) =
-        (Api::new(&settings.store, consul), format!("{}-primary", service_name(&settings.scope)));
+    let api = Api::new(&settings.store, consul);
+    let name = format!("{}-primary", service_name(&settings.scope));
     let rule = format!("node \"{name}\"");
     limited(&api, async {
         let node: Value =

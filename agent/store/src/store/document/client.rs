@@ -120,7 +120,8 @@ impl<N: Native> DocumentClient<N> {
         key: &Key,
         revision: Revision,
     ) -> Result<Option<Listing>, StoreError> {
-        let (listing, name) = (self.native.read(true).await?, layout::name(&self.paths, &self.paths.of(key)));
+        let listing = self.native.read(true).await?;
+        let name = layout::name(&self.paths, &self.paths.of(key));
         let contents = self.decode(&listing)?;
         let found = name.and_then(|name| contents.records().get(&name));
         Ok(found.is_some_and(|(at, _)| *at == revision.0).then_some(listing))
@@ -261,7 +262,8 @@ impl<N: Native> Backend for DocumentClient<N> {
         writes: Vec<Write>,
         timeout: Duration,
     ) -> Result<Outcome, StoreError> {
-        let (mut inside, mut outside) = (Vec::new(), Vec::new());
+        let mut inside = Vec::new();
+        let mut outside = Vec::new();
         for (key, revision) in expected {
             match layout::name(&self.paths, &key) {
                 Some(name) => inside.push((name, revision.cast_unsigned())),
@@ -275,7 +277,8 @@ impl<N: Native> Backend for DocumentClient<N> {
         // that it survives tools whose numbers are floats.
         let origin = jiff::Timestamp::now().as_microsecond().unsigned_abs();
         let mut transaction = Transaction::new(id >> 11, origin, inside);
-        let (mut attempts, mut is_linearizable) = (self.attempts(timeout), false);
+        let mut attempts = self.attempts(timeout);
+        let mut is_linearizable = false;
         loop {
             let base = attempts.repeat(|| self.native.read(is_linearizable)).await?;
             let found = self.decode(&base).map_err(|error| match attempts.may_be_applied {
@@ -286,7 +289,8 @@ impl<N: Native> Backend for DocumentClient<N> {
                 |(key, at): &(String, i64)| found.others.get(key).map_or(0, |node| node.revision) == *at;
             match transaction.on_read(found.document.as_ref(), outside.iter().all(holds), is_linearizable) {
                 Step::Replace(next) => {
-                    let (revision, native) = (next.revision(), self.replacement(next, &writes)?);
+                    let revision = next.revision();
+                    let native = self.replacement(next, &writes)?;
                     match attempts.once(true, self.native.replace(&base, &unchanged, &native)).await? {
                         Some(true) => return Ok(Outcome::Committed(revision.cast_signed())),
                         // The request may have conflicted with a repetition of itself.

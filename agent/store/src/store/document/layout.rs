@@ -128,7 +128,8 @@ pub(super) struct Contents {
 
 impl Contents {
     pub fn new(paths: &Paths, document: Option<Document>, listing: &Listing) -> Contents {
-        let (own, initialize) = (key(paths), paths.patroni("initialize"));
+        let own = key(paths);
+        let initialize = paths.patroni("initialize");
         // Directories are keys without a value. So is `initialize` during a bootstrap.
         let is_shown = |(key, node): &(&String, &Node)| {
             (!node.value.is_empty() || **key == initialize) && **key != own && name(paths, key).is_none()
@@ -172,10 +173,8 @@ mod tests {
 
     #[test]
     fn the_released_document_is_read_and_written_unchanged() {
-        let (paths, text) = (
-            Paths { prefix: "/service/lab/".into() },
-            primacy_base::fixtures::release_fixture("document.json"),
-        );
+        let paths = Paths { prefix: "/service/lab/".into() };
+        let text = primacy_base::fixtures::release_fixture("document.json");
         let node = Node { value: text.into(), revision: 1, version: 1, lease: None };
         let document = decode(&paths, &Listing::from([(key(&paths), node.clone())]), "").unwrap().unwrap();
         assert!(matches!(encode(&paths, document), Ok(Write::Put(_, value)) if value == node.value));

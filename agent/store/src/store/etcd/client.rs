@@ -139,8 +139,9 @@ fn config(settings: &StoreSettings, member: &Settings, run_dir: &Path) -> Config
         if let Some(roster) = Roster::load(&managed.data_dir) {
             let others =
                 roster.voter_endpoints().into_iter().filter(|endpoint| endpoint.to_string() != local);
-            (config.endpoints, config.others, config.cluster) =
-                (Vec::new(), Some(others.collect()), Some(roster.cluster_id));
+            config.endpoints = Vec::new();
+            config.others = Some(others.collect());
+            config.cluster = Some(roster.cluster_id);
         } else {
             let is_new = |text: &String| *text != local && !config.endpoints.contains(text);
             let others =

@@ -123,7 +123,8 @@ async fn query_all_once(client: &Client, settings: &Settings) -> EtcdHealth {
     // After an upgrade, etcd may list a running member without its name and client address.
     for member in list.iter_mut().filter(|member| member.name.is_empty()) {
         if let Some(known) = last_known_members(settings).into_iter().find(|known| known.id == member.id) {
-            (member.name, member.client_urls) = (known.name, known.client_urls);
+            member.name = known.name;
+            member.client_urls = known.client_urls;
         }
     }
     let unasked = list.iter().filter(|member| !answers.iter().any(|answer| answer.is_from(member)));

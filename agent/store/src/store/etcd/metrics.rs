@@ -120,7 +120,8 @@ mod tests {
 
     #[test]
     fn quantiles_cover_all_samples_or_recent_ones() {
-        let (before, after) = (fsync([1000, 1000, 1000]), fsync([1000, 1004, 1005]));
+        let before = fsync([1000, 1000, 1000]);
+        let after = fsync([1000, 1004, 1005]);
         assert_eq!(after.quantile(0.99), Some(Duration::from_millis(1)));
         assert_eq!(after.since(&before).quantile(0.99), Some(Duration::from_millis(500)));
         assert_eq!(before.since(&after), before, "a restart resets the counts");

@@ -118,10 +118,12 @@ async fn simulated_store_matches_etcd() {
     let lease = SharedLease::default();
     let granted = etcd.raw().lease_grant(TIMEOUT * 10, None, Instant::now() + TIMEOUT).await;
     lease.set(granted.expect("a lease").id.get());
-    let (store, mut fake, mut runner) =
-        (etcd.store_with(lease), Fake::default(), TestRunner::deterministic());
+    let store = etcd.store_with(lease);
+    let mut fake = Fake::default();
+    let mut runner = TestRunner::deterministic();
     assert_eq!(next_event(&store).await, WatchEvent::Interrupted, "the watch has started");
-    let (mut committed, mut refused) = (0, 0);
+    let mut committed = 0;
+    let mut refused = 0;
     for number in 0..REQUESTS {
         let txn = transaction(&fake.view).new_tree(&mut runner).expect("a transaction").current();
         let request = Request::Transact(txn);

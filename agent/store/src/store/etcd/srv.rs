@@ -70,7 +70,10 @@ pub(super) fn resolve(settings: &StoreSettings, run_dir: &Path) -> anyhow::Resul
     if found.tls && settings.tls.is_none() {
         let client =
             |protocol| primacy_tls::Client::new(srv.files.clone(), ServerVerification::Names, protocol);
-        (settings.tls, settings.v2_tls) = (Some(client("h2")?), Some(client("http/1.1")?));
+        let tls = client("h2")?;
+        let v2_tls = client("http/1.1")?;
+        settings.tls = Some(tls);
+        settings.v2_tls = Some(v2_tls);
     }
     let new: Vec<_> = found.endpoints.into_iter().filter(|new| !settings.endpoints.contains(new)).collect();
     settings.endpoints.extend(new);
@@ -81,7 +84,8 @@ pub(super) fn resolve(settings: &StoreSettings, run_dir: &Path) -> anyhow::Resul
 /// if `may_discover` is set. Never ends.
 pub(super) async fn follow(client: Client, srv: Srv, may_discover: bool, run_dir: PathBuf) {
     let srv = Srv { tls: Some(client.config().tls.is_some()), ..srv };
-    let (warnings, mut last) = (LogRateLimiter::default(), None);
+    let warnings = LogRateLimiter::default();
+    let mut last = None;
     loop {
         let wanted = srv.clone();
         let result = tokio::task::spawn_blocking(move || lookup_blocking(&wanted, LOOKUP_TIMEOUT)).await;
@@ -113,7 +117,8 @@ fn saved(run_dir: &Path) -> Option<Found> {
 }
 
 async fn save(run_dir: &Path, found: &Found) {
-    let (path, content) = (run_dir.join(SAVED_FILE), format::encode(found).expect("a JSON object"));
+    let path = run_dir.join(SAVED_FILE);
+    let content = format::encode(found).expect("a JSON object");
     // Not `files::write`: PostgreSQL's configuration files would wait behind this one.
     if let Ok(Err(error)) = tokio::task::spawn_blocking(move || files::replace(&path, &content)).await {
         tracing::warn!(%error, "could not save etcd's endpoints; the next start needs DNS");
@@ -122,7 +127,8 @@ async fn save(run_dir: &Path, found: &Found) {
 
 /// Runs the lookup on its own thread, because the caller may be within an async runtime.
 fn lookup_blocking(srv: &Srv, limit: Duration) -> anyhow::Result<Found> {
-    let ((sender, receiver), srv) = (mpsc::channel(), srv.clone());
+    let (sender, receiver) = mpsc::channel();
+    let srv = srv.clone();
     std::thread::Builder::new().name("dns".to_owned()).spawn(move || {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
         let _ = sender.send(runtime.map_err(Into::into).and_then(|runtime| runtime.block_on(lookup(&srv))));
@@ -131,10 +137,12 @@ fn lookup_blocking(srv: &Srv, limit: Duration) -> anyhow::Result<Found> {
 }
 
 async fn lookup(srv: &Srv) -> anyhow::Result<Found> {
-    let (mut resolver, mut tried) = (NameServers::system(), Vec::new());
+    let mut resolver = NameServers::system();
+    let mut tried = Vec::new();
     let suffix = srv.suffix.as_ref().map(|suffix| format!("-{suffix}")).unwrap_or_default();
     for service in SERVICES {
-        let (name, tls) = (format!("_{service}{suffix}._tcp.{}", srv.domain), service.ends_with("-ssl"));
+        let name = format!("_{service}{suffix}._tcp.{}", srv.domain);
+        let tls = service.ends_with("-ssl");
         let is_peer = service.contains("server");
         // The peer port need not use the same scheme as the client port.
         if srv.tls == Some(!tls) && !is_peer {

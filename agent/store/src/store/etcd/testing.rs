@@ -47,7 +47,8 @@ impl TestStore {
             let address = SocketAddr::from(([127, 0, 0, 1], reserve_port()));
             let dir = TempDir::with_prefix("primacy-store-").expect("a directory");
             let log = File::create(dir.path().join("log")).expect("a log");
-            let (client_url, peer_url) = (format!("http://{address}"), &peer_urls[n]);
+            let client_url = format!("http://{address}");
+            let peer_url = &peer_urls[n];
             let child = primacy_process::command("etcd")
                 .args(["--name", &format!("m{n}"), "--data-dir"])
                 .arg(dir.path().join("data"))
@@ -68,7 +69,8 @@ impl TestStore {
     }
 
     async fn wait_until_ready(&mut self) {
-        let (client, deadline) = (self.raw(), Instant::now() + STARTUP_TIMEOUT);
+        let client = self.raw();
+        let deadline = Instant::now() + STARTUP_TIMEOUT;
         while let Err(error) = client.read(Keys::one("x"), Instant::now() + Duration::from_secs(1)).await {
             let log = || fs::read_to_string(self.dir.path().join("log")).unwrap_or_default();
             if let Ok(Some(status)) = self.child.try_wait() {

@@ -76,7 +76,10 @@ pub(super) fn lease_record(released: Option<Released>) -> Record {
     let ttl = Span::secs(5);
     let nonce = Nonce(u64::MAX);
     let machine = MachineId(9);
-    let (epoch, holder, boot, suspect_after) = (Epoch(2), "a".into(), Incarnation(7), Span::secs(1));
+    let epoch = Epoch(2);
+    let holder = "a".into();
+    let boot = Incarnation(7);
+    let suspect_after = Span::secs(1);
     Record::Reign(LeaseRecord { epoch, holder, boot, machine, nonce, ttl, suspect_after, released })
 }
 
@@ -227,7 +230,8 @@ async fn publishes_patroni_keys() {
     // A new leader may have to record several earlier epochs in one transaction.
     let later = [2, 3].map(|before| {
         let fork = Some(Position { epoch: Epoch(before), lsn: Lsn(117_440_800) });
-        let (epoch, holder) = (Epoch(before + 1), "b".into());
+        let epoch = Epoch(before + 1);
+        let holder = "b".into();
         Record::Epoch(EpochRecord { epoch, holder, nonce: Nonce(1), fork, checkpointed: false })
     });
     transact(&store, &[], later.to_vec()).await;
@@ -261,7 +265,8 @@ async fn publishes_patroni_keys() {
 #[tokio::test]
 async fn member_key_follows_changed_ttl() {
     let etcd = TestStore::start().await;
-    let (client, live) = (client_with(etcd.config()), LiveSettings::new(settings(5)));
+    let client = client_with(etcd.config());
+    let live = LiveSettings::new(settings(5));
     let _membership = StoreClient::from(client.clone()).join(&live, &Directory::default(), Member::default());
     let granted_ttl = async || {
         let read = client.etcd.read(Keys::one("/s/c/members/a"), Instant::now() + TIMEOUT).await.ok()?;
@@ -306,10 +311,12 @@ async fn publishes_sync_key() {
 #[tokio::test]
 async fn sync_key_follows_the_mode_without_standbys() {
     let etcd = TestStore::start().await;
-    let (client, live) = (client_with(etcd.config()), LiveSettings::new(settings(5)));
+    let client = client_with(etcd.config());
+    let live = LiveSettings::new(settings(5));
     let membership = StoreClient::from(client.clone()).join(&live, &Directory::default(), Member::default());
     let alone = |leader: &str| {
-        let (leader, quorum) = (leader.into(), Quorum::default());
+        let leader = leader.into();
+        let quorum = Quorum::default();
         vec![Record::Rule(QuorumRecord { epoch: Epoch(1), leader, leader_copy: DataDirId(1), quorum })]
     };
     transact(&membership.store, &[], alone("a")).await;
@@ -457,7 +464,8 @@ async fn client_with_foreign_endpoints(etcds: &[&TestStore]) -> EtcdClient {
 
 #[tokio::test]
 async fn ignores_foreign_etcd_cluster() {
-    let (ours, foreign) = (TestStore::start().await, TestStore::start().await);
+    let ours = TestStore::start().await;
+    let foreign = TestStore::start().await;
     // Only the foreign etcd has a lease record, so any answer from it can be recognized.
     transact(&foreign.store(), &[(Key::Reign, 0)], vec![lease_record(None)]).await;
     let client = client_with_foreign_endpoints(&[&ours, &foreign]).await;
@@ -556,7 +564,8 @@ async fn full_etcd_is_logged_once() {
 async fn warns_of_large_database() {
     let etcd = TestStore::start().await;
     let (log, _guard) = Log::start();
-    let (client, endpoint) = (etcd.raw(), etcd.raw().current_endpoint());
+    let client = etcd.raw();
+    let endpoint = etcd.raw().current_endpoint();
     let mut status = client.status(&endpoint, Instant::now() + TIMEOUT).await.expect("a status");
     maintenance::report_database_size(&endpoint, &status);
     assert_eq!(log.count("etcd's database"), 0);
@@ -603,7 +612,8 @@ async fn watch_updates_last_contact() {
 async fn a_change_of_leader_is_not_reported_as_a_lost_quorum() {
     let mut members = Vec::from(TestStore::start_members::<3>(&[]).await);
     let endpoints = members.iter().map(|member| member.address.to_string());
-    let (client, settings) = (client_with(Config::new(endpoints)).etcd, settings(5));
+    let client = client_with(Config::new(endpoints)).etcd;
+    let settings = settings(5);
     let before = health::query_all(&client, &settings).await;
     let leader = before.members.iter().find(|member| member.is_leader()).expect("a leader");
     members.retain(|member| member.address.to_string() != leader.endpoint);

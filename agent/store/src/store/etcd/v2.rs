@@ -125,7 +125,8 @@ pub struct BootstrapCheck {
 impl BootstrapCheck {
     /// Returns `None` if these settings need no check.
     pub fn new(settings: &Settings) -> Option<BootstrapCheck> {
-        let (keyspace, prefix) = (Keyspace::of(settings)?, settings.prefix.clone());
+        let keyspace = Keyspace::of(settings)?;
+        let prefix = settings.prefix.clone();
         Some(BootstrapCheck { keyspace, prefix, task: RefCell::default(), errors: LogRateLimiter::default() })
     }
 

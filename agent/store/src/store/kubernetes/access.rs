@@ -89,8 +89,8 @@ fn from_kubeconfig(path: &Path, settings: &Kubernetes) -> anyhow::Result<(Pool, 
         found.ok_or_else(|| anyhow!("no {kind} is named {:?}", name.unwrap_or_default()))
     };
     let context = named("context", settings.context.as_deref().or(file["current-context"].as_str()))?;
-    let (cluster, user) =
-        (named("cluster", context["cluster"].as_str())?, named("user", context["user"].as_str())?);
+    let cluster = named("cluster", context["cluster"].as_str())?;
+    let user = named("user", context["user"].as_str())?;
     if !user["exec"].is_null() || !user["auth-provider"].is_null() {
         bail!("credential plugins are not supported; give the user a token or a client certificate");
     }

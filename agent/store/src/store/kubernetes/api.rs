@@ -84,7 +84,8 @@ impl Api {
     /// Corrects [`now`](Self::now) as little as a `Date` header requires, which names a second between `sent` and now.
     fn note_date(&self, date: &str, sent: i64) {
         let Ok(date) = jiff::fmt::rfc2822::DateTimeParser::new().parse_timestamp(date) else { return };
-        let (behind, ahead) = (date.as_millisecond() - self.now(), sent - date.as_millisecond() - 1_000);
+        let behind = date.as_millisecond() - self.now();
+        let ahead = sent - date.as_millisecond() - 1_000;
         self.skew.fetch_add(behind.max(0) - ahead.max(0), Ordering::Relaxed);
     }
 
@@ -148,8 +149,8 @@ impl Api {
         if let Some(Ok(date)) = response.headers().get(DATE).map(|date| date.to_str()) {
             self.note_date(date, sent + self.skew.load(Ordering::Relaxed));
         }
-        let (code, body) =
-            (response.status().as_u16(), serde_json::from_str(response.body()).unwrap_or(Value::Null));
+        let code = response.status().as_u16();
+        let body = serde_json::from_str(response.body()).unwrap_or(Value::Null);
         // A failed `test` has the status of an invalid object, but names no field.
         let names_field =
             body["details"]["causes"][0]["field"].as_str().is_some_and(|field| !field.is_empty());

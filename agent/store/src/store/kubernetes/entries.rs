@@ -100,10 +100,12 @@ impl Entries {
     /// The keys that have not expired at `now`. The key `prefix` has the object's version, and exists if that has entries.
     pub fn listing(&self, prefix: &str, now: i64) -> Listing {
         let node = |(name, value): (&String, &Value)| {
-            let (key, (revision, lease)) = (key_of(name)?, self.numbers(&format!("{META}{name}")));
+            let key = key_of(name)?;
+            let (revision, lease) = self.numbers(&format!("{META}{name}"));
             let is_live = lease.is_none_or(|lease| self.lease(lease).is_some_and(|(expiry, _)| now < expiry));
             // An entry that an operator has added has no version.
-            let (value, version) = (value.as_str()?.into(), revision.unwrap_or(0));
+            let value = value.as_str()?.into();
+            let version = revision.unwrap_or(0);
             is_live
                 .then(|| (format!("{prefix}{key}"), Node { value, revision: version.max(1), version, lease }))
         };
@@ -217,7 +219,8 @@ mod tests {
     fn reads_the_released_configmap() {
         use primacy_base::fixtures::{json, release_fixture};
         let entries = Entries::new(Some(json(&release_fixture("configmap.json"))));
-        let (lease, expiry) = (1911571755764705720, 1798678949097);
+        let lease = 1911571755764705720;
+        let expiry = 1798678949097;
         assert_eq!(entries.lease(lease), Some((expiry, 14000)));
         let listing = entries.listing("/", expiry - 1);
         let member = &listing["/members/shop-1"];

@@ -101,7 +101,8 @@ impl KubernetesKeys {
 
     /// Fails if other objects show that the cluster exists, although the ConfigMap does not have it.
     async fn check_new_cluster(&self, is_bootstrap: bool) -> Result<(), StoreError> {
-        let (config, namespace) = (format!("{}-config", self.scope), &self.api.namespace);
+        let config = format!("{}-config", self.scope);
+        let namespace = &self.api.namespace;
         for resource in ["configmaps", "endpoints"] {
             // A member that replaces Patroni has the right to read the resource that Patroni has used.
             let found = match self.api.get(Object(resource, &config)).await {
@@ -203,10 +204,11 @@ impl Native for KubernetesKeys {
     async fn grant_lease(&self, ttl: Duration) -> Result<LeaseId, StoreError> {
         let random = nonzero_u64().map_err(|error| StoreError::new(error.to_string(), false))?;
         // Twice the TTL keeps the members listed while the API server is slow.
-        let (lease, ttl) =
-            ((random >> 1).cast_signed(), (2 * ttl).as_millis().try_into().unwrap_or(i64::MAX / 2));
+        let lease = (random >> 1).cast_signed();
+        let ttl = (2 * ttl).as_millis().try_into().unwrap_or(i64::MAX / 2);
         loop {
-            let (entries, now) = (self.get().await?, self.api.now());
+            let entries = self.get().await?;
+            let now = self.api.now();
             // The API server then stops recording an owner for each entry, which would slow down every write.
             let untrack = json!({"op": "add", "path": "/metadata/managedFields", "value": [{}]});
             let operations = [

@@ -54,7 +54,8 @@ impl Wanted {
         if let Some(lease) = directory.leader_change.get().promoting.zip(published.lease_revision) {
             return Some(Wanted { labels: Map::new(), lease: Some(lease) });
         }
-        let (state, role) = (published.member.state.as_str(), published.member.role.as_str());
+        let state = published.member.state.as_str();
+        let role = published.member.role.as_str();
         let lease = published.quorum.as_ref().map(|record| record.epoch).zip(published.lease_revision);
         let lease = lease.filter(|_| ["primary", "standby_leader"].contains(&role));
         let (value, standard) = match (state, role, lease) {
@@ -122,7 +123,8 @@ impl Router {
 
     /// Changes the EndpointSlice `found`, unless somebody else has done so.
     async fn patch_slice(&self, found: &Value, mut patch: Value) -> Result<(), StoreError> {
-        let (keys, name) = (&self.client.native, self.client.native.slice_name());
+        let keys = &self.client.native;
+        let name = self.client.native.slice_name();
         patch["metadata"]["resourceVersion"] = found["metadata"]["resourceVersion"].clone();
         let patched = keys.api.patch(Object("endpointslices", &name), Patch::Merge(patch)).await?;
         patched.map(drop).ok_or_else(|| StoreError::new(format!("endpointslices/{name} has changed"), false))
@@ -131,8 +133,10 @@ impl Router {
     /// The lease is confirmed between the read and the conditional write of the EndpointSlice. A later epoch therefore either
     /// prevents the write, or overwrites it.
     async fn list(&mut self, own: &ServiceEndpoint, epoch: Epoch, lease: Revision) -> Result<(), StoreError> {
-        let (keys, name) = (&self.client.native, self.client.native.slice_name());
-        let (object, wanted) = (Object("endpointslices", &name), self.slice(own, epoch));
+        let keys = &self.client.native;
+        let name = self.client.native.slice_name();
+        let object = Object("endpointslices", &name);
+        let wanted = self.slice(own, epoch);
         self.may_be_listed = true;
         let mut found = keys.api.get(object).await?;
         if found.is_none() {
@@ -154,7 +158,8 @@ impl Router {
 
     /// Removes this member's address, which Kubernetes may give to any other pod.
     async fn unlist(&mut self) -> Result<(), StoreError> {
-        let (keys, name) = (&self.client.native, self.client.native.slice_name());
+        let keys = &self.client.native;
+        let name = self.client.native.slice_name();
         let found = keys.api.get(Object("endpointslices", &name)).await?.unwrap_or_default();
         if found["endpoints"][0]["targetRef"]["name"] == self.me.as_str() {
             self.patch_slice(&found, json!({"endpoints": []})).await?;
@@ -176,7 +181,8 @@ impl Router {
         if wanted.labels.is_empty() {
             return Ok(());
         }
-        let (api, pod) = (&self.client.native.api, Object("pods", self.me.as_str()));
+        let api = &self.client.native.api;
+        let pod = Object("pods", self.me.as_str());
         let patch = json!({"metadata": {"labels": wanted.labels}});
         let found = api.get(pod).await?.ok_or_else(|| {
             StoreError::lasting(format!(
@@ -198,7 +204,8 @@ impl Router {
     /// An isolated leader cannot remove its own label.
     async fn unlabel_predecessors(&self, lease: Revision) -> Result<(), StoreError> {
         let keys = &self.client.native;
-        let (roles, prefix) = (&keys.settings.roles, keys.paths.note("addresses/"));
+        let roles = &keys.settings.roles;
+        let prefix = keys.paths.note("addresses/");
         let listing = self.client.read_if_unchanged(&Key::Reign, lease).await?.unwrap_or_default();
         let names = listing.keys().filter_map(|key| key.strip_prefix(&prefix));
         for name in names.filter(|name| *name != self.me.as_str()) {
@@ -239,7 +246,9 @@ pub async fn run(
 ) {
     let settings = client.native.settings.clone();
     let mut router = Router { client, me, node: None, may_be_listed: true, unlabelled_for: None };
-    let (mut applied, mut due, errors) = (None, Instant::now(), LogRateLimiter::default());
+    let mut applied = None;
+    let mut due = Instant::now();
+    let errors = LogRateLimiter::default();
     loop {
         let wanted = Wanted::new(&settings.roles, &state.borrow_and_update(), &directory);
         if wanted != applied || Instant::now() >= due {
@@ -255,7 +264,8 @@ pub async fn run(
                     );
                 }
             }
-            (applied, due) = (wanted, Instant::now() + delay);
+            applied = wanted;
+            due = Instant::now() + delay;
         }
         tokio::select! {
             () = sleep_until(due) => {}

@@ -246,7 +246,8 @@ impl Session {
         next: impl Fn(&View) -> Result<Option<Change>, Obstacle>,
         before_removal: impl Fn() -> anyhow::Result<()>,
     ) -> Result<usize, Error> {
-        let (deadline, mut is_uncertain) = (Instant::now() + PATIENCE, false);
+        let deadline = Instant::now() + PATIENCE;
+        let mut is_uncertain = false;
         let failed =
             |is_uncertain, why: String| if is_uncertain { Error::Unknown(why) } else { anyhow!(why).into() };
         let mut has_changed = false;

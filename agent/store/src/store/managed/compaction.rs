@@ -43,7 +43,8 @@ mod tests {
 
     #[test]
     fn checkpoint_keeps_its_age_across_a_restart() {
-        let (dir, now) = (tempfile::tempdir().unwrap(), Time(0) + Span::secs(5_000));
+        let dir = tempfile::tempdir().unwrap();
+        let now = Time(0) + Span::secs(5_000);
         let path = dir.path().join(FILE);
         let resumed = || resume(dir.path(), now).checkpoint().map(|(revision, at)| (revision, now.since(at)));
         let date = |time| fs::File::open(&path).unwrap().set_modified(time).unwrap();

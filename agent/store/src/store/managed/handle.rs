@@ -52,8 +52,8 @@ impl Supervision {
             is_replaced: outputs.is_replaced.subscribe(),
         };
         let Some(local) = LocalEtcd::of(settings) else { return Ok(supervision) };
-        let (claim, runtime) =
-            (local.claim()?, tokio::runtime::Builder::new_current_thread().enable_all().build()?);
+        let claim = local.claim()?;
+        let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let thread = move || {
             let _claim = claim;
             runtime.block_on(supervise(&local, outputs));
@@ -72,14 +72,16 @@ impl Supervision {
     /// is replaced.
     pub fn connect(&self, client: &StoreClient, status: &StatusHandle) {
         let StoreClient::Etcd(client) = client else { return };
-        let (mut roster, client) = (self.roster.clone(), client.etcd.clone());
+        let mut roster = self.roster.clone();
+        let client = client.etcd.clone();
         spawn_permanent(async move {
             while roster.changed().await.is_ok() {
                 let voters = roster.borrow_and_update().as_ref().map(Roster::voter_endpoints);
                 voters.inspect(|voters| client.set_others(voters));
             }
         });
-        let (mut report, shared) = (self.report(), status.etcd.writer());
+        let mut report = self.report();
+        let shared = status.etcd.writer();
         spawn_permanent(async move {
             while report.changed().await.is_ok() {
                 shared.set(Some(report.borrow_and_update().clone()));
@@ -92,7 +94,8 @@ impl Supervision {
                 shared.set(Some(EtcdReport::default()));
             }
         });
-        let (replaced, status) = (self.replaced(), status.clone());
+        let replaced = self.replaced();
+        let status = status.clone();
         spawn_permanent(async move {
             replaced.await;
             status.send(Command::Shutdown);

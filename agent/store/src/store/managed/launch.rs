@@ -115,7 +115,8 @@ impl Supervisor<'_> {
                 was_voter: roster.was_voter,
             })
         });
-        let (name, peer_url) = (self.local.name(), &self.local.peer_url());
+        let name = self.local.name();
+        let peer_url = &self.local.peer_url();
         let may_bootstrap = self.local.has_marker(BOOTSTRAP);
         let local = Local { name, peer_url, has_data, identity, may_bootstrap, has_left };
         let view = Some(&seen.view).filter(|_| !seen.answers.is_empty());
@@ -298,7 +299,8 @@ impl Supervisor<'_> {
     }
 
     fn spawn(&mut self, program: &Program, origin: Origin<'_>) -> anyhow::Result<Process> {
-        let (local, dir) = (self.local, &self.local.config.data_dir);
+        let local = self.local;
+        let dir = &self.local.config.data_dir;
         let timeouts = self.tuner.borrow_mut().decide(now());
         let mut options = Options::new(local, timeouts);
         options.shortens_log = must_shorten_log(local, program);
@@ -308,7 +310,8 @@ impl Supervisor<'_> {
         }
         let arguments = options.arguments(local, program, &local.data(), origin);
         let process = Process::spawn(dir, Lifetime::Own, &program.path, &arguments)?;
-        let (heartbeat_ms, election_ms) = (timeouts.heartbeat.0 / 1000, timeouts.election.0 / 1000);
+        let heartbeat_ms = timeouts.heartbeat.0 / 1000;
+        let election_ms = timeouts.election.0 / 1000;
         tracing::info!(
             pid = process.pid.as_raw_nonzero(),
             version = program.version.to_string(),
@@ -316,7 +319,9 @@ impl Supervisor<'_> {
             election_ms,
             "started etcd"
         );
-        (self.running, self.has_old_address, self.has_passed_trial) = (Some(timeouts), false, false);
+        self.running = Some(timeouts);
+        self.has_old_address = false;
+        self.has_passed_trial = false;
         Ok(process)
     }
 }

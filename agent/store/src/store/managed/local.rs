@@ -98,7 +98,8 @@ impl LocalEtcd {
 
     /// Renames etcd's data, if there is any, and deletes all but the newest such copies. etcd must be stopped.
     pub fn set_data_aside(&self) -> anyhow::Result<()> {
-        let (data, time) = (self.data(), jiff::Timestamp::now().strftime("%Y%m%dT%H%M%S%.3fZ"));
+        let data = self.data();
+        let time = jiff::Timestamp::now().strftime("%Y%m%dT%H%M%S%.3fZ");
         let aside = self.path(&format!("{OLD_DATA_PREFIX}{time}"));
         match fs::rename(&data, &aside) {
             Err(error) if error.kind() == ErrorKind::NotFound => return Ok(()),
@@ -114,16 +115,19 @@ impl LocalEtcd {
 
     /// Checks the directory without creating it. The permissions are checked unless the caller is root.
     pub fn check_dir(&self) -> anyhow::Result<()> {
-        let (dir, user) = (&self.config.data_dir, geteuid());
+        let dir = &self.config.data_dir;
+        let user = geteuid();
         let existing = dir.ancestors().find(|path| path.exists()).unwrap_or(dir);
-        let (shown, owner) = (existing.display(), existing.metadata()?.uid());
+        let shown = existing.display();
+        let owner = existing.metadata()?.uid();
         if !existing.is_dir() {
             bail!("primacy.etcd.data_dir: {shown} is not a directory");
         }
         if !user.is_root() && access(existing, Access::READ_OK | Access::WRITE_OK | Access::EXEC_OK).is_err()
         {
             let text = dir.to_string_lossy();
-            let (user, dir) = (user.as_raw(), shlex::try_quote(&text)?);
+            let user = user.as_raw();
+            let dir = shlex::try_quote(&text)?;
             bail!(
                 "primacy.etcd.data_dir: user {user} cannot write to {shown}, which belongs to user {owner}; run: \
                  mkdir -p {dir} && chown -R {user} {dir}"

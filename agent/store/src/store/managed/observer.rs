@@ -147,7 +147,8 @@ impl Observer {
 
     /// Sends a change to the leader.
     pub async fn apply(&self, seen: &Observation, change: Change) -> anyhow::Result<()> {
-        let (leader, deadline) = (seen.leader()?, Instant::now() + TIMEOUT);
+        let leader = seen.leader()?;
+        let deadline = Instant::now() + TIMEOUT;
         match change {
             Change::AddLearner => drop(leader.add_learner(&self.peer_url, deadline).await?),
             Change::Promote(id) => leader.promote(id, deadline).await?,
@@ -192,7 +193,8 @@ impl Observer {
             answers.iter().filter(|answer| !answer.status.is_learner && answer.status.leader_id.is_some());
         let is_leader = |status: &Status| status.leader_id == Some(status.header.member_id);
         let answer = voters.max_by_key(|it| (it.status.raft_term, is_leader(&it.status)))?;
-        let (Answer { admin, status }, leader_key) = (answer, format!("{}leader", self.prefix));
+        let Answer { admin, status } = answer;
+        let leader_key = format!("{}leader", self.prefix);
         let read = admin.range(Keys::one(leader_key), Instant::now() + timeout);
         let (read, heartbeat) = tokio::join!(read, answer.heartbeat(&self.prefix, timeout));
         let read = read.ok()?;
@@ -214,7 +216,8 @@ impl Observer {
         seen.members = members.iter().map(entry).collect();
         seen.members.sort_by_key(|member| member.id);
         seen.primary = read.entries.first().map(|key| String::from_utf8_lossy(&key.value).into_owned());
-        (seen.view.leader, seen.view.term) = (status.leader_id, status.raft_term);
+        seen.view.leader = status.leader_id;
+        seen.view.term = status.raft_term;
         seen.heartbeat = heartbeat;
         seen.view.revision = read.header.revision.unsigned_abs();
         Some(())

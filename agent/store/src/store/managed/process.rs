@@ -105,8 +105,10 @@ impl Process {
             let file = File::options().create(true).append(true).mode(0o600).open(path);
             file.with_context(|| format!("could not open {}", path.display()))
         };
-        let (pid_path, log_path) = (dir.join(PID_FILE), dir.join(LOG_FILE));
-        let (pid_file, log) = (open(&pid_path)?, open(&log_path)?);
+        let pid_path = dir.join(PID_FILE);
+        let log_path = dir.join(LOG_FILE);
+        let pid_file = open(&pid_path)?;
+        let log = open(&log_path)?;
         let log_start = log.metadata()?.len();
         let lock_path = CString::new(pid_path.as_os_str().as_bytes())?;
         let mut command = program::command(program);
@@ -215,7 +217,8 @@ impl Process {
     }
 
     fn log_tail(&self) -> Option<String> {
-        let (mut file, mut tail) = (File::open(&self.log).ok()?, Vec::new());
+        let mut file = File::open(&self.log).ok()?;
+        let mut tail = Vec::new();
         let length = file.metadata().ok()?.len();
         let start = if self.log_start <= length { self.log_start } else { 0 };
         file.seek(SeekFrom::Start(start.max(length.saturating_sub(LOG_TAIL_BYTES)))).ok()?;
@@ -250,7 +253,8 @@ mod tests {
     #[tokio::test]
     async fn finds_only_the_process_that_holds_the_lock() {
         let dir = tempfile::tempdir().unwrap();
-        let (dir, sleep) = (dir.path(), Path::new("/bin/sleep"));
+        let dir = dir.path();
+        let sleep = Path::new("/bin/sleep");
         fs::write(dir.join(PID_FILE), std::process::id().to_string()).unwrap();
         assert!(Process::find(dir).unwrap().is_none(), "a stale file names a live process");
         let started = Process::spawn(dir, Lifetime::Caller, sleep, &["60".to_owned()]).unwrap();

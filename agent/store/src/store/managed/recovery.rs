@@ -70,7 +70,8 @@ impl Recovery {
 
     /// The other members of the old cluster, and those on `hosts`, by client address. Each has its name or else that address.
     pub fn other_members(&self, hosts: &[String]) -> BTreeMap<Address, String> {
-        let (settings, port) = (&self.local.settings, self.local.config.client.port);
+        let settings = &self.local.settings;
+        let port = self.local.config.client.port;
         let given = hosts.iter().map(|host| Address { host: host.clone(), port }.to_string());
         let unnamed = given.chain(settings.store.endpoints.clone()).map(|text| (text, String::new()));
         let parse = |(endpoint, name): (String, String)| {
@@ -132,7 +133,8 @@ impl Recovery {
 
     /// Restores `file` into the new directory `data`, and returns its keys.
     async fn restore(&self, tool: &Path, file: &Path, data: &Path) -> anyhow::Result<Vec<KeyValue>> {
-        let (name, url) = (self.local.name(), self.local.peer_url());
+        let name = self.local.name();
+        let url = self.local.peer_url();
         let mut command = program::command(tool);
         command.args(["snapshot", "restore", "--skip-hash-check"]).arg(std::path::absolute(file)?);
         command.arg("--data-dir").arg(data).args([
@@ -167,7 +169,8 @@ impl Recovery {
         records: &[Record],
         others: BTreeMap<Address, String>,
     ) -> anyhow::Result<()> {
-        let (local, scratch) = (&self.local, self.scratch()?);
+        let local = &self.local;
+        let scratch = self.scratch()?;
         let relative = Paths { prefix: "/".to_owned() };
         let omitted = [Key::Reign, Key::Rule, Key::Switchover].map(|key| relative.of(&key));
         let is_kept = |entry: &&KeyValue| {
@@ -188,7 +191,8 @@ impl Recovery {
             Ok(client.etcd.read(Keys::one("/"), Instant::now() + TIMEOUT).await?.header)
         });
         let header = header.await?;
-        let (name, endpoint) = (local.name().to_owned(), Some(local.config.client.to_string()));
+        let name = local.name().to_owned();
+        let endpoint = Some(local.config.client.to_string());
         let me = RosterEntry {
             id: header.member_id,
             name,

@@ -86,7 +86,8 @@ pub async fn restart(settings: &Settings, tolerates_outage: bool) -> anyhow::Res
 }
 
 async fn replace(local: &LocalEtcd, tolerates_outage: bool) -> anyhow::Result<()> {
-    let (mut observer, deadline) = (Observer::new(local)?, Instant::now() + PATIENCE);
+    let mut observer = Observer::new(local)?;
+    let deadline = Instant::now() + PATIENCE;
     loop {
         let seen = observer.observe(local.roster().as_ref(), TIMEOUT).await;
         let view = &seen.view;

@@ -74,7 +74,8 @@ pub(super) async fn find(
 pub(super) async fn has_primary(local: &LocalEtcd, rival: &Answer, patience: Duration) -> bool {
     let ttl = rival.ttl(&local.settings.prefix, TIMEOUT).await.unwrap_or_default();
     let patience = patience.max((ttl / 3).min(PATIENCE_MAX));
-    let (mut heartbeats, began) = (RivalHeartbeats::default(), Instant::now());
+    let mut heartbeats = RivalHeartbeats::default();
+    let began = Instant::now();
     while let Some(revision) = rival.heartbeat(&local.settings.prefix, TIMEOUT).await {
         if heartbeats.observe(now(), revision) {
             return true;

@@ -56,7 +56,8 @@ pub(super) async fn run(
         probes.retain(|probe| members.contains(&probe.member));
         for member in members.into_iter().filter(|member| member.endpoint.is_some()) {
             if probes.iter().all(|probe| probe.member != member) {
-                let (metrics_due, warnings) = (Instant::now(), LogRateLimiter::default());
+                let metrics_due = Instant::now();
+                let warnings = LogRateLimiter::default();
                 probes.push(Probe {
                     member,
                     round_trip_due: metrics_due,

@@ -65,7 +65,8 @@ pub(super) fn verify(snapshot: &Path) -> anyhow::Result<u64> {
     let shown = snapshot.display();
     let mut file = File::open(snapshot).with_context(|| format!("could not open {shown}"))?;
     let size = file.metadata()?.len();
-    let (mut hasher, mut buffer) = (Hasher::new(&SHA256), vec![0; 1 << 16]);
+    let mut hasher = Hasher::new(&SHA256);
+    let mut buffer = vec![0; 1 << 16];
     let mut content = (&mut file).take(size.saturating_sub(SHA256_OUTPUT_LEN as u64));
     loop {
         let length = content.read(&mut buffer).with_context(|| format!("could not read {shown}"))?;
@@ -91,9 +92,12 @@ mod tests {
 
     #[tokio::test]
     async fn file_has_the_keys_that_etcd_serves() {
-        let (store, dir) = (TestStore::start().await, tempfile::tempdir().unwrap());
-        let (client, deadline) = (store.raw(), || Instant::now() + TIMEOUT);
-        let (admin, all) = (client.admin(&client.current_endpoint()), primacy_etcd::Keys::prefix(""));
+        let store = TestStore::start().await;
+        let dir = tempfile::tempdir().unwrap();
+        let client = store.raw();
+        let deadline = || Instant::now() + TIMEOUT;
+        let admin = client.admin(&client.current_endpoint());
+        let all = primacy_etcd::Keys::prefix("");
         // A bucket without a page of its own, and then one with branch and overflow pages.
         for writes in [3, 100] {
             for index in 0..writes {
@@ -105,8 +109,8 @@ mod tests {
             client.delete("k1", deadline()).await.unwrap();
             let path = dir.path().join(writes.to_string());
             save(&admin, &path).await.unwrap();
-            let (mut file, served) =
-                (fs::read(path).unwrap(), admin.range(all.clone(), deadline()).await.unwrap());
+            let mut file = fs::read(path).unwrap();
+            let served = admin.range(all.clone(), deadline()).await.unwrap();
             assert_eq!(primacy_etcd::read_database(&file).as_ref(), Some(&served.entries));
             let page = admin.page(&served.entries[1].key, 1, served.header.revision, false, deadline()).await;
             assert_eq!(page.unwrap().entries, served.entries[1..2]);
@@ -118,7 +122,8 @@ mod tests {
 
     #[tokio::test]
     async fn keeps_the_newest_snapshots_and_the_files_of_the_operator() {
-        let (store, dir) = (TestStore::start().await, tempfile::tempdir().unwrap());
+        let store = TestStore::start().await;
+        let dir = tempfile::tempdir().unwrap();
         let etcd = format!("{{data_dir: '{}', snapshot_keep: 2}}", dir.path().display());
         let file = format!(
             "{{scope: s, name: w, restapi: {{listen: 'w:1'}}, primacy: {{witness: true, etcd: {etcd}}}}}"

@@ -84,7 +84,8 @@ impl Supervisor<'_> {
         activity.observe(now(), seen.heartbeat);
         self.activity.set(activity);
         let me = self.outputs.roster.borrow().as_ref().and_then(|roster| roster.member_id);
-        let (view, tuner) = (&seen.view, self.tuner.borrow());
+        let view = &seen.view;
+        let tuner = self.tuner.borrow();
         let member = seen.local_id.or(me).and_then(|id| view.member(id));
         let status = member.and_then(|member| member.status).unwrap_or_default();
         let is_leader = view.leader.is_some() && view.leader == seen.local_id;
@@ -212,7 +213,8 @@ impl Supervisor<'_> {
 
     /// Abandons the local data for the cluster of `replacement`. etcd must be stopped.
     pub fn switch_cluster(&mut self, replacement: &Answer) -> anyhow::Result<()> {
-        let (header, endpoint) = (replacement.status.header, replacement.admin.endpoint().to_string());
+        let header = replacement.status.header;
+        let endpoint = replacement.admin.endpoint().to_string();
         if self.is_unused() {
             tracing::warn!(%endpoint, "another etcd cluster of these hosts has a quorum; joining it instead of starting the recovered one");
         } else {

@@ -27,12 +27,15 @@ pub(super) fn has_space(local: &LocalEtcd) -> bool {
 
 /// Starts and ends an empty etcd with the member's options and volume. It listens on unused loopback ports, so no agent finds it.
 pub(super) async fn run(local: &LocalEtcd, program: &Program) -> anyhow::Result<()> {
-    let (mut trial, dir) = (local.clone(), local.path("trial"));
+    let mut trial = local.clone();
+    let dir = local.path("trial");
     trial.config.listen = Ipv4Addr::LOCALHOST.into();
-    (trial.config.client.port, trial.config.peer.port) = (0, 0);
+    trial.config.client.port = 0;
+    trial.config.peer.port = 0;
     remove_tree(&dir)?;
     create_dir(&dir)?;
-    let (data, origin) = (dir.join("data"), Origin::New(random::nonzero_u64()?));
+    let data = dir.join("data");
+    let origin = Origin::New(random::nonzero_u64()?);
     let arguments = Options::new(&trial, Timeouts::DEFAULT).arguments(&trial, program, &data, origin);
     let process = Process::spawn(&dir, Lifetime::Caller, &program.path, &arguments)?;
     let result = tokio::select! {
@@ -48,7 +51,8 @@ pub(super) async fn run(local: &LocalEtcd, program: &Program) -> anyhow::Result<
 /// Fails unless this host reaches the peer port of every running member.
 pub(super) async fn reach_peers(view: &View) -> anyhow::Result<()> {
     for member in view.members.iter().filter(|member| member.status.is_some()) {
-        let (name, url) = (member.label(), &member.peer_url);
+        let name = member.label();
+        let url = &member.peer_url;
         let peer =
             Endpoint::from_url(url).with_context(|| format!("{name} has the unusable peer URL {url}"))?;
         if let Err(error) = primacy_net::connect_within(&peer.address.host, peer.address.port, TIMEOUT).await

@@ -116,7 +116,9 @@ impl<'a> Upkeep<'a> {
                     delay = doubled.clamp(RESTART_DELAY.0, RESTART_DELAY.1);
                     tracing::warn!(restart_in_ms = delay.as_millis(), "{exit}");
                     self.supervisor.outputs.report.send_modify(|report| {
-                        (report.is_running, report.is_healthy, report.is_leader) = (false, false, false);
+                        report.is_running = false;
+                        report.is_healthy = false;
+                        report.is_leader = false;
                         report.exits += 1;
                     });
                 }
@@ -132,8 +134,10 @@ impl<'a> Upkeep<'a> {
 
     /// Observes and acts until etcd has to be stopped.
     async fn tend(&mut self) -> Stop {
-        let (mut last_answer, mut last_change) = (Instant::now(), Instant::now());
-        let (started, mut scan) = (Instant::now(), Scan::default());
+        let mut last_answer = Instant::now();
+        let mut last_change = Instant::now();
+        let started = Instant::now();
+        let mut scan = Scan::default();
         loop {
             // The agent's client needs the cluster ID, which a new cluster has only once it answers.
             let before = self.supervisor.roster();
@@ -230,8 +234,10 @@ impl<'a> Upkeep<'a> {
     }
 
     async fn change_members(&mut self, seen: &Observation, me: MemberId) {
-        let (supervisor, view) = (&mut self.supervisor, &seen.view);
-        let (local, url) = (supervisor.local, supervisor.local.peer_url());
+        let supervisor = &mut self.supervisor;
+        let view = &seen.view;
+        let local = supervisor.local;
+        let url = supervisor.local.peer_url();
         let is_provisional = supervisor.roster().is_some_and(|roster| roster.is_provisional);
         let step_down = supervisor.membership.step_down(now(), me, is_provisional, view);
         let mut change = supervisor.membership.tend(now(), me, view);
@@ -304,7 +310,8 @@ impl<'a> Upkeep<'a> {
     }
 
     fn next_task(&mut self, seen: &Observation, me: MemberId) -> Option<Task> {
-        let (local, config) = (self.supervisor.local, &self.supervisor.local.config);
+        let local = self.supervisor.local;
+        let config = &self.supervisor.local.config;
         let settings = maintenance::Settings {
             quota_bytes: config.quota_bytes,
             retention: span(config.history),
@@ -337,7 +344,8 @@ impl<'a> Upkeep<'a> {
     }
 
     async fn execute(&mut self, seen: &Observation, me: MemberId, task: Task) -> anyhow::Result<()> {
-        let (supervisor, deadline) = (&self.supervisor, Instant::now() + TASK_TIMEOUT);
+        let supervisor = &self.supervisor;
+        let deadline = Instant::now() + TASK_TIMEOUT;
         match task {
             Task::Compact(revision) => match seen.leader()?.compact(revision.try_into()?, deadline).await {
                 // Another agent has compacted further.

@@ -91,7 +91,8 @@ fn logged_version(local: &LocalEtcd) -> Option<Version> {
     let logs = [&format!("{LOG_FILE}.old"), LOG_FILE].map(|name| File::open(local.path(name)));
     let lines =
         logs.into_iter().flatten().flat_map(|log| BufReader::new(log).split(b'\n').map_while(Result::ok));
-    let (mut started, mut served) = (None, None);
+    let mut started = None;
+    let mut served = None;
     for line in lines {
         let line = String::from_utf8_lossy(&line);
         if let Some((_, rest)) = line.split_once(r#""etcd-version":""#) {

@@ -99,7 +99,8 @@ impl ZooKeeperNodes {
                 request.add_get_data(path)?;
                 request.add_get_children(path)?;
             }
-            let (mut listing, mut children) = (Listing::new(), BTreeSet::new());
+            let mut listing = Listing::new();
+            let mut children = BTreeSet::new();
             for (path, result) in paths.iter().flat_map(|path| [path, path]).zip(request.commit().await?) {
                 match result {
                     MultiReadResult::Data { data, stat } => {

@@ -81,8 +81,9 @@ impl Sessions {
             let (state, receiver) = watch::channel(None);
             let mut order = self.servers.store.endpoints.clone();
             let local = machine::sort_local_first(&mut order).then(|| order[0].clone());
-            let (servers, ttl, suspicion) =
-                (self.servers.clone(), self.ttl.subscribe(), self.suspicion.clone());
+            let servers = self.servers.clone();
+            let ttl = self.ttl.subscribe();
+            let suspicion = self.suspicion.clone();
             let keeper = Keeper { servers, order, local, state: state.clone(), ttl, suspicion };
             tokio::spawn(async move {
                 tokio::select! {
@@ -190,7 +191,8 @@ impl Keeper {
                 report(error);
             }
         };
-        let (mut attempts, mut delay) = (FuturesUnordered::new(), Duration::ZERO);
+        let mut attempts = FuturesUnordered::new();
+        let mut delay = Duration::ZERO;
         for server in &servers {
             let name = parse(server);
             // DNS may have failed by the time this server is needed.

@@ -20,7 +20,9 @@ pub(super) struct Tunnel {
 impl Tunnel {
     pub async fn open(server: ClientStream) -> io::Result<Tunnel> {
         let listener = TcpListener::bind((Ipv4Addr::LOCALHOST, 0)).await?;
-        let (entrance, mut server, mut task) = (listener.local_addr()?, Some(server), JoinSet::new());
+        let entrance = listener.local_addr()?;
+        let mut server = Some(server);
+        let mut task = JoinSet::new();
         task.spawn(async move {
             while let Ok((mut client, source)) = listener.accept().await {
                 if let Some(mut server) = server.take_if(|_| is_own(source, entrance)) {

@@ -38,7 +38,8 @@ struct Findings {
 
 /// Runs until the agent exits. A check that fails leaves its last result in place, as does a restart of the server.
 pub async fn run(ctx: Context) {
-    let (topic, mut found) = (ctx.status.unreplicated.writer(), Findings::default());
+    let topic = ctx.status.unreplicated.writer();
+    let mut found = Findings::default();
     loop {
         tick(IDLE_TICK).await;
         let role = ctx
@@ -74,7 +75,8 @@ async fn check_slots(ctx: &Context, found: &mut Findings) -> Result<(), Error> {
             slot.restart_lsn = current.get(&slot.name).and_then(|it| it.restart_lsn).unwrap_or(0);
         }
     }
-    let (known, settings) = (inventory(ctx, &slots, &standbys), ctx.settings());
+    let known = inventory(ctx, &slots, &standbys);
+    let settings = ctx.settings();
     // A standby that is down is no reason to change a slot, and no sign that it has got a copy.
     quorum.members.retain(|name, _| standbys.contains_key(name));
     let is_reported = |name: &String| {
@@ -101,7 +103,8 @@ async fn check_slots(ctx: &Context, found: &mut Findings) -> Result<(), Error> {
 
 /// Warns about the places that lower `synchronous_commit`, and the unlogged tables. In asynchronous mode no commit is protected.
 async fn check_commits(ctx: &Context, found: &mut Findings) -> Result<(), Error> {
-    let (mut overrides, databases) = (Vec::new(), &mut found.databases);
+    let mut overrides = Vec::new();
+    let databases = &mut found.databases;
     examine_databases(ctx, databases).await?;
     if ctx.settings().core.acks > 0 {
         overrides = ctx.postgres.async_commit_overrides(probe_deadline()).await?;
@@ -127,7 +130,8 @@ async fn check_commits(ctx: &Context, found: &mut Findings) -> Result<(), Error>
              LOGGED for those whose rows matter"
         );
     }
-    (found.losses.opted_out, found.losses.unlogged_tables) = (overrides, unlogged);
+    found.losses.opted_out = overrides;
+    found.losses.unlogged_tables = unlogged;
     Ok(())
 }
 
