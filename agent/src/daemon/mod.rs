@@ -5,13 +5,13 @@ pub mod checks;
 mod cluster_mode;
 pub mod formats;
 mod io;
+pub mod live_upgrade;
 mod reload;
 mod rename;
 mod run;
 mod signals;
 mod startup;
 mod unique_name;
-pub mod upgrade;
 mod witness;
 
 pub use run::main;

@@ -5,8 +5,8 @@
 //! original or with older data. It differs in its address and its boot, so one of these must be unchanged.
 //! Any other member joins as a copy.
 
+use super::live_upgrade::Held;
 use super::unique_name;
-use super::upgrade::Held;
 use crate::config::{STORE, Settings};
 use crate::host::machine;
 use crate::instance::state_file;

@@ -2,11 +2,11 @@
 //! time limit.
 
 use super::io::{AgentIo, Channels};
+use super::live_upgrade::{Held, Member, Upgrader};
 use super::member_key;
 use super::reload::{AgentReloader, Loaded, PostgresReloader, ReloadTargets};
 use super::signals::{Signals, shut_down_on};
 use super::startup::{self, HostResources, Initial};
-use super::upgrade::{Held, Member, Upgrader};
 use crate::api::{self, Api};
 use crate::backup::Backups;
 use crate::config::live::LiveSettings;

@@ -1,8 +1,8 @@
 //! Checks and decisions that precede the event loop: host resources, the watchdog and the initial
 //! configuration.
 
+use super::live_upgrade::Held;
 use super::reload::Loaded;
-use super::upgrade::Held;
 use super::{checks, rename, unique_name};
 use crate::config::{Section, Settings, Source};
 use crate::host::directories;

@@ -3,7 +3,7 @@
 //! The check only reports a mistake early. Safety does not depend on it, because the leader lease belongs to
 //! one agent process, so the agent starts whenever the other one cannot be confirmed.
 
-use super::upgrade::Held;
+use super::live_upgrade::Held;
 use crate::config::{Endpoint, Settings};
 use crate::host::machine;
 use crate::http;

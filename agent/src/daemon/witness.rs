@@ -1,8 +1,8 @@
 //! The agent of a witness: a node that runs an etcd member and no PostgreSQL.
 
+use super::live_upgrade::{Held, Upgrader, socket};
 use super::signals::Signals;
 use super::startup::listen;
-use super::upgrade::{Held, Upgrader, socket};
 use crate::api;
 use crate::config::live::LiveSettings;
 use crate::config::{Settings, Source};

@@ -5,10 +5,19 @@ use std::process::Command;
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
-use super::deployment::{self, refused};
-use super::ledger::Ledger;
-use crate::cases::harness::{Cluster, Node, Output, Signal, TIMEOUT, Target, wait_until};
+use super::procedures::deployment::{self, refused};
+use super::procedures::ledger::Ledger;
+use crate::cases::harness::{Case, Cluster, Node, Output, Signal, TIMEOUT, Target, wait_until};
 use crate::network::CLIENT;
+
+pub const CASES: &[Case] = &[
+    Case::full("security-revocation", revocation),
+    Case::full("security-joining", joining),
+    Case::full("security-exposure", exposure),
+    Case::full("security-defaults", defaults),
+    Case::full("security-anonymous-log", anonymous_log),
+    Case::full("security-failsafe", failsafe),
+];
 
 /// A revocation outlasts an older copy of its key, and `primacy remove`.
 pub fn revocation(cluster: &Cluster) -> Result<()> {

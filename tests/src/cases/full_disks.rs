@@ -6,14 +6,27 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use serde_json::json;
 
-use super::deployment::{etcdctl, init, join, refused, wait_voters};
-use super::ledger::Ledger;
+use super::procedures::deployment::{etcdctl, init, join, refused, wait_voters};
+use super::procedures::ledger::Ledger;
 use crate::cases::doctor::{MACHINE, expect, expect_none};
-use crate::cases::harness::{Cluster, Node, Output, TIMEOUT, wait_until};
+use crate::cases::harness::{Case, Cluster, Node, Output, TIMEOUT, wait_until};
 use crate::cases::pgbouncer::{Pooler, section};
 use crate::cases::slots::{has_failover_slots, logical, wait_health};
 use crate::cases::storage::mounts::{as_root, leave_free, mount_ext4};
 use crate::network::CLIENT;
+
+pub const CASES: &[Case] = &[
+    Case::full("full-disks-drop", dropping),
+    Case::full("full-disks-standbys", standbys_and_wal),
+    Case::full("full-disks-primary-lost", losing_the_primary),
+    Case::full("full-disks-enlarge", enlarging),
+    Case::full("full-disks-other-files", other_files),
+    Case::full("full-disks-standby-down", absent_standby),
+    Case::full("full-disks-reclone", recloning),
+    Case::full("full-disks-clients", clients),
+    Case::full("full-disks-new-writers", new_writers),
+    Case::full("full-disks-tablespace", tablespace),
+];
 
 /// Adds 2 MB to the table, and as much WAL.
 const INSERT: &str = "INSERT INTO big SELECT repeat('x', 1000) FROM generate_series(1, 2000)";

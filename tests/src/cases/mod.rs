@@ -1,5 +1,6 @@
 //! Regression cases for the whole agent on real servers: `cargo lab case`. Each area has a file with a `CASES` list.
 
+mod access;
 mod archive;
 mod basics;
 mod clients;
@@ -15,6 +16,7 @@ mod failover_losses;
 mod failover_settings;
 pub mod fence;
 mod formats;
+mod full_disks;
 mod guard;
 mod handover;
 pub mod harness;
@@ -89,6 +91,8 @@ pub const AREAS: &[(&str, &[Case])] = &[
     ("slot-copies", slot_copies::CASES),
     ("restore", restore::CASES),
     ("procedures", procedures::CASES),
+    ("full-disks", full_disks::CASES),
+    ("security", access::CASES),
     ("backups", procedures::managed_backups::CASES),
     ("major-upgrades", procedures::upgrade_postgres::CASES),
     ("standby-cluster", standby_cluster::CASES),

@@ -3,13 +3,11 @@
 //! Each case runs the manual's commands on a [`Deployment`](deployment::Deployment), and ends with its check that no
 //! acknowledged row is lost except those whose loss was reported.
 
-mod access;
 mod backups;
 mod data_directory;
 pub(super) mod deployment;
-mod full_disks;
 mod hosts;
-mod ledger;
+pub(super) mod ledger;
 mod lost_keys;
 mod lost_quorum;
 mod major_upgrade;
@@ -72,16 +70,6 @@ pub const CASES: &[Case] = &[
     Case::full("procedure-interrupted-rewind", recreate::after_interrupted_rewind),
     Case::full("procedure-existing-data", recreate::from_existing_data),
     Case::full("procedure-remove", recreate::removing),
-    Case::full("full-disks-drop", full_disks::dropping),
-    Case::full("full-disks-standbys", full_disks::standbys_and_wal),
-    Case::full("full-disks-primary-lost", full_disks::losing_the_primary),
-    Case::full("full-disks-enlarge", full_disks::enlarging),
-    Case::full("full-disks-other-files", full_disks::other_files),
-    Case::full("full-disks-standby-down", full_disks::absent_standby),
-    Case::full("full-disks-reclone", full_disks::recloning),
-    Case::full("full-disks-clients", full_disks::clients),
-    Case::full("full-disks-new-writers", full_disks::new_writers),
-    Case::full("full-disks-tablespace", full_disks::tablespace),
     // managed-etcd.md, members.md, and etcd in runbook.md
     Case::full("procedure-lost-quorum", lost_quorum::hosts_return),
     Case::full("procedure-recover-hosts-boot", lost_quorum::hosts_boot_before_network),
@@ -106,10 +94,4 @@ pub const CASES: &[Case] = &[
     Case::full("rotate-passwords", rotation::passwords),
     Case::full("rotate-host-down", rotation::without_a_host),
     Case::full("rotate-growing", rotation::while_growing),
-    Case::full("security-revocation", access::revocation),
-    Case::full("security-joining", access::joining),
-    Case::full("security-exposure", access::exposure),
-    Case::full("security-defaults", access::defaults),
-    Case::full("security-anonymous-log", access::anonymous_log),
-    Case::full("security-failsafe", access::failsafe),
 ];

@@ -6,10 +6,10 @@ use std::os::unix::fs::{PermissionsExt as _, chown};
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
-use super::access::{as_root, offer, request, start};
 use super::deployment::{self, refused};
 use super::hosts::stop_with_etcd;
 use super::ledger::Ledger;
+use crate::cases::access::{as_root, offer, request, start};
 use crate::cases::doctor::expect;
 use crate::cases::harness::{Cluster, Job, Node, TIMEOUT, wait_until};
 
