@@ -116,7 +116,10 @@ impl Login {
             let mut state = lock(&state);
             let now = Instant::now();
             match &new {
-                Ok(token) => (state.token, state.refused) = (Some((token.clone(), now)), None),
+                Ok(token) => {
+                    state.token = Some((token.clone(), now));
+                    state.refused = None;
+                }
                 Err(reason) if rejects_credentials(reason) => state.refused = Some((reason.clone(), now)),
                 Err(_) => {}
             }

@@ -1,13 +1,11 @@
 //! What tokens, and clients without credentials, can do according to security.md.
 
-use std::process::Command;
-
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
-use super::procedures::deployment::{self, refused};
+use super::procedures::deployment::{self, as_root, refused};
 use super::procedures::ledger::Ledger;
-use crate::cases::harness::{Case, Cluster, Node, Output, Signal, TIMEOUT, Target, wait_until};
+use crate::cases::harness::{Case, Cluster, Node, Signal, TIMEOUT, Target, wait_until};
 use crate::network::CLIENT;
 
 pub const CASES: &[Case] = &[
@@ -207,18 +205,4 @@ pub(super) fn request(node: &Node, path: &str, options: &[&str]) -> Result<(u16,
 pub(super) fn offer(node: &Node, token: &str) -> Result<u16> {
     let body = json!({"token": token, "name": "new", "address": "127.0.0.1:1", "witness": false, "replace": false, "claim": false});
     Ok(node.rest("POST", "/join", body)?.code)
-}
-
-/// Runs `sudo primacy WORDS`.
-pub(super) fn as_root(cluster: &Cluster, node: &Node, words: &[&str]) -> Result<Output> {
-    let namespace = format!("--net={}", cluster.lab().namespace(node.host)?.display());
-    let output = Command::new("nsenter")
-        .args([namespace, node.program()])
-        .args(words)
-        .args(["-c", &node.config_file()])
-        .output()?;
-    Ok(Output {
-        success: output.status.success(),
-        text: String::from_utf8_lossy(&output.stderr).into_owned(),
-    })
 }

@@ -41,6 +41,7 @@ mod rejoin;
 mod rest_load;
 mod restore;
 mod rolling_restart;
+mod rotation;
 mod routes;
 mod setup;
 mod slot_copies;
@@ -93,6 +94,7 @@ pub const AREAS: &[(&str, &[Case])] = &[
     ("procedures", procedures::CASES),
     ("full-disks", full_disks::CASES),
     ("security", access::CASES),
+    ("rotation", rotation::CASES),
     ("backups", procedures::managed_backups::CASES),
     ("major-upgrades", procedures::upgrade_postgres::CASES),
     ("standby-cluster", standby_cluster::CASES),

@@ -171,7 +171,10 @@ pub(crate) fn divergence_lsn(line: &str) -> Option<u64> {
 /// Records a progress line of `pg_basebackup` or `pg_rewind` in `tracker`. Returns false for any other line.
 pub(crate) fn track_copy_progress(line: &str, tracker: &mut ProgressTracker) -> bool {
     let Some((done, total)) = parse_copy_progress(line) else { return false };
-    tracker.update(|progress| (progress.done_bytes, progress.total_bytes) = (done, Some(total)));
+    tracker.update(|progress| {
+        progress.done_bytes = done;
+        progress.total_bytes = Some(total);
+    });
     true
 }
 

@@ -15,7 +15,8 @@ fn configured_sockets_exist_and_use_no_trust_authentication() {
             let others = a.root.join(format!("taken/.s.PGSQL.{}.lock", a.port));
             fs::create_dir(a.root.join("taken")).and_then(|()| fs::write(&others, "1\n/other\n")).unwrap();
             let a = start_new_primary(a.reconfigured(|settings| {
-                (settings.superuser.name, settings.peer) = (user.trim().into(), true)
+                settings.superuser.name = user.trim().into();
+                settings.peer = true;
             }))
             .await;
             let socket = a.root.join(format!(".s.PGSQL.{}", a.port));

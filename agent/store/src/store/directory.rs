@@ -1,29 +1,26 @@
 //! A cache of Patroni's keys and the members' reports: member addresses, the leader key, the timeline history and the
 //! dynamic configuration.
 
+pub use super::member_key::{Member, POSTGRES_MAJOR_FIELD};
+
 use super::backend::Entry;
 use super::dynamic_config::Stored;
 use super::member_key::field;
 use super::paths::{Meaning, Paths};
 use super::slot_status::SlotStatus;
 use super::switchover::ScheduledSwitchover;
-use crate::config::{Address, Endpoint, Section, StandbyCluster, pause};
-use crate::status::routing::MemberUrls;
+use crate::config::{Section, StandbyCluster, pause};
 use crate::status::{Notes, Shared};
-use primacy_core::policy::clone_source::{self, Standby};
+use primacy_core::policy::clone_source;
 use primacy_core::policy::topology::{Report, Topology};
 use primacy_core::store::Key;
 use primacy_core::{Epoch, Name};
 use primacy_postgres::Upstream;
-use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
-
-/// The field with the major version of a running PostgreSQL, by which a member without data chooses its programs.
-pub const POSTGRES_MAJOR_FIELD: &str = "postgres_major";
 
 /// The key of the procedure below `primacy/`.
 pub(super) const PROCEDURE_NOTE: &str = "procedure";
@@ -83,93 +80,6 @@ pub struct Contents {
     pub last_contact: u64,
     /// Whether the store's keys have been read at least once.
     pub is_loaded: bool,
-}
-
-/// The value of a member key, in Patroni's format.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
-pub struct Member {
-    /// `postgres://HOST:PORT/DATABASE`
-    pub conn_url: String,
-    /// `http://HOST:PORT/patroni`
-    pub api_url: String,
-    /// `running`, `stopped` and so on.
-    pub state: String,
-    /// `primary`, `replica`, `uninitialized`.
-    pub role: String,
-    /// All other fields, including those that this release does not know. Read them with [`get`](Self::get).
-    #[serde(flatten)]
-    pub more: serde_json::Map<String, Value>,
-}
-
-impl Member {
-    /// The host and port of the member's PostgreSQL.
-    pub fn address(&self) -> Option<Address> {
-        Some(Endpoint::from_url(&self.conn_url)?.address)
-    }
-
-    /// Its PostgreSQL as a source of data and WAL.
-    pub fn upstream(&self) -> Option<Upstream> {
-        self.address().map(|Address { host, port }| Upstream { host, port })
-    }
-
-    /// The member's addresses as published.
-    pub fn urls(&self) -> MemberUrls {
-        MemberUrls { api_url: self.api_url.clone(), conn_url: self.conn_url.clone() }
-    }
-
-    /// The endpoint of the member's REST API.
-    pub fn api_endpoint(&self) -> Option<Endpoint> {
-        Endpoint::from_url(&self.api_url)
-    }
-
-    /// A numeric field of [`more`](Self::more).
-    pub fn number(&self, field: &str) -> Option<u64> {
-        self.more.get(field).and_then(Value::as_u64)
-    }
-
-    /// A string field of [`more`](Self::more).
-    pub fn text(&self, field: &str) -> Option<&str> {
-        self.more.get(field).and_then(Value::as_str)
-    }
-
-    /// Whether this new leader is about to enable archiving. Backup tools refuse a server whose `archive_command` is still empty.
-    pub fn awaits_archiver(&self) -> bool {
-        let has_role = ["primary", "standby_leader"].contains(&self.role.as_str());
-        let archive = self.get(field::ARCHIVE).known();
-        let is_failing = archive.is_some_and(|archive| archive.error.is_some() && archive.failures > 0);
-        !has_role || (self.is_set(field::ARCHIVER_HELD) && !is_failing)
-    }
-
-    /// The member's place in the replication tree.
-    pub fn as_report(&self) -> Report {
-        let tags = self.tags();
-        let mut report = Report::default();
-        report.replicate_from = tags.replicate_from();
-        // The only error of a member with this tag is a missing `restore_command`, which makes it stream.
-        report.no_stream = tags.forbid_streaming() && self.get(field::TOPOLOGY_ERROR).is_absent();
-        report.delayed = self.is_set(field::DELAYED_REPLAY);
-        report.end = self.get(field::XLOG_LOCATION).known().unwrap_or_default();
-        if let Some(following) = self.get(field::UPSTREAM).known() {
-            report.epoch = Some(following.epoch);
-            report.data_dir = following.data_dir;
-            report.upstream = following.upstream();
-            report.receiving = following.is_receiving(self.get(field::REPLICATION_STATE).known().as_deref());
-        }
-        report
-    }
-
-    /// The member's replication state for the choice of a clone source; `None` if the key lacks part of it.
-    fn as_standby<'a>(&self, name: &'a str) -> Option<Standby<'a>> {
-        Some(Standby {
-            name,
-            offers_clone: self.tags().offer_clone(),
-            streaming: self.is_streaming(),
-            timeline: self.get(field::TIMELINE).known()?,
-            received: self.get(field::XLOG_LOCATION).known()?,
-            replayed: self.get(field::REPLAY_LSN).known()?,
-        })
-    }
 }
 
 impl Directory {
@@ -364,6 +274,7 @@ impl Contents {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::config::Address;
     use serde_json::json;
 
     #[test]

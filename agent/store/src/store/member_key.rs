@@ -1,17 +1,110 @@
-//! The typed fields of a [member key](Member). The publisher and all readers name a field by its constant in
+//! A [member key](Member), and its typed fields. The publisher and all readers name a field by its constant in
 //! [`field`].
 //!
 //! Keys come from agents of other releases and from Patroni, so each field is parsed by itself, and a reader
 //! is told whether it is absent or unreadable.
 
-use super::directory::Member;
-use crate::config::{Section, tags};
+use crate::config::{Address, Endpoint, Section, tags};
+use crate::status::routing::MemberUrls;
 use primacy_core::Name;
+use primacy_core::policy::clone_source::Standby;
 use primacy_core::policy::disk_space::Level;
+use primacy_core::policy::topology::Report;
+use primacy_postgres::Upstream;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::marker::PhantomData;
+
+/// The field with the major version of a running PostgreSQL, by which a member without data chooses its programs.
+pub const POSTGRES_MAJOR_FIELD: &str = "postgres_major";
+
+/// The value of a member key, in Patroni's format.
+#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Member {
+    /// `postgres://HOST:PORT/DATABASE`
+    pub conn_url: String,
+    /// `http://HOST:PORT/patroni`
+    pub api_url: String,
+    /// `running`, `stopped` and so on.
+    pub state: String,
+    /// `primary`, `replica`, `uninitialized`.
+    pub role: String,
+    /// All other fields, including those that this release does not know. Read them with [`get`](Self::get).
+    #[serde(flatten)]
+    pub more: serde_json::Map<String, Value>,
+}
+
+impl Member {
+    /// The host and port of the member's PostgreSQL.
+    pub fn address(&self) -> Option<Address> {
+        Some(Endpoint::from_url(&self.conn_url)?.address)
+    }
+
+    /// Its PostgreSQL as a source of data and WAL.
+    pub fn upstream(&self) -> Option<Upstream> {
+        self.address().map(|Address { host, port }| Upstream { host, port })
+    }
+
+    /// The member's addresses as published.
+    pub fn urls(&self) -> MemberUrls {
+        MemberUrls { api_url: self.api_url.clone(), conn_url: self.conn_url.clone() }
+    }
+
+    /// The endpoint of the member's REST API.
+    pub fn api_endpoint(&self) -> Option<Endpoint> {
+        Endpoint::from_url(&self.api_url)
+    }
+
+    /// A numeric field of [`more`](Self::more).
+    pub fn number(&self, field: &str) -> Option<u64> {
+        self.more.get(field).and_then(Value::as_u64)
+    }
+
+    /// A string field of [`more`](Self::more).
+    pub fn text(&self, field: &str) -> Option<&str> {
+        self.more.get(field).and_then(Value::as_str)
+    }
+
+    /// Whether this new leader is about to enable archiving. Backup tools refuse a server whose `archive_command` is still empty.
+    pub fn awaits_archiver(&self) -> bool {
+        let has_role = ["primary", "standby_leader"].contains(&self.role.as_str());
+        let archive = self.get(field::ARCHIVE).known();
+        let is_failing = archive.is_some_and(|archive| archive.error.is_some() && archive.failures > 0);
+        !has_role || (self.is_set(field::ARCHIVER_HELD) && !is_failing)
+    }
+
+    /// The member's place in the replication tree.
+    pub fn as_report(&self) -> Report {
+        let tags = self.tags();
+        let mut report = Report::default();
+        report.replicate_from = tags.replicate_from();
+        // The only error of a member with this tag is a missing `restore_command`, which makes it stream.
+        report.no_stream = tags.forbid_streaming() && self.get(field::TOPOLOGY_ERROR).is_absent();
+        report.delayed = self.is_set(field::DELAYED_REPLAY);
+        report.end = self.get(field::XLOG_LOCATION).known().unwrap_or_default();
+        if let Some(following) = self.get(field::UPSTREAM).known() {
+            report.epoch = Some(following.epoch);
+            report.data_dir = following.data_dir;
+            report.upstream = following.upstream();
+            report.receiving = following.is_receiving(self.get(field::REPLICATION_STATE).known().as_deref());
+        }
+        report
+    }
+
+    /// The member's replication state for the choice of a clone source; `None` if the key lacks part of it.
+    pub(super) fn as_standby<'a>(&self, name: &'a str) -> Option<Standby<'a>> {
+        Some(Standby {
+            name,
+            offers_clone: self.tags().offer_clone(),
+            streaming: self.is_streaming(),
+            timeline: self.get(field::TIMELINE).known()?,
+            received: self.get(field::XLOG_LOCATION).known()?,
+            replayed: self.get(field::REPLAY_LSN).known()?,
+        })
+    }
+}
 
 /// A field of the member key, whose value has the type `T`.
 pub struct Field<T> {
@@ -76,7 +169,7 @@ impl Member {
         }
     }
 
-    /// Sets a field. `None` leaves it absent.
+    /// Sets a field. `None` changes nothing.
     pub fn set<T: Serialize>(&mut self, field: Field<T>, value: Option<T>) {
         if let Some(value) = value {
             self.more.insert(field.name.to_owned(), json!(value));
@@ -130,7 +223,7 @@ impl Tags {
 
 /// The fields beyond `conn_url`, `api_url`, `state` and `role`.
 pub mod field {
-    use super::{Field, Tags};
+    use super::{Field, POSTGRES_MAJOR_FIELD, Tags};
     use crate::config::Section;
     use crate::host::secret::BEARER_DIGEST_FIELD;
     use crate::status::SOURCE_ADDRESSES_FIELD;
@@ -141,7 +234,6 @@ pub mod field {
     use crate::status::upstream::{
         DELAYED_FIELD, ERROR_FIELD, Following, UPSTREAM_FIELD, WATCHES_STREAMS_FIELD,
     };
-    use crate::store::directory::POSTGRES_MAJOR_FIELD;
     use primacy_core::policy::disk_space::Level;
     use primacy_core::policy::slots::logical::SlotHealth;
     use primacy_core::{Epoch, Lsn};

@@ -349,8 +349,9 @@ mod tests {
             without_positions(serde_json::from_value(key).expect("the key of a member"))
         };
         let cloning = |what: &str, percent: u64| {
-            json!({"state": "creating replica", "xlog_location": percent,
-            "progress": {"what": what, "percent": percent}})
+            let progress =
+                ProgressReport { what: what.to_owned(), percent: Some(percent), ..ProgressReport::default() };
+            json!({"state": "creating replica", "xlog_location": percent, "progress": progress})
         };
         assert_eq!(member(cloning("copy", 1)), member(cloning("copy", 2)));
         assert_ne!(member(cloning("copy", 1)), member(cloning("rewind", 1)));

@@ -5,6 +5,7 @@
 //! `systemctl stop primacy` and `primacy`.
 
 use std::cell::RefCell;
+use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
@@ -180,4 +181,18 @@ pub fn refused(output: Output, expected: &str) -> Result<()> {
 /// Waits until a new primary has archived its history files, which it does before any WAL.
 pub fn wait_archiving(primary: &Node) -> Result<()> {
     wait_until("archiving is not suspended", TIMEOUT, || Ok(!primary.sql("SHOW archive_command")?.is_empty()))
+}
+
+/// Runs `sudo primacy WORDS`.
+pub fn as_root(cluster: &Cluster, node: &Node, words: &[&str]) -> Result<Output> {
+    let namespace = format!("--net={}", cluster.lab().namespace(node.host)?.display());
+    let output = Command::new("nsenter")
+        .args([namespace, node.program()])
+        .args(words)
+        .args(["-c", &node.config_file()])
+        .output()?;
+    Ok(Output {
+        success: output.status.success(),
+        text: String::from_utf8_lossy(&output.stderr).into_owned(),
+    })
 }

@@ -140,7 +140,7 @@ pub(super) fn start(cluster: &Cluster) -> Result<(Deployment, [Node; 3])> {
 }
 
 /// Stops all agents, and then their etcd members.
-pub(super) fn stop_with_etcd(nodes: &[&Node]) -> Result<()> {
+pub fn stop_with_etcd(nodes: &[&Node]) -> Result<()> {
     nodes.iter().try_for_each(|node| node.stop())?;
     nodes.iter().try_for_each(|node| node.cli(&["etcd", "stop"])?.checked().map(drop))
 }

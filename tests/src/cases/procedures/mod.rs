@@ -6,7 +6,7 @@
 mod backups;
 mod data_directory;
 pub(super) mod deployment;
-mod hosts;
+pub(super) mod hosts;
 pub(super) mod ledger;
 mod lost_keys;
 mod lost_quorum;
@@ -16,7 +16,6 @@ mod no_leader;
 mod recreate;
 mod repairs;
 mod reverted;
-mod rotation;
 pub(super) mod sites;
 pub(super) mod upgrade;
 pub(super) mod upgrade_postgres;
@@ -88,10 +87,4 @@ pub const CASES: &[Case] = &[
     Case::full("procedure-replace-host", hosts::replace),
     Case::full("procedure-replace-isolated-host", hosts::replace_isolated),
     Case::full("procedure-remove-member", hosts::remove),
-    // security.md
-    Case::full("rotate-ca", rotation::authority),
-    Case::quick("rotate-all", rotation::everything),
-    Case::full("rotate-passwords", rotation::passwords),
-    Case::full("rotate-host-down", rotation::without_a_host),
-    Case::full("rotate-growing", rotation::while_growing),
 ];

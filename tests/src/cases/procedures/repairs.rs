@@ -5,9 +5,9 @@ use serde_json::json;
 
 use super::data_directory::wait_status;
 use super::deployment::Deployment;
+use super::deployment::as_root;
 use super::hosts::stop_with_etcd;
 use super::ledger::Rows;
-use crate::cases::access::as_root;
 use crate::cases::harness::{Cluster, TIMEOUT, wait_until};
 
 /// A server that was stopped while it started leaves its lock file.

@@ -165,7 +165,7 @@ pub fn switch(cluster: &Cluster, archives: bool) -> Result<()> {
     let client = sites.deployment.ledger.keep_writing(&[a, b, west])?;
     refused(west.cli(&["promote-cluster", "--force"])?, "is still a writable primary")?;
     refused(
-        crate::cases::access::as_root(cluster, west, &["promote-cluster", "--force"])?,
+        deployment::as_root(cluster, west, &["promote-cluster", "--force"])?,
         "is still a writable primary",
     )?;
     refused(a.cli(&["promote-cluster", "--force"])?, "not a standby cluster")?;

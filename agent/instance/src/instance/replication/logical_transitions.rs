@@ -71,7 +71,10 @@ async fn remove_unwanted(ctx: &Context, plan: &Plan) -> Result<(), Error> {
         // The database and the plugin are unknown here, so only an entry that differs otherwise is known not to match.
         let slot = IdleSlot { name, decoding: Some(("", "")), ..IdleSlot::default() };
         let mut patterns = settings.slots.ignored.clone();
-        patterns.iter_mut().for_each(|pattern| (pattern.database, pattern.plugin) = (None, None));
+        for pattern in &mut patterns {
+            pattern.database = None;
+            pattern.plugin = None;
+        }
         if !slot.is_ignored(&patterns) {
             ctx.postgres.remove_logical_slot(name).await?;
         }

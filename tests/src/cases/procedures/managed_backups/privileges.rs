@@ -5,8 +5,8 @@ use std::os::unix::fs::{MetadataExt as _, chown};
 use anyhow::{Context, Result, ensure};
 
 use super::fixture::{self, Copy, Repository};
-use crate::cases::access::as_root;
 use crate::cases::harness::Cluster;
+use crate::cases::procedures::deployment::as_root;
 
 /// An aggregate that matches `json_agg(text[])` better than the built-in one, and records who has called it.
 const OVERLOAD: &str = "SET ROLE app; CREATE TABLE callers (name text); \

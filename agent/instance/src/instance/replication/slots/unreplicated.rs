@@ -151,7 +151,10 @@ async fn examine_databases(ctx: &Context, databases: &mut BTreeMap<String, Exami
     for (database, last) in outdated.into_iter().take(DATABASES_PER_ROUND) {
         last.at = now();
         match ctx.postgres.unreplicated_objects(database, probe_deadline()).await {
-            Ok(objects) => (last.objects, last.transactions) = (objects, transactions.clone()),
+            Ok(objects) => {
+                last.objects = objects;
+                last.transactions = transactions.clone();
+            }
             Err(error) => tracing::debug!(%error, database, "could not examine a database"),
         }
     }

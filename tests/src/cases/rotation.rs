@@ -6,12 +6,20 @@ use std::os::unix::fs::{PermissionsExt as _, chown};
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
 
-use super::deployment::{self, refused};
-use super::hosts::stop_with_etcd;
-use super::ledger::Ledger;
-use crate::cases::access::{as_root, offer, request, start};
+use super::access::{offer, request, start};
+use super::procedures::deployment::{self, as_root, refused};
+use super::procedures::hosts::stop_with_etcd;
+use super::procedures::ledger::Ledger;
 use crate::cases::doctor::expect;
-use crate::cases::harness::{Cluster, Job, Node, TIMEOUT, wait_until};
+use crate::cases::harness::{Case, Cluster, Job, Node, TIMEOUT, wait_until};
+
+pub const CASES: &[Case] = &[
+    Case::full("rotate-ca", authority),
+    Case::quick("rotate-all", everything),
+    Case::full("rotate-passwords", passwords),
+    Case::full("rotate-host-down", without_a_host),
+    Case::full("rotate-growing", while_growing),
+];
 
 /// Two members and a witness. The command waits for the client, and is killed once.
 pub fn authority(cluster: &Cluster) -> Result<()> {
