@@ -208,6 +208,9 @@ pub async fn abort(store: &StoreClient) -> Result<Procedure, Failure> {
         if matches!(stored.stage, Stage::Resume { .. }) {
             return Ok(stored);
         }
+        if stored.goal == Goal::Unknown {
+            return Err(unreadable());
+        }
         if !stored.may_abort() {
             return Err(Failure::not_done(format!(
                 "the {} has passed its point of no return ({}); see \"Procedures\" in \

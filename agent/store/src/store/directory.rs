@@ -243,9 +243,13 @@ impl Contents {
 
     /// Records a member's report. An invalid value counts as absent, except that of the procedure.
     pub fn update_note(&mut self, name: &str, value: &[u8]) {
+        if name == PROCEDURE_NOTE {
+            let record = primacy_postgres::format::decode(value).unwrap_or(Value::Null);
+            self.notes.insert(name.to_owned(), record);
+            return;
+        }
         match serde_json::from_slice(value) {
             Ok(value) => drop(self.notes.insert(name.to_owned(), value)),
-            Err(_) if name == PROCEDURE_NOTE => drop(self.notes.insert(name.to_owned(), Value::Null)),
             Err(_) => drop(self.notes.remove(name)),
         }
     }

@@ -19,8 +19,12 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 pub fn find(contents: &Contents) -> Option<Procedure> {
     match Procedure::deserialize(contents.notes.get(PROCEDURE_NOTE)?) {
         Ok(procedure) => Some(procedure),
-        Err(_) => Procedure::begin(None, Goal::Unknown),
+        Err(_) => unknown(),
     }
+}
+
+fn unknown() -> Option<Procedure> {
+    Procedure::begin(None, Goal::Unknown)
 }
 
 /// Whether the record exists, but is damaged or in the format of a later release.
@@ -58,14 +62,16 @@ pub async fn read(store: &impl Backend) -> Result<Option<Procedure>, StoreError>
     Ok(hosts::read(store, store.paths().note(PROCEDURE_NOTE)).await?.0)
 }
 
-/// Begins a procedure. The inner error is the one in progress that excludes it.
+/// Begins a procedure. The inner error is the one in progress that excludes it, as [`find`] returns it.
 ///
 /// # Errors
 /// If the store is unreachable or did not confirm the write.
 pub async fn begin(store: &impl Backend, goal: &Goal) -> Result<Result<Procedure, Procedure>, StoreError> {
     let key = store.paths().note(PROCEDURE_NOTE);
     loop {
-        let (last, revision) = hosts::read::<Procedure>(store, key.clone()).await?;
+        let entry = store.get(key.clone(), REQUEST_TIMEOUT).await?;
+        let revision = entry.as_ref().map_or(0, |entry| entry.revision);
+        let last = entry.and_then(|entry| format::decode(&entry.value).ok().or_else(unknown));
         match (Procedure::begin(last.as_ref(), goal.clone()), last) {
             (Some(new), _) if hosts::write(store, key.clone(), &new, revision).await? => return Ok(Ok(new)),
             (None, Some(last)) => return Ok(Err(last)),
@@ -157,7 +163,11 @@ mod tests {
     fn an_unreadable_record_counts_as_in_progress() {
         let mut later = json!(Procedure::begin(None, Goal::Rotation));
         later["reports"] = json!({"a": {"result": "of_a_later_release"}});
-        for record in [later.to_string().as_str(), "{\"id\": 3, \"goal", ""] {
+        let mut later_format = json!(Procedure::begin(None, Goal::Rotation));
+        later_format["version"] = json!(99);
+        for record in
+            [later.to_string().as_str(), later_format.to_string().as_str(), "{\"id\": 3, \"goal", ""]
+        {
             let mut contents = Contents::default();
             contents.update_note(PROCEDURE_NOTE, record.as_bytes());
             let found = find(&contents).unwrap_or_else(|| panic!("{record:?} counts as no procedure"));

@@ -21,8 +21,8 @@ use std::time::Duration;
 /// The time limit for archiving one file while the cluster has no primary.
 const ARCHIVE_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// A member's work in one stage. It writes and deletes only in `DATA_DIR.upgrade`; the node moves the data
-/// directories.
+/// A member's work in one stage. It writes and deletes only in `DATA_DIR.upgrade` and `TABLESPACE.upgrade`;
+/// the node moves the data directories.
 pub(in crate::procedure) enum Task {
     /// Each member checks that it can be upgraded.
     Check,
