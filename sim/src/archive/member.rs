@@ -117,6 +117,8 @@ impl Member {
             return false;
         }
         self.ledger.lead(history, None);
+        // A suspension stops PostgreSQL's archiver, but not the agent.
+        let archiver_runs = !host.postgres.is_suspended();
         if let Some(timeline) = self.ledger.unconfirmed(history, SEGMENT).first().copied() {
             let (file, segment) = repository.compare(timeline);
             let is_own = match claim(file, segment, false) {
@@ -126,11 +128,15 @@ impl Member {
             if is_own && !is_interrupted {
                 self.ledger.accept(history, SEGMENT, timeline);
             }
-            self.conflict = (!is_own).then_some(timeline);
+            // A suspended primary may have a successor, and reports no conflict.
+            self.conflict = (!is_own && node.suspended_until().is_none()).then_some(timeline);
             true
         } else if self.ledger.may_open(history.timeline()) {
-            self.run_archiver(data, history, repository)
-        } else if self.ledger.may_open_early(history) && self.archive_segment(history, repository) {
+            archiver_runs && self.run_archiver(data, history, repository)
+        } else if archiver_runs
+            && self.ledger.may_open_early(history)
+            && self.archive_segment(history, repository)
+        {
             true
         } else {
             self.archive_history(node.view(), history, repository);

@@ -31,12 +31,19 @@ impl Archiver {
     pub(super) fn publish(&self) {
         let current = self.current().is_some();
         let survey = self.state().survey.clone();
+        // A suspended primary may have a successor, whose restores need the files that it would advise
+        // moving away.
+        let is_suspended = self.status.node_is(|node| node.suspended_until().is_some());
         let mut status = survey.as_ref().map(|survey| {
-            let leads = survey.leads && self.leads(survey.history.timeline());
+            let leads = survey.leads && self.leads(survey.history.timeline()) && !is_suspended;
             let upgrade = elections::last_upgrade(&self.directory.get().notes);
             status(survey, &mut self.state(), current, leads, upgrade)
         });
-        if let Some((survey, status)) = survey.zip(status.as_ref()).filter(|(it, _)| current && it.leads) {
+        if let Some((survey, status)) = survey.zip(status.as_ref())
+            && current
+            && survey.leads
+            && !is_suspended
+        {
             self.note_refusal(&survey, &status.ledger, status.error.is_some());
         }
         if let Some((status, site)) = status.as_mut().zip(*self.promoted_site.get()) {
