@@ -6,6 +6,7 @@ use anyhow::{Result, ensure};
 use serde_json::json;
 
 use super::harness::{Case, Cluster, Node, TIMEOUT, wait_until};
+use super::procedures::deployment::refused;
 use super::upgrade::{check_writes, wait_for_writes};
 use crate::client::Clients;
 
@@ -13,6 +14,7 @@ pub const CASES: &[Case] = &[
     Case::full("rolling-restart", by_command),
     Case::full("rolling-restart-stops", stops),
     Case::full("rolling-restart-automatic", automatic),
+    Case::full("rolling-restart-unreadable-record", unreadable_record),
 ];
 
 /// Limits are raised with a switchover and lowered without one. The synchronous standby hands its role over first.
@@ -118,4 +120,31 @@ fn all_show(nodes: &[Node], parameter: &str, value: &str) -> Result<()> {
         assert_eq!(node.sql(&format!("SHOW {parameter}"))?, value, "{parameter} on {node:?}");
     }
     Ok(())
+}
+
+/// A damaged record and one of a later format each block procedures, and `doctor` reports them until the key is deleted.
+fn unreadable_record(cluster: &Cluster) -> Result<()> {
+    let key = "/service/lab/primacy/procedure";
+    let [primary, _standby] = cluster.start()?;
+    let wait_reported = |expected: bool| {
+        wait_until("doctor's report changes", TIMEOUT, || {
+            Ok(primary.cli(&["doctor"])?.text.contains("the record of the last procedure") == expected)
+        })
+    };
+    roll(&primary, &[])?;
+    let mut later: serde_json::Value =
+        serde_json::from_str(&cluster.etcdctl(&["get", key, "--print-value-only"])?)?;
+    later["version"] = json!(99);
+    for record in [later.to_string().as_str(), r#"{"id": 3, "goal"#] {
+        cluster.etcdctl(&["put", key, record])?;
+        wait_reported(true)?;
+        refused(
+            primary.cli(&["restart", "--rolling", "--force"])?,
+            "delete the cluster's key primacy/procedure",
+        )?;
+        cluster.etcdctl(&["del", key])?;
+        wait_reported(false)?;
+    }
+    cluster.wait_healthy()?;
+    roll(&primary, &[]).map(drop)
 }

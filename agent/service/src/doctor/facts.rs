@@ -25,8 +25,6 @@ pub struct Facts {
     pub leader: Fact<Option<String>>,
     /// The dynamic configuration.
     pub config: Fact<ClusterConfig>,
-    /// Whether the record of the last procedure is damaged, or of a later release.
-    pub(super) is_procedure_unreadable: Fact<bool>,
     /// All known members that run PostgreSQL.
     pub members: Vec<Member>,
     /// The members that have run in a second cluster after a recovery of etcd.

@@ -7,7 +7,8 @@ use crate::control::Handles;
 use crate::host::clock::now;
 use crate::store::StoreError;
 use crate::store::directory::Contents;
-use crate::store::procedure::{self as stored, find, update};
+use crate::store::procedure::{self as stored, find, is_unreadable, update};
+use crate::telemetry::standing;
 use primacy_core::instance::Data;
 use primacy_core::policy::procedure::{Facts, Goal, Procedure, Stage, Step, next, switch};
 use primacy_core::{DataDirId, Message, Name, Node, Time};
@@ -41,6 +42,7 @@ pub async fn run(agent: Handles, postgres: Postgres) {
     let mut is_held = false;
     loop {
         let changed = agent.directory.procedure_changed.notified();
+        report_unreadable(&agent.directory.get());
         let procedure = find(&agent.directory.get());
         let must_hold = must_hold(procedure.as_ref(), &agent.settings.get().name, is_held);
         if must_hold != is_held {
@@ -67,6 +69,20 @@ pub async fn run(agent: Handles, postgres: Postgres) {
                 }
             }
         }
+    }
+}
+
+/// Keeps a standing error while the record cannot be read.
+fn report_unreadable(contents: &Contents) {
+    if !is_unreadable(contents) {
+        standing::resolve("procedure");
+    } else if !standing::has("procedure") {
+        tracing::error!(
+            standing = "procedure",
+            "the record of the last procedure is damaged or of a later release. No other procedure can \
+             begin, and members that were stopped for it stay stopped; see \"Procedures\" in \
+             docs/operations/maintenance.md"
+        );
     }
 }
 

@@ -17,7 +17,7 @@ use crate::host::clock::duration;
 use crate::store::backend::Backend as _;
 use crate::store::managed::split_members;
 use crate::store::snapshot::Snapshot;
-use crate::store::{StoreClient, hosts, procedure, timeout_limit};
+use crate::store::{StoreClient, hosts, timeout_limit};
 use futures_util::future::join_all;
 use std::time::{Duration, Instant};
 use tokio::time::timeout;
@@ -38,7 +38,6 @@ pub async fn facts(source: &Source, settings: &Settings) -> Facts {
         let client = client.as_ref().ok().filter(|_| !settings.store.is_etcd())?;
         Some(client.health(settings).await.servers)
     };
-    let mut is_procedure_unreadable = Ok(false);
     let cluster = async {
         let (snapshot, cached) = tokio::join!(read_store(&client), members::ask_own_agent(settings));
         let dynamic = match &snapshot {
@@ -58,10 +57,6 @@ pub async fn facts(source: &Source, settings: &Settings) -> Facts {
             tokio::join!(members, members::witnesses(settings, snapshot.as_ref().ok()), latency, reports);
         software::attach(&mut members.0, &reports);
         let split = split_members(settings, snapshot.as_ref().ok().map(|it| &it.contents.notes));
-        is_procedure_unreadable = match &snapshot {
-            Ok(snapshot) => Ok(procedure::is_unreadable(&snapshot.contents)),
-            Err(reason) => Err(reason.clone()),
-        };
         let leader = snapshot.map(|snapshot| snapshot.contents.leader.map(|(name, _)| name));
         (leader, dynamic, members, split, witnesses, latency)
     };
@@ -80,7 +75,6 @@ pub async fn facts(source: &Source, settings: &Settings) -> Facts {
         version: env!("CARGO_PKG_VERSION").to_owned(),
         leader,
         config: dynamic.and_then(|dynamic| cluster_config(source, dynamic)),
-        is_procedure_unreadable,
         members,
         split,
         hosts,

@@ -30,8 +30,8 @@ pub(super) fn leader(facts: &Facts) -> Vec<Outcome> {
         ([name], _) => Outcome::ok(format!("{name} is the primary")),
         ([_, _, ..], _) => Outcome::critical(
             format!("more than one member reports itself as the primary: {}", primaries.join(", ")),
-            "if a second run shows the same, stop the agent that `primacy list` does not show as the leader, \
-             and save the logs of both",
+            "if a second run shows the same, stop the agent that `primacy list` does not show as the leader, and \
+             save the logs of both",
         ),
         ([], Ok(Some(name))) if !answers(name) => {
             Outcome::unknown(format!("{STORE} names {name} as the leader, but its agent does not answer"))
@@ -62,15 +62,14 @@ fn no_primary(facts: &Facts) -> Outcome {
             "runbook.md, \"etcd has no quorum\""
         };
         let remedy = format!(
-            "start the {STORE} members that are down; the cluster then elects a leader by itself. If they \
-             are lost, see docs/operations/{page}"
+            "start the {STORE} members that are down; the cluster then elects a leader by itself. If they are lost, see \
+             docs/operations/{page}"
         );
         (Some(format!("{STORE} does not answer")), remedy)
     } else if let Some(error) = find(|status| &status.start_error) {
         (Some(format!("PostgreSQL does not start on {error}")), START_REMEDY.to_owned())
     } else if more_wal.is_some() {
-        let remedy = "decide whose WAL to keep before you start the last leader (docs/operations/runbook.md, \
-                      \"No leader is elected\")";
+        let remedy = "decide whose WAL to keep before you start the last leader (docs/operations/runbook.md, \"No leader is elected\")";
         (more_wal, remedy.to_owned())
     } else if !down.is_empty() {
         let remedy = format!(
@@ -115,8 +114,8 @@ fn member(member: &Member) -> Outcome {
         (Err(reason), Some(true)) => {
             return Outcome::warning(
                 format!("it is registered in {STORE}, but {reason}"),
-                "check its agent, restapi.connect_address and the firewall; load balancers and failsafe mode \
-                 need the REST API",
+                "check its agent, restapi.connect_address and the firewall; load balancers and failsafe mode need the \
+                 REST API",
             );
         }
         (Err(reason), _) => {
@@ -138,8 +137,7 @@ fn member(member: &Member) -> Outcome {
             .critical_if(status.role != "replica")
     } else if status.state == "suspended" {
         Outcome::warning(
-            "PostgreSQL is suspended, because the leader lease was not renewed \
-             (docs/concepts/disturbances.md)",
+            "PostgreSQL is suspended, because the leader lease was not renewed (docs/concepts/disturbances.md)",
             format!("restore its access to {STORE} and to the other members"),
         )
     } else if status.failsafe_mode_is_active {
@@ -230,20 +228,6 @@ pub(super) fn maintenance(facts: &Facts) -> Vec<Outcome> {
             )
         }
     }]
-}
-
-pub(super) fn procedure(facts: &Facts) -> Vec<Outcome> {
-    let outcome = match &facts.is_procedure_unreadable {
-        Err(reason) => Outcome::unknown(reason),
-        Ok(false) => Outcome::ok("no unreadable record blocks procedures"),
-        Ok(true) => Outcome::warning(
-            "the record of the last procedure is damaged or of a later release. No other procedure can \
-             begin, and members that were stopped for it stay stopped",
-            "use the command of the newest agent's release. If that reports this too, see \"Procedures\" in \
-             docs/operations/maintenance.md",
-        ),
-    };
-    vec![outcome]
 }
 
 pub(super) fn versions(facts: &Facts) -> Vec<Outcome> {

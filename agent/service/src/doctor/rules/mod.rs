@@ -31,7 +31,6 @@ const CHECKS: &[(&str, Rule)] = &[
     ("cluster.slots", slots::slots),
     ("cluster.unlogged", slots::unlogged),
     ("cluster.maintenance", cluster::maintenance),
-    ("cluster.procedure", cluster::procedure),
     ("cluster.versions", cluster::versions),
     ("agent.errors", agent::errors),
     ("agent.bootstrap", agent::bootstrap),

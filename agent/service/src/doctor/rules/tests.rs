@@ -79,7 +79,6 @@ fn healthy() -> Facts {
     let timing = timing(5, 350);
     Facts {
         split: Vec::new(),
-        is_procedure_unreadable: Ok(false),
         now: NOW,
         version: "1.0".to_owned(),
         leader: Ok(Some("a".to_owned())),
@@ -167,16 +166,10 @@ fn commits_may_wait_a_minute_longer_than_archive_timeout() {
 }
 
 #[test]
-fn an_unreadable_procedure_is_reported() {
-    assert_eq!(findings(|facts| facts.is_procedure_unreadable = Ok(true)), "WARNING cluster.procedure");
-}
-
-#[test]
 fn nothing_passes_without_facts() {
     let mut facts = healthy();
     facts.leader = missing();
     facts.config = missing();
-    facts.is_procedure_unreadable = missing();
     facts.etcd.members = missing();
     facts.etcd.read_latency = missing();
     facts.members.iter_mut().for_each(|it| (it.status, it.is_registered) = (missing(), None));
