@@ -107,7 +107,10 @@ impl Worker {
             *state = State::default();
         }
         self.report(|it| {
-            (it.listed_bytes, it.cached_bytes, it.serves_reads, it.is_failing) = (0, 0, false, false)
+            it.listed_bytes = 0;
+            it.cached_bytes = 0;
+            it.serves_reads = false;
+            it.is_failing = false;
         });
         std::future::pending().await
     }
@@ -248,7 +251,10 @@ impl Worker {
         }
         let listed_bytes = list.size();
         let duration_ms = began.elapsed().as_millis();
-        self.report(|report| (report.listed_bytes, report.cached_bytes) = (listed_bytes, cached_bytes));
+        self.report(|report| {
+            report.listed_bytes = listed_bytes;
+            report.cached_bytes = cached_bytes;
+        });
         if occasion != Occasion::Routine && read_bytes > 0 {
             tracing::info!(
                 listed_bytes,

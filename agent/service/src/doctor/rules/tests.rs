@@ -172,8 +172,14 @@ fn nothing_passes_without_facts() {
     facts.config = missing();
     facts.etcd.members = missing();
     facts.etcd.read_latency = missing();
-    facts.members.iter_mut().for_each(|it| (it.status, it.is_registered) = (missing(), None));
-    facts.hosts.iter_mut().for_each(|it| (it.report, it.clock_offset_ms) = (missing(), missing()));
+    for member in &mut facts.members {
+        member.status = missing();
+        member.is_registered = None;
+    }
+    for host in &mut facts.hosts {
+        host.report = missing();
+        host.clock_offset_ms = missing();
+    }
     let without_members = Facts { members: Vec::new(), hosts: Vec::new(), ..facts.clone() };
     for outcomes in [judge(&facts, &[]), judge(&without_members, &[])] {
         assert!(outcomes.iter().all(|outcome| outcome.status >= Verdict::Unknown), "{outcomes:#?}");
