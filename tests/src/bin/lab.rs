@@ -7,8 +7,8 @@ use anyhow::{Context, Result};
 use clap::{Parser, Subcommand, ValueEnum};
 use primacy_tests::bench;
 use primacy_tests::cases::{self, fence};
-use primacy_tests::chaos;
 use primacy_tests::chaos::interrupt::Interrupt;
+use primacy_tests::chaos::{self, life};
 use primacy_tests::deploy;
 use primacy_tests::faults::report::{self, StatusLine};
 use primacy_tests::faults::{self, Fault, Outcome};
@@ -136,6 +136,9 @@ enum LabCommand {
         #[command(flatten)]
         workload: chaos::WorkloadOptions,
     },
+    /// Draws a cluster and a sequence of operations, faults and mistakes from a seed, and runs them through the
+    /// command line.
+    Life(life::Arguments),
     /// Installs HAProxy, PgBouncer, keepalived, patronictl and check_patroni, and tests them against the
     /// cluster.
     Tools,
@@ -254,6 +257,10 @@ fn run(arguments: Arguments, args: &[String]) -> Result<bool> {
         LabCommand::Chaos { minutes, seed, logs, workload } => {
             chaos(&options, minutes, seed, logs, &workload)
         }
+        LabCommand::Life(arguments) => {
+            packages::check()?;
+            Ok(print_totals(&life::run(&arguments, &options)?))
+        }
         LabCommand::Exec { host, command } => exec(&options.name, &host, &command),
         LabCommand::Kubernetes(arguments) => kubernetes::run(&arguments, &options),
         LabCommand::Tools => tools(&options),
@@ -281,6 +288,7 @@ fn options(arguments: &Arguments) -> Result<Options> {
     let mode = mode.map(|(key, value)| Ok(((*key).to_owned(), (*value).to_owned())));
     let dynamic = mode.chain(arguments.dynamic.iter().map(pair)).collect::<Result<_>>()?;
     Ok(Options {
+        has_spares: false,
         name: arguments.name.clone(),
         agent: arguments.agent.clone().unwrap_or_else(paths::agent),
         dynamic,

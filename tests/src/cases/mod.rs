@@ -51,7 +51,7 @@ mod sql;
 mod stale_routes;
 mod standby_cluster;
 mod standby_queries;
-mod storage;
+pub(crate) mod storage;
 mod stores;
 mod synchronous;
 mod topology;

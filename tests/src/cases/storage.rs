@@ -2,7 +2,7 @@
 
 mod host_files;
 mod layouts;
-pub(super) mod mounts;
+pub(crate) mod mounts;
 mod space;
 mod validate;
 

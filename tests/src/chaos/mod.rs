@@ -6,11 +6,13 @@
 //! | [`plan`], `random` | Generate the faults and their times from the seed |
 //! | `workload`, `restore` | pgbench and WAL archiving during the run, and a restore test afterwards |
 //! | `soak` | Pools, a subscriber, backups, maintenance between the rounds, and the checks of a long run |
+//! | [`life`] | `cargo lab life`: random operations on a cluster, with faults and mistakes during them |
 //! | `losses` | Reads the members' reports of discarded WAL |
 //! | [`report`] | The result as text and JSON |
 //! | [`interrupt`] | Ends the run early on Ctrl-C |
 
 pub mod interrupt;
+pub mod life;
 mod losses;
 pub mod plan;
 mod random;

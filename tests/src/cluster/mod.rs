@@ -119,6 +119,14 @@ impl Cluster {
         self.nodes.iter().find(|node| node.host == host).expect("the host is a node")
     }
 
+    /// Powers on one of the [spare hosts](crate::network::SPARES). It is not among the cluster's nodes.
+    pub(crate) fn spare(&self, host: Host) -> Result<Node> {
+        self.lab.power_on_idle(host)?;
+        let node = Node::new(self.lab.clone(), self.etcd.clone(), host)?;
+        node.install_tested_agent()?;
+        Ok(node)
+    }
+
     /// A shell on the client host, which is not a member.
     pub fn client(&self) -> Shell {
         Shell::new(&self.lab.name, CLIENT)

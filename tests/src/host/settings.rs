@@ -9,10 +9,27 @@ use anyhow::{Context, Result};
 use super::managed_etcd::{self, ManagedEtcd};
 use super::service::{Service, Unit};
 use super::store;
-use crate::network::{CLIENT, Host, NODES, SUBNET};
+use crate::network::{CLIENT, Host, NODES, SPARES, SUBNET};
 use crate::system::paths;
 use crate::system::paths::ADDED_PROGRAMS;
 use crate::system::stores::Store;
+
+/// The file whose presence in a lab's directory means that the lab has the [`SPARES`].
+const SPARES_MARKER: &str = "spare-hosts";
+
+/// Gives the lab in `root` the [`SPARES`]. Its supervisor must not have started yet.
+pub fn add_spares(root: &Path) -> Result<()> {
+    fs::write(root.join(SPARES_MARKER), "").context("mark the lab as having spare hosts")
+}
+
+/// All hosts of the lab in `root`, other than the client.
+pub fn servers(root: &Path) -> Vec<Host> {
+    let mut hosts = NODES.to_vec();
+    if root.join(SPARES_MARKER).exists() {
+        hosts.extend(SPARES);
+    }
+    hosts
+}
 
 /// The settings of all hosts of a lab.
 #[derive(Clone, Debug)]

@@ -14,8 +14,8 @@ use anyhow::{Context, Result, anyhow, bail};
 use super::etcd_options::EtcdOptions;
 use super::provision;
 use crate::host::managed_etcd::{self, ManagedEtcd};
-use crate::host::{Service, init, store};
-use crate::network::{CLIENT, Host, NODES, Rule};
+use crate::host::{Service, init, settings, store};
+use crate::network::{CLIENT, Host, NODES, Rule, SPARES};
 use crate::supervisor::protocol::{HostStatus, Reply, Request, Status};
 use crate::supervisor::{self, cleanup};
 use crate::system::command::{can_sudo, is_root};
@@ -36,6 +36,8 @@ pub struct Options {
     pub dynamic: Vec<(String, String)>,
     /// How etcd is run.
     pub etcd: EtcdOptions,
+    /// The lab also has the hosts [`SPARES`], which are powered off at first.
+    pub has_spares: bool,
 }
 
 /// A running lab. If this program started it, dropping the handle shuts it down, unless it was detached.
@@ -93,6 +95,9 @@ impl Lab {
         store::choose(&root, options.etcd.store)?;
         if options.etcd.is_managed {
             managed_etcd::enable(&root, options.etcd.uses_init)?;
+        }
+        if options.has_spares {
+            settings::add_spares(&root)?;
         }
         let supervisor = spawn_supervisor(&root, options)?;
         let log = fs::File::open(root.join("supervisor.log")).context("open the supervisor's log")?;
@@ -318,7 +323,7 @@ impl Lab {
         let root = paths::lab_dir(&self.name);
         fs::create_dir_all(to)?;
         let _ = fs::copy(root.join("supervisor.log"), to.join("supervisor.log"));
-        for host in NODES.into_iter().chain([CLIENT]) {
+        for host in NODES.into_iter().chain(SPARES).chain([CLIENT]) {
             for file in SAVED_FILES {
                 let from = root.join(host.to_string()).join(file);
                 let name = from.file_name().unwrap_or_default().to_string_lossy().into_owned();

@@ -11,6 +11,7 @@ use std::path::PathBuf;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 
+use crate::host::settings::servers;
 use crate::network::{Host, NODES};
 use crate::system::paths;
 
@@ -65,7 +66,7 @@ impl AgentLogs {
             let length = std::fs::metadata(&path).map_or(0, |data| data.len());
             (host, path, length)
         };
-        AgentLogs { logs: NODES.map(log).to_vec() }
+        AgentLogs { logs: servers(&paths::lab_dir(lab)).into_iter().map(log).collect() }
     }
 
     /// The text that each agent has logged.

@@ -12,6 +12,9 @@ pub struct Host(pub u8);
 /// The database hosts. Each runs etcd, an agent and PostgreSQL.
 pub const NODES: [Host; 3] = [Host(1), Host(2), Host(3)];
 
+/// Further hosts, which only a lab with [`has_spares`](crate::lab::Options::has_spares) has.
+pub const SPARES: [Host; 3] = [Host(4), Host(5), Host(6)];
+
 /// The host that runs the clients.
 pub const CLIENT: Host = Host(9);
 
@@ -39,9 +42,9 @@ impl Host {
         NODES.into_iter().find(|node| node.0 + 100 == octet).unwrap_or(Host(octet))
     }
 
-    /// Finds a host by name: `h1`, `h2`, `h3` or `client`.
+    /// Finds a host by name: `h1` to `h6`, or `client`.
     pub fn named(name: &str) -> Option<Host> {
-        NODES.into_iter().chain([CLIENT]).find(|host| host.to_string() == name)
+        NODES.into_iter().chain(SPARES).chain([CLIENT]).find(|host| host.to_string() == name)
     }
 }
 

@@ -14,7 +14,7 @@ mod packet;
 mod rules;
 mod switch;
 
-pub use hosts::{CLIENT, Host, NODES, SUBNET};
+pub use hosts::{CLIENT, Host, NODES, SPARES, SUBNET};
 pub use namespace::{DEVICE, Namespace, enter};
 pub use rules::{Action, Peer, Rule, Verdict, verdict};
 pub use switch::Switch;

@@ -25,7 +25,8 @@ use anyhow::{Context, Result, bail};
 use self::machine::Machine;
 use self::protocol::{HostStatus, Reply, Request, Status};
 use crate::host::settings::Settings;
-use crate::network::{CLIENT, Host, NODES, Namespace, Switch};
+use crate::host::settings::servers;
+use crate::network::{CLIENT, Host, Namespace, Switch};
 use crate::system::processes::{self, Signal, Target};
 use crate::system::time::Timestamp;
 use crate::system::{paths, postgres};
@@ -102,15 +103,17 @@ struct Supervisor {
 
 impl Supervisor {
     fn new(name: &str, settings: Settings) -> Result<Supervisor> {
+        let mut hosts = servers(&settings.root);
+        hosts.push(CLIENT);
         let (mut namespaces, mut devices, mut machines) = (BTreeMap::new(), Vec::new(), BTreeMap::new());
-        for host in NODES.into_iter().chain([CLIENT]) {
+        for &host in &hosts {
             let (namespace, tun) = Namespace::create(host)?;
             namespaces.insert(host, namespace);
             devices.push((host, tun));
         }
         let switch = Switch::start(devices);
         let cgroups = cgroup::lab_root(name);
-        for host in NODES.into_iter().chain([CLIENT]) {
+        for &host in &hosts {
             settings.install(host)?;
             let cgroup = cgroups.as_deref().and_then(|lab| cgroup::delegate(lab, &host.to_string()));
             machines.insert(host, Machine::new(host, namespaces[&host].path(), cgroup));

@@ -5,9 +5,9 @@
 
 mod backups;
 mod data_directory;
-pub(super) mod deployment;
+pub(crate) mod deployment;
 pub(super) mod hosts;
-pub(super) mod ledger;
+pub(crate) mod ledger;
 mod lost_keys;
 mod lost_quorum;
 mod major_upgrade;

@@ -32,7 +32,7 @@ pub(in crate::cases) fn as_root(node: &Node, script: &str, args: &[&Path]) -> Re
 
 /// Mounts an ext4 file system that belongs to `postgres`, with the unreadable `lost+found` that `mkfs` creates. After a
 /// power loss, the same call mounts the same file system again.
-pub(in crate::cases) fn mount_ext4(node: &Node, path: &Path, megabytes: u32) -> Result<()> {
+pub(crate) fn mount_ext4(node: &Node, path: &Path, megabytes: u32) -> Result<()> {
     let name = path.file_name().context("a mount point needs a name")?;
     let image = node.home().with_file_name(name).with_extension("ext4");
     let is_new = !image.exists();
@@ -46,7 +46,7 @@ pub(in crate::cases) fn mount_ext4(node: &Node, path: &Path, megabytes: u32) -> 
 }
 
 /// Replaces a directory of the real machine with the node's own, which keeps its contents across a power loss.
-pub(super) fn mount_private(node: &Node, path: &Path) -> Result<()> {
+pub(crate) fn mount_private(node: &Node, path: &Path) -> Result<()> {
     let own = node.home().with_file_name(path.to_string_lossy().replace('/', "_"));
     as_root(node, "install -d -o postgres -g postgres \"$1\"; mount --bind \"$1\" \"$2\"", &[&own, path])
         .map(drop)
@@ -65,7 +65,7 @@ pub(super) fn private_home(node: &Node) -> Result<PathBuf> {
 }
 
 /// Fills the file system of `dir` up to this much free space, with the file `ballast`.
-pub(in crate::cases) fn leave_free(node: &Node, dir: &str, megabytes: u32) -> Result<()> {
+pub(crate) fn leave_free(node: &Node, dir: &str, megabytes: u32) -> Result<()> {
     let size = format!("$(( $(df -m --output=avail {dir} | tail -1) - {megabytes} ))M");
     node.sh(&format!("fallocate -l {size} {dir}/ballast")).map(drop)
 }

@@ -160,6 +160,7 @@ const STEPS: &[Step] = &[
     step("init-faults", Full,   Foreground,  90, "@lab --name verify --init fault all"),
     step("init-chaos",  Full,   Foreground,  40, "@lab --name verify --init chaos --minutes 20 --pgbench 2 --storage-faults"),
     step("soak",        Full,   Foreground,  90, "@lab --name verify --postgres 14 --init chaos --minutes 60 --pgbench 2 --rate 20 --soak --upgrade-to 15"),
+    step("life",        Full,   Foreground, 180, "@lab life --saved --count 10"),
     step("cases",       Quick,  Foreground,  30, "@lab case quick"),
     step("cases",       Full,   Foreground, 600, "@lab case all --no-skips"),
     step("fence",       Full,   Foreground,  30, "@lab fence --load=idle,busy --kill=agent,guard,both,network"),

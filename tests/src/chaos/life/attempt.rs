@@ -1,0 +1,116 @@
+//! The first attempt at an operation's command, with the step's fault and mistake.
+
+use std::thread::sleep;
+use std::time::Duration;
+
+use anyhow::Result;
+
+use super::hosts::{Command, Ended, Outcome, Role};
+use super::plan::{Fault, FaultKind, Mistake, Operation, Step};
+use super::state::Life;
+use crate::cases::storage::mounts::leave_free;
+use crate::cluster::Node;
+use crate::network::Rule;
+
+impl Life<'_> {
+    /// Runs `command`, and returns once it has ended and the fault has been repaired.
+    pub fn attempt(&self, step: &Step, command: &Command) -> Result<Ended> {
+        let mut interrupt_ms = None;
+        let mut second = None;
+        match step.mistake {
+            Some(Mistake::Interrupt(ms)) => interrupt_ms = Some(ms),
+            Some(Mistake::SecondCommand(operation)) => {
+                second = Some(self.second_command(operation, step).start(self.transcript, None)?);
+            }
+            Some(Mistake::WrongHost) => {
+                let ended = self.on_wrong_host(command)?;
+                // Most commands work on any host.
+                if ended.outcome != Outcome::Refused {
+                    return Ok(ended);
+                }
+            }
+            Some(Mistake::Repetition) | None => {}
+        }
+        let running = command.start(self.transcript, interrupt_ms)?;
+        self.inject(step.fault)?;
+        let ended = running.wait(self.transcript)?;
+        if let Some(second) = second {
+            second.wait(self.transcript)?;
+        }
+        Ok(ended)
+    }
+
+    /// Makes the mistake of running a `command` again that has succeeded. The checks after the step show any
+    /// harm.
+    pub fn repeat(&self, step: &Step, command: &Command) -> Result<()> {
+        if step.mistake == Some(Mistake::Repetition) {
+            command.run(self.transcript)?;
+        }
+        Ok(())
+    }
+
+    fn second_command(&self, operation: Operation, step: &Step) -> Command {
+        let words: &[&str] = match operation {
+            Operation::Restart => &["restart", "--rolling", "--force"],
+            Operation::Backup => &["backup", "run", "--full"],
+            _ => &["switchover", "--force"],
+        };
+        Command::new(&self.member(step.member + 1), words)
+    }
+
+    /// Runs `command` on the witness, or else on another member.
+    fn on_wrong_host(&self, command: &Command) -> Result<Ended> {
+        let mut hosts = self.with_role(Role::Witness);
+        hosts.extend(self.with_role(Role::Member));
+        let mut nodes = hosts.into_iter().map(|index| &self.machines[index].node);
+        let node: &Node = nodes.find(|node| **node != command.node).unwrap_or(&command.node);
+        Command { node: node.clone(), ..command.clone() }.run(self.transcript)
+    }
+
+    /// Waits for the time of the `fault`, injects it, and repairs it.
+    pub fn inject(&self, fault: Option<Fault>) -> Result<()> {
+        let Some(fault) = fault else { return Ok(()) };
+        sleep(Duration::from_millis(fault.after_ms));
+        let last = |what: &str| {
+            self.transcript.comment(&format!("after {} ms, {what} for {} ms", fault.after_ms, fault.for_ms));
+            sleep(Duration::from_millis(fault.for_ms));
+        };
+        match fault.kind {
+            FaultKind::PowerLoss => {
+                let machine = &self.machines[self.member_index(fault.member)];
+                machine.node.crash()?;
+                last(&format!("{:?} loses power", machine.node));
+                machine.mount()?;
+                machine.node.start()?;
+            }
+            FaultKind::Disturbance => {
+                let rules = self.machines.iter().flat_map(|machine| Rule::isolate(machine.node.host));
+                self.cluster.lab().set_rules(rules.collect())?;
+                last("all links are down");
+                self.cluster.lab().set_rules(Vec::new())?;
+            }
+            FaultKind::FullVolume => {
+                let members =
+                    (0..self.members().len()).map(|offset| self.member_index(fault.member + offset));
+                let mut machines = members.map(|index| &self.machines[index]);
+                let Some(machine) = machines.find(|machine| machine.traits.has_volume) else {
+                    self.transcript.comment("no member has a volume of its own to fill");
+                    return Ok(());
+                };
+                // The volume may fill up before all of this is allocated.
+                let _ = leave_free(&machine.node, "volume", 1);
+                last(&format!("the volume of {:?} is full", machine.node));
+                machine.node.sh("rm volume/ballast")?;
+            }
+            FaultKind::AbsentRepository => {
+                let client = self.cluster.client();
+                let location = &self.repository.location;
+                client.sh(&format!("mv '{location}' unmounted"))?;
+                last("the repository is not mounted");
+                // A mount hides whatever was written to its mount point.
+                client.sh(&format!("rm -rf '{location}'; mv -T unmounted '{location}'"))?;
+            }
+        }
+        Ok(())
+    }
+}

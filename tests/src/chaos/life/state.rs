@@ -1,0 +1,74 @@
+//! A living cluster, and what the lab knows about it without asking the product.
+
+use std::path::PathBuf;
+
+use anyhow::{Context, Result};
+
+use super::hosts::{Command, Ended, Machine, Role, Transcript};
+use super::plan::{NEWEST_POSTGRES, Plan};
+use crate::cases::procedures::ledger::{Ledger, Rows};
+use crate::cases::procedures::managed_backups::fixture::Repository;
+use crate::cluster::{Cluster, Node};
+use crate::system::postgres::{self, Choice};
+
+pub struct Life<'a> {
+    pub cluster: &'a Cluster,
+    pub plan: &'a Plan,
+    pub transcript: &'a Transcript,
+    /// The hosts that can be members, and last the one for a drill.
+    pub machines: Vec<Machine>,
+    pub ledger: Ledger,
+    pub repository: Repository,
+    /// The major version that every member must run.
+    pub major: u32,
+    /// The rows that no member may have. It must have all other acknowledged ones.
+    pub discarded: Rows,
+}
+
+/// The programs of a major version that can be upgraded to [`NEWEST_POSTGRES`].
+pub fn programs(major: u32) -> Result<PathBuf> {
+    if major == postgres::major()? && major < NEWEST_POSTGRES {
+        return postgres::upgradable_to(&Choice::Major(NEWEST_POSTGRES).provide()?);
+    }
+    Choice::Major(major).provide()
+}
+
+impl Life<'_> {
+    /// The indexes of the machines with this `role`.
+    pub fn with_role(&self, role: Role) -> Vec<usize> {
+        (0..self.machines.len()).filter(|index| self.machines[*index].role == role).collect()
+    }
+
+    /// The database members.
+    pub fn members(&self) -> Vec<Node> {
+        self.with_role(Role::Member).into_iter().map(|index| self.machines[index].node.clone()).collect()
+    }
+
+    /// The index of the machine that a step's `number` names among the database members.
+    pub fn member_index(&self, number: usize) -> usize {
+        let members = self.with_role(Role::Member);
+        members[number % members.len()]
+    }
+
+    pub fn member(&self, number: usize) -> Node {
+        self.machines[self.member_index(number)].node.clone()
+    }
+
+    /// The member that accepts writes now, according to PostgreSQL and to its agent.
+    pub fn primary(&self) -> Result<Node> {
+        let is_primary = |node: &Node| {
+            node.is_ok("/primary") && node.sql("SELECT pg_is_in_recovery()").is_ok_and(|it| it == "f")
+        };
+        self.members().into_iter().find(is_primary).context("there is no primary")
+    }
+
+    pub fn run(&self, node: &Node, words: &[&str]) -> Result<Ended> {
+        Command::new(node, words).run(self.transcript)
+    }
+
+    /// The stanza that the operator has noted for the loss of all hosts.
+    pub fn stanza(&self) -> Result<String> {
+        let config = self.primary()?.get("/config")?.body;
+        Ok(config["primacy"]["backup"]["stanza"].as_str().unwrap_or("main").to_owned())
+    }
+}
