@@ -10,7 +10,16 @@ use crate::cases::harness::{Job, Node, Shell, TIMEOUT, wait_until};
 /// The IDs of rows. They are random, so that no two histories have the same row.
 pub type Rows = BTreeSet<String>;
 
-const INSERT: &str = "INSERT INTO ledger SELECT gen_random_uuid()";
+/// Defines the shell function `insert COUNT`, which notes new IDs in a file and prints the statement that inserts them.
+const INSERT: &str = r#"insert() {
+    values=
+    for _ in $(seq "$1"); do
+        read -r id < /proc/sys/kernel/random/uuid
+        echo "$id" >> attempted
+        values="$values,('$id')"
+    done
+    echo "INSERT INTO ledger VALUES ${values#,} RETURNING id;"
+}"#;
 
 /// The client, which runs on the client host and connects with TLS and a password.
 pub struct Ledger {
@@ -23,23 +32,29 @@ impl Ledger {
         primary.sql(
             "CREATE ROLE app LOGIN PASSWORD 'app'; CREATE TABLE ledger (id uuid PRIMARY KEY); GRANT ALL ON ledger TO app",
         )?;
-        client.sh(": > acknowledged")?;
+        client.sh(": > acknowledged; : > attempted")?;
         Ok(Ledger { client })
     }
 
     /// Commits 20 rows on `node`, and returns them. Fails if the commit is not acknowledged within 30 s.
     pub fn write(&self, node: &Node) -> Result<Rows> {
-        let insert = format!("{INSERT} FROM generate_series(1, 20) RETURNING id");
-        let script = r#"rows=$(timeout 30 psql -XAtqw -d "$0" -c "$1"); echo "$rows" | tee -a acknowledged"#;
-        Ok(parse(&self.client.run(&["sh", "-ec", script, &connection(&[node]), &insert])?))
+        let script = format!(
+            r#"{INSERT}; rows=$(timeout 30 psql -XAtqw -d "$0" -c "$(insert 20)"); echo "$rows" | tee -a acknowledged"#
+        );
+        Ok(parse(&self.client.run(&["sh", "-ec", &script, &connection(&[node])])?))
     }
 
     /// Commits ten rows per second on whichever of `nodes` is writable, until the job is dropped. Returns after the first.
     pub fn keep_writing(&self, nodes: &[&Node]) -> Result<Job> {
-        let (insert, before) = (format!("{INSERT} RETURNING id \\watch 0.1"), self.acknowledged()?.len());
-        let script =
-            r#"while :; do printf '%s\n' "$1" | psql -XAtqw -d "$0" >> acknowledged; sleep 0.5; done"#;
-        let job = self.client.spawn(&["sh", "-c", script, &connection(nodes), &insert])?;
+        let before = self.acknowledged()?.len();
+        let script = format!(
+            r#"{INSERT}
+            while :; do
+                while insert 1; do sleep 0.1; done | psql -XAtqw -vON_ERROR_STOP=1 -d "$0" >> acknowledged
+                sleep 0.5
+            done"#
+        );
+        let job = self.client.spawn(&["sh", "-c", &script, &connection(nodes)])?;
         wait_until("the client commits", TIMEOUT, || Ok(self.acknowledged()?.len() > before))?;
         Ok(job)
     }
@@ -47,6 +62,11 @@ impl Ledger {
     /// All rows that have been acknowledged.
     pub fn acknowledged(&self) -> Result<Rows> {
         Ok(parse(&fs::read_to_string(self.client.home().join("acknowledged"))?))
+    }
+
+    /// All rows that the client may have sent.
+    pub fn attempted(&self) -> Result<Rows> {
+        Ok(parse(&fs::read_to_string(self.client.home().join("attempted"))?))
     }
 
     /// The acknowledged rows that a server lacks.

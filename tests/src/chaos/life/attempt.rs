@@ -5,8 +5,8 @@ use std::time::Duration;
 
 use anyhow::Result;
 
-use super::hosts::{Command, Ended, Outcome, Role};
-use super::plan::{Fault, FaultKind, Mistake, Operation, Step};
+use super::hosts::{Command, Ended, Role};
+use super::plan::{Competitor, Fault, FaultKind, Mistake, Step};
 use super::state::Life;
 use crate::cases::storage::mounts::leave_free;
 use crate::cluster::Node;
@@ -17,19 +17,19 @@ impl Life<'_> {
     pub fn attempt(&self, step: &Step, command: &Command) -> Result<Ended> {
         let mut interrupt_ms = None;
         let mut second = None;
+        let mut command = command.clone();
         match step.mistake {
             Some(Mistake::Interrupt(ms)) => interrupt_ms = Some(ms),
-            Some(Mistake::SecondCommand(operation)) => {
-                second = Some(self.second_command(operation, step).start(self.transcript, None)?);
+            Some(Mistake::SecondCommand(competitor)) => {
+                second = Some(self.second_command(competitor, step).start(self.transcript, None)?);
+                self.transcript.comment("the next command runs at the same time");
             }
-            Some(Mistake::WrongHost) => {
-                let ended = self.on_wrong_host(command)?;
-                // Most commands work on any host.
-                if ended.outcome != Outcome::Refused {
-                    return Ok(ended);
-                }
-            }
+            // Most commands work on any host. After a refusal, the caller repeats it on the right one.
+            Some(Mistake::WrongHost) => command.node = self.wrong_host(&command.node),
             Some(Mistake::Repetition) | None => {}
+        }
+        if let Some(mistake) = step.mistake.filter(|mistake| *mistake != Mistake::Repetition) {
+            self.transcript.count(&mistake);
         }
         let running = command.start(self.transcript, interrupt_ms)?;
         self.inject(step.fault)?;
@@ -44,27 +44,27 @@ impl Life<'_> {
     /// harm.
     pub fn repeat(&self, step: &Step, command: &Command) -> Result<()> {
         if step.mistake == Some(Mistake::Repetition) {
+            self.transcript.count(&Mistake::Repetition);
             command.run(self.transcript)?;
         }
         Ok(())
     }
 
-    fn second_command(&self, operation: Operation, step: &Step) -> Command {
-        let words: &[&str] = match operation {
-            Operation::Restart => &["restart", "--rolling", "--force"],
-            Operation::Backup => &["backup", "run", "--full"],
-            _ => &["switchover", "--force"],
+    fn second_command(&self, competitor: Competitor, step: &Step) -> Command {
+        let words: &[&str] = match competitor {
+            Competitor::Restart => &["restart", "--rolling", "--force"],
+            Competitor::Backup => &["backup", "run", "--full"],
+            Competitor::Switchover => &["switchover", "--force"],
         };
         Command::new(&self.member(step.member + 1), words)
     }
 
-    /// Runs `command` on the witness, or else on another member.
-    fn on_wrong_host(&self, command: &Command) -> Result<Ended> {
+    /// The witness, or else another member than the `right` one.
+    fn wrong_host(&self, right: &Node) -> Node {
         let mut hosts = self.with_role(Role::Witness);
         hosts.extend(self.with_role(Role::Member));
         let mut nodes = hosts.into_iter().map(|index| &self.machines[index].node);
-        let node: &Node = nodes.find(|node| **node != command.node).unwrap_or(&command.node);
-        Command { node: node.clone(), ..command.clone() }.run(self.transcript)
+        nodes.find(|node| *node != right).unwrap_or(right).clone()
     }
 
     /// Waits for the time of the `fault`, injects it, and repairs it.
@@ -72,6 +72,7 @@ impl Life<'_> {
         let Some(fault) = fault else { return Ok(()) };
         sleep(Duration::from_millis(fault.after_ms));
         let last = |what: &str| {
+            self.transcript.count(&fault.kind);
             self.transcript.comment(&format!("after {} ms, {what} for {} ms", fault.after_ms, fault.for_ms));
             sleep(Duration::from_millis(fault.for_ms));
         };

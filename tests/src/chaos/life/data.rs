@@ -4,7 +4,7 @@ use anyhow::{Result, ensure};
 
 use super::hosts::tablespace_dir;
 use super::oracles::{Oracle, PATIENCE};
-use super::state::Life;
+use super::state::{Life, programs};
 use crate::cluster::Node;
 use crate::lab::shell::{Shell, retry};
 use crate::network::CLIENT;
@@ -17,6 +17,13 @@ const AWKWARD_DATABASE: &str = r#"dbname='it\'s a "name"; é $x'"#;
 
 /// The server on the client host to which the cluster subscribes.
 const PUBLISHER: &str = "port=5433 dbname=postgres";
+
+/// What an operation may have ended.
+#[derive(Clone, Copy)]
+pub struct EndedStreams {
+    pub slots: bool,
+    pub subscriptions: bool,
+}
 
 impl Life<'_> {
     /// Creates the data on the new primary.
@@ -39,7 +46,8 @@ impl Life<'_> {
         if data.awkward_names {
             primary.sql(&format!("CREATE ROLE {AWKWARD}"))?;
             primary.sql(&format!("CREATE DATABASE {AWKWARD} OWNER {AWKWARD}"))?;
-            primary.sql_in(AWKWARD_DATABASE, &[&format!("CREATE TABLE {AWKWARD} AS SELECT 7 AS id")])?;
+            let table = format!("CREATE TABLE {AWKWARD} AS SELECT 7 AS id");
+            primary.sql_in(AWKWARD_DATABASE, &["CREATE EXTENSION amcheck", &table])?;
         }
         if data.subscription {
             self.start_publisher()?;
@@ -53,32 +61,44 @@ impl Life<'_> {
         Ok(())
     }
 
-    /// Checks the tables that never change on one `server`.
-    pub fn check_data(&self, server: &Shell) -> Result<()> {
-        let found = server.sql("SELECT count(*) FROM orders WHERE note = md5(id::text)")?;
-        ensure!(found == ORDERS.to_string(), "the table orders has {found} of its {ORDERS} rows");
+    /// Checks the tables that never change, and runs `pg_amcheck`, on a `server` or on the copy at its `socket`.
+    pub fn check_data(&self, server: &Shell, socket: Option<&str>) -> Result<()> {
+        let host = socket.map(|socket| format!("host='{socket}'")).unwrap_or_default();
+        let count = "SELECT count(*) FILTER (WHERE note = md5(id::text)), count(*), max(id) FROM orders";
+        let found = server.sql_in(&format!("{host} dbname=postgres"), &[count])?;
+        ensure!(
+            found == format!("{ORDERS}|{ORDERS}|{ORDERS}"),
+            "the table orders must have {ORDERS} rows; its intact rows, all rows and highest ID are {found}"
+        );
         if self.plan.data.awkward_names {
-            let found = server.sql_in(AWKWARD_DATABASE, &[&format!("TABLE {AWKWARD}")])?;
+            let found =
+                server.sql_in(&format!("{host} {AWKWARD_DATABASE}"), &[&format!("TABLE {AWKWARD}")])?;
             ensure!(found == "7", "the table {AWKWARD} has {found:?}");
         }
+        let amcheck = programs(self.major)?.join("pg_amcheck").display().to_string();
+        let mut words = vec![amcheck.as_str(), "--all", "--heapallindexed"];
+        if let Some(socket) = socket {
+            words.extend(["--host", socket]);
+        }
+        server.run(&words)?;
         Ok(())
     }
 
-    /// Uses the unlogged table, and checks that the subscription has missed nothing. After an operation that
-    /// `may_end` the subscription and the slot, it follows the manual to create them again.
-    pub fn check_streams(&self, primary: &Node, may_end: bool) -> Result<()> {
+    /// Uses the unlogged table, and checks that the subscription has missed nothing. If the manual says that
+    /// the last operation ends the subscription or the slot, it creates them again.
+    pub fn check_streams(&self, primary: &Node, ended: EndedStreams) -> Result<()> {
         let data = self.plan.data;
         if data.unlogged_table {
             Oracle::Rows.judge(primary.sql("INSERT INTO scratch VALUES (0)"))?;
         }
-        if data.logical_slot && may_end {
+        if data.logical_slot && ended.slots {
             // The agent creates the slot itself unless it has been reported as lost.
             let _ = primary.sql("SELECT pg_create_logical_replication_slot('cdc', 'pgoutput')");
         }
         if !data.subscription {
             return Ok(());
         }
-        if may_end && primary.sql("SELECT subenabled FROM pg_subscription")? == "f" {
+        if ended.subscriptions && primary.sql("SELECT subenabled FROM pg_subscription")? == "f" {
             self.transcript.comment("the subscription is disabled, and is created again");
             let detach =
                 ["ALTER SUBSCRIPTION feed SET (slot_name = NONE)", "DROP SUBSCRIPTION feed", "TRUNCATE feed"];
@@ -86,10 +106,11 @@ impl Life<'_> {
             self.subscribe(primary)?;
         }
         self.publish_row()?;
-        let published = self.cluster.client().sql_in(PUBLISHER, &["SELECT count(*) FROM feed"])?;
+        let ids = "SELECT array_agg(id ORDER BY id) FROM feed";
+        let published = self.cluster.client().sql_in(PUBLISHER, &[ids])?;
         Oracle::Subscription.judge(retry("the subscription has all rows", PATIENCE, || {
-            let received = primary.sql("SELECT count(*) FROM feed")?;
-            ensure!(received == published, "it has {received} of the publisher's {published}");
+            let received = primary.sql(ids)?;
+            ensure!(received == published, "it has the rows {received}, and the publisher {published}");
             Ok(())
         }))
     }

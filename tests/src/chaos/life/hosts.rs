@@ -6,9 +6,10 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
+use serde::Serialize;
 use serde_json::json;
 
-use super::plan::Traits;
+use super::plan::{self, Traits};
 use crate::cases::storage::mounts::{mount_ext4, mount_private};
 use crate::cluster::{Cluster, Node};
 use crate::lab::shell::Job;
@@ -23,11 +24,24 @@ const VOLUME_MEGABYTES: u32 = 4_000;
 /// What precedes the exit code in the output of a command.
 const EXIT_CODE: &str = "exit code ";
 
-/// Everything that has been done, as shell commands and comments. Each line is also printed at once.
+/// The operator's commands, and comments on all else that has happened. Each line is also printed at once.
 #[derive(Default)]
-pub struct Transcript(RefCell<Vec<String>>);
+pub struct Transcript {
+    lines: RefCell<Vec<String>>,
+    /// The name of each operation, fault and mistake that has really happened.
+    kinds: RefCell<Vec<String>>,
+}
 
 impl Transcript {
+    /// Counts an operation, a fault or a mistake.
+    pub fn count(&self, kind: &impl Serialize) {
+        self.kinds.borrow_mut().push(plan::name(kind));
+    }
+
+    pub fn kinds(&self) -> Vec<String> {
+        self.kinds.borrow().clone()
+    }
+
     pub fn comment(&self, text: &str) {
         for line in text.lines() {
             self.add(format!("# {line}"));
@@ -36,11 +50,11 @@ impl Transcript {
 
     fn add(&self, line: String) {
         println!("  {line}");
-        self.0.borrow_mut().push(line);
+        self.lines.borrow_mut().push(line);
     }
 
     pub fn text(&self) -> String {
-        self.0.borrow().join("\n")
+        self.lines.borrow().join("\n")
     }
 }
 
@@ -99,6 +113,12 @@ impl Machine {
             self.node.sh("ln -s 'volume/pg data.run' data.run")?;
         }
         Ok(())
+    }
+
+    /// The settings of the host that its `init` or `join` does not show.
+    pub fn describe(&self) -> String {
+        let memory = if self.traits.has_more_memory { ", and shared_buffers of 96MB" } else { "" };
+        format!("{:?} has the time zone UTC{:+}{memory}", self.node, self.traits.zone)
     }
 
     pub fn data_dir(&self) -> PathBuf {

@@ -30,7 +30,7 @@ impl<'a> Life<'a> {
         }
         machines[0].role = Role::Member;
         let first = &machines[0];
-        transcript.comment(&format!("{:?} has {:?}", first.node, first.traits));
+        transcript.comment(&first.describe());
         let init = Command::new(&first.node, &["init"]).with(first.setup_options(&programs(plan.postgres)?));
         let ended = init.run(transcript)?;
         ensure!(ended.outcome == Outcome::Done, "{}", ended.text);
@@ -102,7 +102,7 @@ impl<'a> Life<'a> {
     fn join_command(&self, index: usize, role: Role) -> Result<Command> {
         let machine = &self.machines[index];
         let member = self.member(0);
-        self.transcript.comment(&format!("{:?} has {:?}", machine.node, machine.traits));
+        self.transcript.comment(&machine.describe());
         let token = deployment::token(&member)?;
         // The name may be that of a member that was removed.
         let join =
@@ -122,13 +122,10 @@ impl<'a> Life<'a> {
 
     /// The fault happens while the new member is cloned.
     pub fn join(&mut self, step: &Step) -> Result<()> {
-        let Some(index) = self.with_role(Role::Unused).into_iter().find(|index| *index < HOSTS) else {
-            self.transcript.comment("no host is left to join");
-            return Ok(());
-        };
+        let index = self.with_role(Role::Unused)[0];
         let command = self.join_command(index, Role::Member)?;
         let ended = self.attempt(&Step { fault: None, ..*step }, &command)?;
-        if ended.node != command.node {
+        if ended.node != command.node && ended.outcome != Outcome::Refused {
             return Err(
                 Oracle::Claim.broken(format!("`join` has not refused to run on {:?}, a member", ended.node))
             );
@@ -138,7 +135,9 @@ impl<'a> Life<'a> {
         }
         self.repeat(step, &command)?;
         self.start_new(index, Role::Member)?;
-        self.inject(step.fault)
+        self.inject(step.fault)?;
+        self.await_service()?;
+        self.disable_checksums(index)
     }
 
     /// Removes a standby as the manual says. The fault happens to the remaining members.
@@ -146,10 +145,6 @@ impl<'a> Life<'a> {
         let primary = self.primary()?;
         let mut standbys = self.with_role(Role::Member);
         standbys.retain(|index| self.machines[*index].node != primary);
-        if standbys.len() < 2 {
-            self.transcript.comment("the last standby is not removed");
-            return Ok(());
-        }
         let index = standbys[step.member % standbys.len()];
         let node = self.machines[index].node.clone();
         self.transcript.comment(&format!("the agent of {node:?} is stopped"));
@@ -229,7 +224,8 @@ impl<'a> Life<'a> {
         self.recover_on(HOSTS, &stanza)?;
         let drill = self.machines[HOSTS].node.clone();
         let found = retry("the drill site answers", PATIENCE, || ledger::rows(&drill))?;
-        Oracle::Restorable.judge(self.compare(&found, &archived.rows).context("at the drill site"))?;
+        let compared = self.compare(&found, &archived.rows).and_then(|()| self.check_data(&drill, None));
+        Oracle::Restorable.judge(compared.context("at the drill site"))?;
         let insert =
             ["SET synchronous_commit = local", "INSERT INTO ledger SELECT gen_random_uuid() RETURNING id"];
         self.discarded

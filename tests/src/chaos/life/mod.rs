@@ -6,12 +6,13 @@
 //! | `operations`, `members` | Each operation, by the manual |
 //! | `attempt` | A command's first attempt, with a fault and a mistake |
 //! | `data` | The tablespace, the subscription and the other contents besides the ledger |
-//! | `oracles` | The guarantees, and their checks |
+//! | `oracles`, `effects` | The guarantees, and their checks |
 //! | `state`, `hosts` | What the lab knows about the cluster; its hosts and commands |
 //! | `plan` | What a seed draws |
 
 mod attempt;
 mod data;
+mod effects;
 mod hosts;
 mod members;
 mod operations;
@@ -34,6 +35,7 @@ use self::state::Life;
 use crate::cluster::Cluster;
 use crate::lab::Options;
 use crate::system::paths;
+use crate::system::stores::Store;
 use crate::system::time::Timestamp;
 use crate::tally::Tally;
 
@@ -69,6 +71,10 @@ struct Failure {
 
 /// Runs each sequence in a new lab.
 pub fn run(arguments: &Arguments, options: &Options) -> Result<Tally> {
+    ensure!(
+        options.dynamic.is_empty() && options.etcd.store == Store::Etcd,
+        "the seed chooses the settings, and `primacy init` the store; remove --set, --mode and --store"
+    );
     let mut tally = Tally::default();
     let mut kinds: BTreeMap<String, usize> = BTreeMap::new();
     for (name, plan) in plans(arguments)? {
@@ -79,9 +85,9 @@ pub fn run(arguments: &Arguments, options: &Options) -> Result<Tally> {
             plan.steps.len()
         );
         let began = Instant::now();
-        let failure = live(&name, &plan, options).err();
-        let steps = failure.as_ref().map_or(plan.steps.len(), |failure| failure.steps);
-        for kind in plan.steps[..steps].iter().flat_map(|step| step.kinds()) {
+        let transcript = Transcript::default();
+        let failure = live(&name, &plan, options, &transcript).err();
+        for kind in transcript.kinds() {
             *kinds.entry(kind).or_default() += 1;
         }
         let result = match failure {
@@ -103,7 +109,8 @@ fn plans(arguments: &Arguments) -> Result<Vec<(String, Plan)>> {
     }
     let mut plans = Vec::new();
     for file in &files {
-        let name = file.file_stem().unwrap_or_default().to_string_lossy().into_owned();
+        // A failure is saved under this name, and must not replace the file.
+        let name = format!("{}-replayed", file.file_stem().unwrap_or_default().display());
         plans
             .push((name, read(file).with_context(|| format!("{} is not a saved sequence", file.display()))?));
     }
@@ -127,7 +134,7 @@ fn saved_files() -> Result<Vec<PathBuf>> {
 
 fn read(file: &Path) -> Result<Plan> {
     let plan: Plan = serde_json::from_str(&fs::read_to_string(file)?)?;
-    let hosts = plan.members + usize::from(plan.has_witness);
+    let hosts = plan.members.saturating_add(usize::from(plan.has_witness));
     ensure!(
         plan.members >= 2 && hosts <= HOSTS,
         "members: expected at least 2, and at most {HOSTS} with the witness"
@@ -138,12 +145,11 @@ fn read(file: &Path) -> Result<Plan> {
 }
 
 /// Runs one sequence. The logs of a failure are saved under `name`.
-fn live(name: &str, plan: &Plan, options: &Options) -> Result<(), Failure> {
-    let transcript = Transcript::default();
+fn live(name: &str, plan: &Plan, options: &Options, transcript: &Transcript) -> Result<(), Failure> {
     let steps = Cell::new(0);
     let options = Options { has_spares: true, ..options.clone() };
     let result = Cluster::run(name, &options, false, |cluster| {
-        let mut life = Life::begin(cluster, plan, &transcript)?;
+        let mut life = Life::begin(cluster, plan, transcript)?;
         for (index, step) in plan.steps.iter().enumerate() {
             steps.set(index + 1);
             transcript.comment(&format!("step {}: {}", index + 1, step.kinds().join(", ")));
@@ -173,12 +179,14 @@ fn report(
     if shrinks {
         println!("{name} has failed, and is run again without each earlier step: {:#}", failure.error);
         let oracle = failure.oracle;
-        plan = shrink(plan, |shorter| match live(&format!("{name}-shrunk"), shorter, options) {
-            Err(again) if again.oracle == oracle && again.steps == shorter.steps.len() => {
-                failure = again;
-                true
+        plan = shrink(plan, |shorter| {
+            match live(&format!("{name}-shrunk"), shorter, options, &Transcript::default()) {
+                Err(again) if again.oracle == oracle && again.steps == shorter.steps.len() => {
+                    failure = again;
+                    true
+                }
+                Ok(()) | Err(_) => false,
             }
-            Ok(()) | Err(_) => false,
         });
         save(&plan, &file)?;
     }

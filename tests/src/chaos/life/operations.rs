@@ -6,9 +6,10 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 
+use super::data::EndedStreams;
 use super::hosts::{Command, Ended, Outcome};
 use super::oracles::{Archived, Copy, Oracle};
-use super::plan::{NEWEST_POSTGRES, Operation, Step};
+use super::plan::{Operation, Step};
 use super::state::{Life, programs};
 use crate::cases::procedures::ledger::{self, Rows};
 use crate::cases::procedures::managed_backups::fixture;
@@ -25,7 +26,14 @@ struct Moment {
 impl Life<'_> {
     /// Takes the `step` in a cluster that serves, and checks the cluster afterwards.
     pub fn take(&mut self, step: &Step, is_last: bool) -> Result<()> {
+        if let Some(obstacle) = self.shape().obstacle(step) {
+            self.transcript.comment(&format!("the step is skipped: {obstacle}"));
+            return Ok(());
+        }
         let operation = step.operation;
+        self.transcript.count(&operation);
+        let former_major = self.major;
+        let former_backups = self.backups()?;
         // For the other operations, the lab must know exactly which rows exist at some time.
         let has_client =
             !matches!(operation, Operation::Copy | Operation::Accept | Operation::LossOfAllHosts);
@@ -57,14 +65,18 @@ impl Life<'_> {
         self.check_members()?;
         let has_new_data =
             matches!(operation, Operation::Accept | Operation::Upgrade | Operation::LossOfAllHosts);
-        self.check_streams(&self.await_service()?, has_new_data)?;
+        let keeps_subscriptions = operation == Operation::Upgrade && former_major >= 17;
+        let ended = EndedStreams { slots: has_new_data, subscriptions: has_new_data && !keeps_subscriptions };
+        self.check_streams(&self.await_service()?, ended)?;
         if has_new_data {
-            // The manual says to wait for the backup that the cluster takes by itself. This request follows
-            // that.
-            self.require(&self.member(0), &["backup", "run"])?;
+            // A backup that a fault has ended is repeated only after minutes. `doctor` must then report that.
+            let backup = self.await_backup(&former_backups);
+            if step.fault.is_none() {
+                Oracle::Restorable.judge(backup)?;
+            }
         }
         if has_new_data || step.fault.is_some() || is_last || operation == Operation::Drill {
-            self.check_restorable(&self.member(step.member), &self.archive_rows()?.rows)?;
+            self.repair_repository(&self.member(step.member), &self.archive_rows()?.rows)?;
         }
         Ok(())
     }
@@ -82,14 +94,29 @@ impl Life<'_> {
     /// An operation that may change no row.
     fn complete(&self, step: &Step, node: &Node, words: &[&str]) -> Result<()> {
         let command = Command::new(node, words);
+        let before = self.marks(step.operation)?;
         self.succeed(step, &command)?;
+        self.check_changed(step.operation, &before)?;
         self.repeat(step, &command)
     }
 
     fn switch_over(&self, step: &Step, node: &Node) -> Result<()> {
+        let words = ["switchover", "--force"];
+        // A fault or another command can also move the primary.
+        if step.fault.is_some() || step.mistake.is_some() {
+            return self.complete(step, node, &words);
+        }
         let before = self.primary()?;
-        self.complete(step, node, &["switchover", "--force"])?;
-        if step.fault.is_none() && step.mistake.is_none() && self.await_service()? == before {
+        let command = Command::new(node, &words);
+        let outcome = command.run(self.transcript)?.outcome;
+        let has_moved = self.await_service()? != before;
+        if outcome == Outcome::Refused && has_moved {
+            return Err(Oracle::Claim.broken("the switchover was refused, but has happened".to_owned()));
+        }
+        if outcome != Outcome::Done && !has_moved {
+            self.insist(&command)?;
+        }
+        if self.await_service()? == before {
             return Err(Oracle::Claim.broken(format!("{before:?} is still the primary after the switchover")));
         }
         Ok(())
@@ -120,6 +147,7 @@ impl Life<'_> {
             );
             return Err(Oracle::Claim.broken(text));
         }
+        Oracle::Claim.judge(self.check_data(&copy.node, Some(&copy.socket)).context("in the copy"))?;
         Ok(copy)
     }
 
@@ -150,11 +178,7 @@ impl Life<'_> {
     }
 
     fn upgrade(&mut self, step: &Step, node: &Node) -> Result<()> {
-        if self.major == NEWEST_POSTGRES {
-            self.transcript.comment("the cluster runs the newest version");
-            return Ok(());
-        }
-        let to = self.major + 1 + step.member as u32 % (NEWEST_POSTGRES - self.major);
+        let to = step.upgrade_target(self.major);
         let bin_dir = programs(to)?.display().to_string();
         let words =
             ["upgrade-postgres", "--to", &to.to_string(), "--bin-dir", &bin_dir, "--accept-loss", "--force"];
@@ -263,7 +287,13 @@ impl Life<'_> {
     fn verify_and_repair(&self, node: &Node) -> Result<()> {
         let archived = self.archive_rows()?;
         let _ = self.restore_latest(node, &archived.rows)?;
-        self.run(node, &["backup", "verify"])?;
+        if self.run(node, &["backup", "verify"])?.outcome == Outcome::Done
+            && let Err(text) = self.restore_latest(node, &archived.rows)?
+        {
+            return Err(
+                Oracle::Claim.broken(format!("the verification has passed, but a restore fails: {text}"))
+            );
+        }
         self.repair_repository(node, &archived.rows)
     }
 

@@ -10,7 +10,7 @@ use anyhow::{Context, Result, bail, ensure};
 use serde_json::Value;
 
 use super::hosts::{Command, Ended, Outcome};
-use super::state::{Life, programs};
+use super::state::Life;
 use crate::cases::procedures::ledger::{self, Rows};
 use crate::cluster::Node;
 use crate::lab::shell::{retry, wait_for};
@@ -26,6 +26,19 @@ const ATTEMPTS: usize = 5;
 
 /// The commands that an operator runs if a message names them. None of them gives up a commit.
 const REMEDIES: [&str; 4] = ["reinit ", "backup run", "restart --rolling", "procedure --follow"];
+
+/// The checks of `doctor` whose findings can explain that a restore fails.
+const EXPLANATIONS: [&str; 9] = [
+    "backup.repository",
+    "backup.age",
+    "backup.recoverable",
+    "backup.history",
+    "backup.results",
+    "backup.verification",
+    "backup.checksums",
+    "postgres.archive",
+    "postgres.unarchived",
+];
 
 /// A guarantee.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -91,7 +104,7 @@ fn remedies(text: &str) -> Vec<Vec<&str>> {
 pub struct Copy {
     pub node: Node,
     pub name: String,
-    socket: String,
+    pub socket: String,
 }
 
 impl Copy {
@@ -156,7 +169,7 @@ impl Life<'_> {
     }
 
     fn serving_primary(&self) -> Result<Node> {
-        let primary = self.primary()?;
+        let primary = self.present_primary()?;
         let standbys: Vec<Node> = self.members().into_iter().filter(|node| *node != primary).collect();
         let streaming =
             primary.sql("SELECT application_name FROM pg_stat_replication WHERE state = 'streaming'")?;
@@ -188,39 +201,40 @@ impl Life<'_> {
 
     /// Commits some rows on whichever member is the primary, and returns them.
     pub fn write(&self) -> Result<Rows> {
-        Oracle::Serves.judge(retry("a commit", RECOVERY, || self.ledger.write(&self.primary()?)))
+        Oracle::Serves.judge(retry("a commit", RECOVERY, || self.ledger.write(&self.present_primary()?)))
     }
 
     /// Checks every member, while no client writes.
     pub fn check_members(&self) -> Result<()> {
         self.write()?;
         let required = &self.ledger.acknowledged()? - &self.discarded;
-        let amcheck = programs(self.major)?.join("pg_amcheck").display().to_string();
         for node in self.members() {
             let checked = retry("it has the cluster's data", PATIENCE, || {
                 let found = ledger::rows(&node)?;
                 self.compare(&found, &required)?;
                 ensure!(found == self.primary_rows()?, "its rows differ from the primary's");
-                self.check_data(&node)?;
                 let major = node.sql("SELECT current_setting('server_version_num')::int / 10000")?;
                 ensure!(
                     major == self.major.to_string(),
                     "it runs PostgreSQL {major}, and not {}",
                     self.major
                 );
-                node.run(&[&amcheck, "--heapallindexed", "postgres"])
+                self.check_data(&node, None)
             });
             Oracle::Rows.judge(checked.with_context(|| node.name()))?;
         }
         Ok(())
     }
 
-    /// Fails unless the rows that were `found` include the `required` ones, and no discarded one.
+    /// Fails unless the rows that were `found` include the `required` ones, and none that was discarded or
+    /// never sent.
     pub fn compare(&self, found: &Rows, required: &Rows) -> Result<()> {
         let missing = required.difference(found).count();
         ensure!(missing == 0, "{missing} of {} rows are missing", required.len());
         let returned = found.intersection(&self.discarded).count();
         ensure!(returned == 0, "{returned} discarded rows are present");
+        let unknown = found.difference(&self.ledger.attempted()?).count();
+        ensure!(unknown == 0, "{unknown} rows are present that no client has sent");
         Ok(())
     }
 
@@ -250,7 +264,8 @@ impl Life<'_> {
             return Ok(Err(ended.text));
         }
         let copy = Copy::of(node, &ended.text)?;
-        let compared = self.compare(&copy.rows()?, rows);
+        let compared =
+            self.compare(&copy.rows()?, rows).and_then(|()| self.check_data(node, Some(&copy.socket)));
         Oracle::Claim.judge(compared.context("`restore --to latest` has succeeded, but in its copy"))?;
         self.require(node, &["restore", "--discard", &copy.name])?;
         Ok(Ok(()))
@@ -283,9 +298,7 @@ impl Life<'_> {
         ensure!(report.contains("backup.age"), "doctor has not checked the backups: {report}");
         let is_problem = |line: &&str| line.contains("\twarning\t") || line.contains("\tcritical\t");
         let mut problems = report.lines().filter(is_problem);
-        Ok(problems
-            .find(|line| line.starts_with("backup.") || line.starts_with("archive."))
-            .map(str::to_owned))
+        Ok(problems.find(|line| EXPLANATIONS.iter().any(|check| line.starts_with(check))).map(str::to_owned))
     }
 }
 

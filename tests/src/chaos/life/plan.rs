@@ -13,6 +13,7 @@ pub const NEWEST_POSTGRES: u32 = 18;
 
 /// One life of a cluster.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct Plan {
     /// The seed that has drawn it, before any step was dropped.
     pub seed: u64,
@@ -33,6 +34,7 @@ pub struct Plan {
 
 /// How a host differs from the others.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct Traits {
     /// Its data checksums are disabled after it has first joined.
     pub lacks_checksums: bool,
@@ -46,6 +48,7 @@ pub struct Traits {
 
 /// What the cluster has besides the ledger.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct Data {
     pub tablespace: bool,
     pub unlogged_table: bool,
@@ -57,6 +60,7 @@ pub struct Data {
 /// One operation, and what goes wrong during it. A member is named by a number, which counts through the
 /// members at that time, so that a step stays valid when earlier ones are dropped.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct Step {
     pub operation: Operation,
     /// The member on which the operator works.
@@ -95,6 +99,7 @@ pub enum Operation {
 
 /// A fault that begins `after_ms` after the operator's command, and ends by itself.
 #[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct Fault {
     pub kind: FaultKind,
     pub member: usize,
@@ -123,7 +128,49 @@ pub enum Mistake {
     /// The command is first run on another host.
     WrongHost,
     /// Another operator runs this operation at the same time.
-    SecondCommand(Operation),
+    SecondCommand(Competitor),
+}
+
+/// The operation of another operator.
+#[derive(Clone, Copy, Debug, PartialEq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+pub enum Competitor {
+    Switchover,
+    Restart,
+    Backup,
+}
+
+/// What decides whether a step is possible.
+#[derive(Clone, Copy)]
+pub struct Shape {
+    pub members: usize,
+    pub has_witness: bool,
+    pub major: u32,
+}
+
+impl Shape {
+    /// Why the cluster cannot take `step`. That happens once earlier steps have been dropped.
+    pub fn obstacle(&self, step: &Step) -> Option<&'static str> {
+        match step.operation {
+            Operation::Join if self.members + usize::from(self.has_witness) >= HOSTS => {
+                Some("no host is left")
+            }
+            Operation::Remove if self.members <= 2 => Some("the last standby is not removed"),
+            Operation::Upgrade if self.major == NEWEST_POSTGRES => {
+                Some("the cluster runs the newest version")
+            }
+            _ => None,
+        }
+    }
+
+    fn apply(&mut self, step: &Step) {
+        match step.operation {
+            Operation::Join => self.members += 1,
+            Operation::Remove => self.members -= 1,
+            Operation::Upgrade => self.major = step.upgrade_target(self.major),
+            _ => {}
+        }
+    }
 }
 
 impl Operation {
@@ -135,6 +182,11 @@ impl Operation {
 }
 
 impl Step {
+    /// The version to which it upgrades a cluster of `major`, which is not the newest.
+    pub fn upgrade_target(&self, major: u32) -> u32 {
+        major + 1 + self.member as u32 % (NEWEST_POSTGRES - major)
+    }
+
     /// The names of its operation, its fault and its mistake.
     pub fn kinds(&self) -> Vec<String> {
         let mut kinds = vec![name(&self.operation)];
@@ -145,7 +197,7 @@ impl Step {
 }
 
 /// The name of an enum's variant in a saved plan.
-fn name(variant: &impl Serialize) -> String {
+pub fn name(variant: &impl Serialize) -> String {
     match serde_json::json!(variant) {
         serde_json::Value::Object(fields) => fields.keys().cloned().collect(),
         other => other.as_str().unwrap_or_default().to_owned(),
@@ -187,7 +239,16 @@ impl Plan {
             awkward_names: random.percent(40),
         };
         let mut random = Random::new(seed, 1);
-        let steps = (0..random.between(4, 7)).map(|_| draw_step(&mut random)).collect();
+        let count = random.between(4, 7) as usize;
+        let mut shape = Shape { members, has_witness, major: postgres };
+        let mut steps = Vec::new();
+        while steps.len() < count {
+            let step = draw_step(&mut random);
+            if shape.obstacle(&step).is_none() {
+                shape.apply(&step);
+                steps.push(step);
+            }
+        }
         Plan { seed, postgres, members, has_witness, is_strict, is_compressed, hosts, data, steps }
     }
 
@@ -247,7 +308,7 @@ fn draw_moment(random: &mut Random) -> u64 {
 }
 
 fn draw_mistake(random: &mut Random) -> Mistake {
-    let others = [(Operation::Switchover, 2), (Operation::Restart, 1), (Operation::Backup, 1)];
+    let others = [(Competitor::Switchover, 2), (Competitor::Restart, 1), (Competitor::Backup, 1)];
     match random.between(0, 6) {
         0 | 1 => Mistake::Interrupt(draw_moment(random)),
         2 => Mistake::Repetition,
@@ -267,6 +328,14 @@ mod tests {
             let plan = Plan::draw(seed);
             assert_eq!(serde_json::from_str::<Plan>(&serde_json::json!(plan).to_string()).unwrap(), plan);
         }
+    }
+
+    #[test]
+    fn a_misspelt_key_is_an_error() {
+        assert!(serde_json::from_str::<Step>(r#"{"operation": "join", "member": 0}"#).is_ok());
+        assert!(
+            serde_json::from_str::<Step>(r#"{"operation": "join", "member": 0, "falut": null}"#).is_err()
+        );
     }
 
     #[test]

@@ -5,11 +5,16 @@ use std::path::PathBuf;
 use anyhow::{Context, Result};
 
 use super::hosts::{Command, Ended, Machine, Role, Transcript};
-use super::plan::{NEWEST_POSTGRES, Plan};
+use super::oracles::Oracle;
+use super::plan::{NEWEST_POSTGRES, Plan, Shape};
 use crate::cases::procedures::ledger::{Ledger, Rows};
 use crate::cases::procedures::managed_backups::fixture::Repository;
 use crate::cluster::{Cluster, Node};
+use crate::lab::shell::retry;
 use crate::system::postgres::{self, Choice};
+
+/// Seconds within which the primary of a cluster that serves must answer.
+const ANSWER_TIME: u64 = 15;
 
 pub struct Life<'a> {
     pub cluster: &'a Cluster,
@@ -54,8 +59,18 @@ impl Life<'_> {
         self.machines[self.member_index(number)].node.clone()
     }
 
-    /// The member that accepts writes now, according to PostgreSQL and to its agent.
+    pub fn shape(&self) -> Shape {
+        let has_witness = !self.with_role(Role::Witness).is_empty();
+        Shape { members: self.members().len(), has_witness, major: self.major }
+    }
+
+    /// The primary of a cluster that serves. On a busy machine, a single health check can time out.
     pub fn primary(&self) -> Result<Node> {
+        Oracle::Serves.judge(retry("the primary answers", ANSWER_TIME, || self.present_primary()))
+    }
+
+    /// The member that accepts writes now, according to PostgreSQL and to its agent.
+    pub fn present_primary(&self) -> Result<Node> {
         let is_primary = |node: &Node| {
             node.is_ok("/primary") && node.sql("SELECT pg_is_in_recovery()").is_ok_and(|it| it == "f")
         };
