@@ -20,6 +20,7 @@ pub const CASES: &[Case] = &[
     Case::full("doctor-rest", rest),
     Case::full("doctor-renewed-certificate", renewed_certificate),
     Case::full("doctor-missing-software", missing_software),
+    Case::full("doctor-crash", crash_handling),
     Case::full("doctor-huge-pages", huge_pages),
 ];
 
@@ -127,6 +128,34 @@ fn agent_findings(first: &Node, second: &Node, witness: &Node) -> Result<()> {
     ensure!(text.contains(NO_EFFECT), "{text}");
     first.cli(&["edit-config", "--force", "--set", "postgresql.use_pg_rewind=false"])?.checked()?;
     expect_none(first, MACHINE)
+}
+
+/// Each setting that keeps a crashed primary from failing over is named, until it is corrected.
+fn crash_handling(cluster: &Cluster) -> Result<()> {
+    with_password(cluster);
+    cluster.mode("quorum");
+    let [first, second, third] = cluster.nodes();
+    second.configure(json!({ "restapi": { "authentication": null } }));
+    third.configure(json!({ "restapi": { "allowlist": [first.host.address(), third.host.address()] } }));
+    cluster.start::<3>()?;
+    let found = expect(
+        &first,
+        &[("warning cluster.crash h2", "restapi.authentication"), ("warning cluster.crash h3", "denies h2;")],
+    )?;
+    ensure!(!found.iter().any(|it| it.starts_with("warning cluster.crash h1")), "{found:#?}");
+    let says = |text: &str| {
+        wait_until(&format!("doctor says {text:?}"), TIMEOUT, || {
+            Ok(first.cli(&["doctor", "-o", "tsv"])?.text.contains(text))
+        })
+    };
+    with_password(cluster);
+    third.configure(json!({ "restapi": { "allowlist_include_members": true } }));
+    for node in [&second, &third] {
+        node.signal(&[Target::Agent], Signal::Kill)?;
+    }
+    says("causes a failover if that is faster")?;
+    first.cli(&["edit-config", "--force", "--set", "primary_start_timeout=300"])?.checked()?;
+    says("recovered in place, because primary_start_timeout is set")
 }
 
 /// Each finding appears on another member's host too, and ends with its remedy.

@@ -10,9 +10,10 @@ use crate::store::member_key::field;
 use crate::telemetry::rate_limit;
 use axum::http::request::Parts;
 use axum::http::{HeaderMap, StatusCode, header};
+use futures_util::future::join_all;
 use primacy_tls::ClientAuth;
 use std::collections::BTreeSet;
-use std::net::IpAddr;
+use std::net::{IpAddr, SocketAddr};
 use tokio::task::JoinSet;
 use tokio::time::timeout;
 
@@ -69,6 +70,27 @@ fn check_password(rest: &Rest, headers: &HeaderMap) -> Result<(), ApiResponse> {
         Some(_) => Err(ApiResponse::text(StatusCode::UNAUTHORIZED, "not authenticated")),
         None => Err(ApiResponse::text(StatusCode::UNAUTHORIZED, "no auth header received")),
     }
+}
+
+/// The other members of whose known addresses the allowlist permits none.
+pub(super) async fn denied_members(api: &Api) -> Vec<String> {
+    let settings = api.settings.get();
+    let mut members = api.directory.get().members.clone();
+    members.remove(settings.name.as_str());
+    let mut denied = Vec::new();
+    for (name, member) in members {
+        let mut addresses = member.get(field::SOURCE_ADDRESSES).known().unwrap_or_default();
+        if let Some(address) = member.address() {
+            addresses.extend(primacy_net::known(&address.host, 0).iter().map(SocketAddr::ip));
+        }
+        let checks = addresses
+            .iter()
+            .map(|address| is_allowed(&settings.rest.allowlist, &api.directory, Some(*address)));
+        if !addresses.is_empty() && !join_all(checks).await.contains(&true) {
+            denied.push(name);
+        }
+    }
+    denied
 }
 
 /// Whether the allowlist permits `address`. An empty list permits every client.

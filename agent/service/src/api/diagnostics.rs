@@ -1,9 +1,11 @@
 //! `GET /diagnostics`: the report on this host from which `primacy doctor` checks it. With `?software`, the report on its
 //! locales and extensions, which needs a session in each database. With `?old-directories`, what a major upgrade has left.
 
+use super::auth;
 use super::response::ApiResponse;
 use super::state::Api;
 use crate::doctor::collect::{host, routes, software};
+use crate::doctor::crash::CrashHandling;
 use crate::doctor::facts::DEBIAN_FIELD;
 use crate::host::tasks::blocking;
 use crate::memory::ServerMemory;
@@ -29,13 +31,15 @@ pub(super) async fn get(State(api): State<Api>, uri: Uri) -> ApiResponse {
     }
     let settings = api.settings.get();
     let postmaster = api.status.overview().details.postmaster;
-    let (mut report, routes, memory, copies, debian) = tokio::join!(
+    let (mut report, routes, memory, copies, debian, denied) = tokio::join!(
         host::diagnostics(&settings),
         routes::inspect(&settings, &api.status, &api.directory),
         host::memory(postmaster),
         host::copies(settings.clone()),
-        host::debian_clusters(&settings)
+        host::debian_clusters(&settings),
+        auth::denied_members(&api)
     );
+    let crash = CrashHandling::of(&settings, &api.directory, &denied);
     report.host.scheduling = Some(host::scheduling(&settings, postmaster));
     report.host.routes = Some(routes);
     report.finished_ms = jiff::Timestamp::now().as_millisecond();
@@ -44,6 +48,7 @@ pub(super) async fn get(State(api): State<Api>, uri: Uri) -> ApiResponse {
             document[ServerMemory::FIELD] = serde_json::json!(memory);
             document["copies"] = serde_json::json!(copies);
             document[DEBIAN_FIELD] = serde_json::json!(debian);
+            document[CrashHandling::FIELD] = serde_json::json!(crash);
             ApiResponse::json(StatusCode::OK, &document)
         }
         Err(error) => ApiResponse::text(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()),

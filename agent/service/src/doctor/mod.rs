@@ -4,6 +4,7 @@
 //! [`outcome`]s. A fact that could not be obtained carries the reason, so that its checks are reported as unknown.
 
 pub mod collect;
+pub(crate) mod crash;
 pub mod facts;
 pub mod outcome;
 pub mod routes;

@@ -3,6 +3,7 @@
 use super::host::{self, Diagnostics};
 use super::limits::no_answer;
 use crate::config::{Endpoint, Rest, STORE, Section, Settings};
+use crate::doctor::crash::CrashHandling;
 use crate::doctor::facts::{DEBIAN_FIELD, Fact, Host, HostReport, Member, MemberStatus};
 use crate::http::{self, Connection};
 use crate::memory::ServerMemory;
@@ -150,6 +151,8 @@ struct Report {
     copies: Value,
     #[serde(default)]
     debian_clusters: Value,
+    #[serde(default)]
+    crash: Value,
 }
 
 async fn ask(
@@ -162,14 +165,19 @@ async fn ask(
     let status = async { get::<MemberStatus>(rest, endpoint.as_ref()?, "/patroni").await };
     let diagnostics = async {
         let sent = host::clock_ms();
-        let Report { answer, memory, copies, debian_clusters } =
+        let Report { answer, memory, copies, debian_clusters, crash } =
             get(rest, endpoint.as_ref()?, "/diagnostics").await?;
         // The agent read its clock after the request was sent, and again before the response arrived.
         let offset = (answer.finished_ms - host::clock_ms(), answer.started_ms - sent);
         Ok::<_, String>((
             answer.host,
             offset,
-            [(ServerMemory::FIELD, memory), ("copies", copies), (DEBIAN_FIELD, debian_clusters)],
+            [
+                (ServerMemory::FIELD, memory),
+                ("copies", copies),
+                (DEBIAN_FIELD, debian_clusters),
+                (CrashHandling::FIELD, crash),
+            ],
         ))
     };
     let (mut status, diagnostics) = tokio::join!(status, diagnostics);

@@ -3,6 +3,7 @@
 mod agent;
 mod backup;
 mod cluster;
+mod crash;
 mod etcd;
 mod etcd_storage;
 mod host;
@@ -28,6 +29,7 @@ const CHECKS: &[(&str, Rule)] = &[
     ("cluster.members", cluster::members),
     ("cluster.redundancy", cluster::redundancy),
     ("cluster.replication", cluster::replication),
+    ("cluster.crash", crash::crash),
     ("cluster.slots", slots::slots),
     ("cluster.unlogged", slots::unlogged),
     ("cluster.maintenance", cluster::maintenance),

@@ -543,3 +543,40 @@ fn large_page_tables_need_huge_pages() {
         [with(GB / 8, false, 2 << 20), with(GB, true, 2 << 20), with(GB, false, 0)].iter().all(Vec::is_empty)
     );
 }
+
+/// The outcomes of `cluster.crash` for three members that all report `handling`.
+fn crash_outcomes(handling: serde_json::Value, change: impl FnOnce(&mut Facts)) -> Vec<Outcome> {
+    let mut facts = healthy();
+    facts.members.push(member("c", "replica"));
+    for index in 0..3 {
+        status(&mut facts, index).set_diagnostic("crash", handling.clone());
+    }
+    change(&mut facts);
+    judge(&facts, &[]).into_iter().filter(|outcome| outcome.id == "cluster.crash").collect()
+}
+
+#[test]
+fn a_recovery_in_place_is_a_finding_only_if_nobody_has_chosen_it() {
+    let obstacles = json!([{"cause": "no password", "remedy": "set one"}]);
+    let handling = |reaction, acks| json!({"reaction": reaction, "acks": acks, "obstacles": obstacles});
+    let blocked = crash_outcomes(handling("fails_over_if_faster", 1), |_| ());
+    assert_eq!(blocked.iter().map(|outcome| outcome.status).collect::<Vec<_>>(), [Verdict::Warning; 3]);
+    for (reaction, acks, reason) in [
+        ("fails_over_if_faster", 0, "needs synchronous_mode"),
+        ("fails_over_if_faster", 2, "needs 3 eligible standbys, and the cluster has 2"),
+        ("awaits_start_timeout", 1, "primary_start_timeout is set"),
+        ("fails_over_at_once", 1, "primary_start_timeout is 0"),
+        ("lacks_early_failover", 1, "primacy.early_failover"),
+    ] {
+        let outcome = crash_outcomes(handling(reaction, acks), |_| ()).remove(0);
+        assert!(outcome.status == Verdict::Ok && outcome.message.contains(reason), "{outcome:?}");
+    }
+}
+
+#[test]
+fn a_failover_is_not_promised_if_it_would_lose_a_slot() {
+    let handling = json!({"reaction": "fails_over_if_faster", "acks": 1, "obstacles": []});
+    assert!(crash_outcomes(handling.clone(), |_| ())[0].message.contains("causes a failover"));
+    let with_slot = crash_outcomes(handling, |facts| status(facts, 0).unreplicated_slots.push("cdc".into()));
+    assert!(with_slot[0].message.contains("recovered in place"), "{with_slot:?}");
+}

@@ -1,0 +1,88 @@
+//! The rule for the outage after a crash of a busy primary.
+
+use super::subjects::{NO_MEMBER, answering};
+use crate::config::tags;
+use crate::doctor::crash::{CrashHandling, Reaction};
+use crate::doctor::facts::{Facts, MemberStatus};
+use crate::doctor::outcome::Outcome;
+use serde::Deserialize as _;
+
+const IN_PLACE: &str = "a crash of the primary under load is recovered in place";
+
+/// A recovery in place that the operator has chosen, or that another check reports, is no finding.
+pub(super) fn crash(facts: &Facts) -> Vec<Outcome> {
+    let Some((_, primary)) = answering(facts).find(|(_, status)| status.role == "primary") else {
+        return vec![without_primary(facts)];
+    };
+    let Some(handling) = handling_of(primary) else {
+        return vec![Outcome::skipped("the primary's agent does not report how it handles a crash")];
+    };
+    if let Some(outcome) = chosen_reaction(facts, &handling) {
+        return vec![outcome];
+    }
+    let mut outcomes = Vec::new();
+    for (name, status) in answering(facts) {
+        for obstacle in handling_of(status).map(|handling| handling.obstacles).unwrap_or_default() {
+            let message = format!(
+                "{IN_PLACE}, which takes longer than a failover: the standbys cannot get its last WAL, because {}",
+                obstacle.cause
+            );
+            let remedy =
+                format!("{} (docs/concepts/failover.md, \"Crash of a busy primary\")", obstacle.remedy);
+            outcomes.push(Outcome::warning(message, remedy).about(name));
+        }
+    }
+    if outcomes.is_empty() {
+        outcomes.push(with_data(primary));
+    }
+    outcomes
+}
+
+fn handling_of(status: &MemberStatus) -> Option<CrashHandling> {
+    CrashHandling::deserialize(status.diagnostic(CrashHandling::FIELD)).ok()
+}
+
+fn without_primary(facts: &Facts) -> Outcome {
+    if answering(facts).any(|(_, status)| status.role == "standby_leader") {
+        Outcome::skipped("this is a standby cluster")
+    } else if facts.members.is_empty() {
+        Outcome::unknown(NO_MEMBER)
+    } else {
+        Outcome::unknown("no primary answered")
+    }
+}
+
+/// The outcome if the cluster's settings or size decide; `None` if they allow a failover.
+fn chosen_reaction(facts: &Facts, primary: &CrashHandling) -> Option<Outcome> {
+    let is_eligible = |status: &MemberStatus| {
+        status.replication_state.as_deref() == Some("streaming") && !tags::forbids_failover(&status.tags)
+    };
+    let standbys = answering(facts).filter(|(_, status)| is_eligible(status)).count();
+    let reason = match primary.reaction {
+        Reaction::FailsOverAtOnce => {
+            return Some(Outcome::ok(
+                "a crash of the primary causes a failover, because primary_start_timeout is 0",
+            ));
+        }
+        Reaction::AwaitsStartTimeout => {
+            "primary_start_timeout is set; without it, a failover can be chosen".to_owned()
+        }
+        Reaction::LacksEarlyFailover => "primacy.early_failover is false".to_owned(),
+        Reaction::FailsOverIfFaster if primary.acks == 0 => "a failover needs synchronous_mode".to_owned(),
+        Reaction::FailsOverIfFaster if standbys <= primary.acks => {
+            format!("a failover needs {} eligible standbys, and the cluster has {standbys}", primary.acks + 1)
+        }
+        Reaction::FailsOverIfFaster => return None,
+    };
+    Some(Outcome::ok(format!("{IN_PLACE}, because {reason}")))
+}
+
+fn with_data(primary: &MemberStatus) -> Outcome {
+    if !primary.synchronous_commit.is_empty() {
+        Outcome::ok(format!("{IN_PLACE}, because synchronous_commit is lowered; see cluster.replication"))
+    } else if !primary.unreplicated_slots.is_empty() {
+        Outcome::ok(format!("{IN_PLACE}, because a failover would lose a slot; see cluster.slots"))
+    } else {
+        Outcome::ok("a crash of the primary under load causes a failover if that is faster than its recovery")
+    }
+}
