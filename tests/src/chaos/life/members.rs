@@ -1,5 +1,6 @@
 //! Creates the cluster, adds and removes members, and recreates the cluster from its backups.
 
+use std::fs;
 use std::thread::sleep;
 use std::time::Duration;
 
@@ -120,17 +121,25 @@ impl<'a> Life<'a> {
         machine.node.start()
     }
 
+    /// The configuration files of the members and of the witness.
+    fn member_files(&self) -> Result<Vec<String>> {
+        let used = self.machines.iter().filter(|machine| machine.role != Role::Unused);
+        used.map(|machine| Ok(fs::read_to_string(machine.node.config_file())?)).collect()
+    }
+
     /// The fault happens while the new member is cloned.
     pub fn join(&mut self, step: &Step) -> Result<()> {
         let index = self.with_role(Role::Unused)[0];
         let command = self.join_command(index, Role::Member)?;
+        let files = self.member_files()?;
         let ended = self.attempt(&Step { fault: None, ..*step }, &command)?;
-        if ended.node != command.node && ended.outcome != Outcome::Refused {
+        // On a member, the command succeeds without a change, so that configuration management can repeat it.
+        if self.member_files()? != files {
             return Err(
-                Oracle::Claim.broken(format!("`join` has not refused to run on {:?}, a member", ended.node))
+                Oracle::Claim.broken(format!("`join` on {:?} has changed a member's file", ended.node))
             );
         }
-        if ended.outcome != Outcome::Done {
+        if ended.node != command.node || ended.outcome != Outcome::Done {
             self.insist(&command)?;
         }
         self.repeat(step, &command)?;
