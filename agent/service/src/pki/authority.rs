@@ -8,7 +8,7 @@ use anyhow::{Context as _, ensure};
 use jiff::{SignedDuration, Timestamp};
 use rcgen::{
     BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa, Issuer,
-    KeyPair, KeyUsagePurpose, PublicKeyData as _, SanType,
+    KeyPair, KeyUsagePurpose, PKCS_ECDSA_P256_SHA256, PublicKeyData as _, SanType,
 };
 use ring::hmac;
 use std::net::IpAddr;
@@ -35,7 +35,7 @@ impl Authority {
     /// # Errors
     /// If the kernel provides no random numbers.
     pub fn generate(now: Timestamp) -> anyhow::Result<Authority> {
-        let key = KeyPair::generate()?;
+        let key = generate_key()?;
         Authority::from_pem(&self_signed(&key, now - BACKDATING..now + CA_VALIDITY)?, &key.serialize_pem())
     }
 
@@ -130,6 +130,11 @@ impl Authority {
         params.use_authority_key_identifier_extension = true;
         Ok(params.signed_by(key, &Issuer::from_ca_cert_pem(&self.pem, &self.key)?)?.pem())
     }
+}
+
+/// A new ECDSA P-256 key. rcgen's default is P-384, with which OpenSSL 3.0 needs about 40 times as long to sign a handshake.
+pub(super) fn generate_key() -> anyhow::Result<KeyPair> {
+    Ok(KeyPair::generate_for(&PKCS_ECDSA_P256_SHA256)?)
 }
 
 pub(super) fn pin_of(key: &KeyPair) -> Pin {

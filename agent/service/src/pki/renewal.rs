@@ -3,7 +3,7 @@
 //! A renewal keeps the keys. It replaces a single file, so no reader can find a certificate and a key that do not match.
 //! Only a change of the CA replaces the member's key.
 
-use super::authority::{Authority, BACKDATING, CA_VALIDITY, pin_of};
+use super::authority::{Authority, BACKDATING, CA_VALIDITY, generate_key, pin_of};
 use super::certificate::Certificate;
 use super::server_files::{self, reload_server};
 use super::{CA_CERTIFICATE, MEMBER_CERTIFICATE, MEMBER_KEY};
@@ -72,7 +72,7 @@ fn renew(pki: &Pki, member: &str, now: Timestamp) -> anyhow::Result<bool> {
         None => None,
     };
     let is_new_key = kept.is_none();
-    let key = kept.map_or_else(KeyPair::generate, Ok)?;
+    let key = kept.map_or_else(generate_key, Ok)?;
     let is_current = found.is_some_and(|found| {
         let matches = !is_new_key && found.names == names;
         matches && !is_due(&found, validity, now) && found.not_after <= now + validity + validity / 2
@@ -249,6 +249,19 @@ mod tests {
         assert_eq!(accepted(2_000), [true, true]);
         ca_after(3_700);
         assert_eq!(accepted(3_700), [false, true]);
+    }
+
+    #[test]
+    fn new_keys_are_on_the_curve_p256() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let pki = member(dir.path(), Timestamp::now());
+        renew(&pki, "db1", Timestamp::now()).expect("a certificate");
+        for name in [CA_CERTIFICATE, MEMBER_CERTIFICATE] {
+            let mut openssl = Command::new("openssl");
+            openssl.args(["x509", "-noout", "-text", "-in", name]).current_dir(&pki.dir);
+            let text = String::from_utf8(openssl.output().expect("openssl").stdout).expect("text");
+            assert!(text.contains("P-256"), "{text}");
+        }
     }
 
     #[test]
