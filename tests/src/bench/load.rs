@@ -30,9 +30,14 @@ pub fn create_tables(cluster: &Cluster, scale: u32) -> Result<()> {
 
 /// Starts pgbench on the client host, against `host`.
 pub fn pgbench(cluster: &Cluster, host: Host, arguments: &str) -> Result<Job> {
+    pgbench_with(cluster, host, "prefer", arguments)
+}
+
+/// Like [`pgbench`], with libpq's `sslmode`.
+pub fn pgbench_with(cluster: &Cluster, host: Host, sslmode: &str, arguments: &str) -> Result<Job> {
     // In its own session, pgbench does not take the CPU share of the measuring threads. A login can take long under overload.
     let command = format!(
-        "setsid env PGCONNECT_TIMEOUT=0 pgbench -n -h {} -U {ROLE} {arguments} postgres",
+        "setsid env PGCONNECT_TIMEOUT=0 PGSSLMODE={sslmode} pgbench -n -h {} -U {ROLE} {arguments} postgres",
         host.address()
     );
     cluster.client().spawn(&command.split(' ').collect::<Vec<_>>())

@@ -162,7 +162,7 @@ impl Outages {
         if !self.clients.iter().any(|known| known == client) {
             self.clients.push(client.to_owned());
         }
-        let empty = Series { row, system, conditions: String::new(), samples: vec![], failures: vec![] };
+        let empty = Series::new(row, system, String::new());
         self.series.entry((row, client.to_owned(), system)).or_insert(empty).samples.push(sample);
     }
 

@@ -1,6 +1,5 @@
 //! Measures the CPU time of idle agents.
 
-use std::collections::BTreeMap;
 use std::fs;
 use std::time::{Duration, Instant};
 
@@ -15,14 +14,15 @@ use crate::network::{Host, NODES};
 use crate::system::processes::{self, Target};
 
 /// The length of one sample. It is a multiple of the usual intervals of both systems.
-const WINDOW: Duration = Duration::from_secs(10);
+const WINDOW: Duration = Duration::from_secs(20);
 
 /// The figures of a sample besides its value, which is the agents' mean.
 pub const DETAILS: [&str; 5] =
     ["agent on the primary", "agent on a standby", "monitoring backends", "rest of PostgreSQL", "etcd"];
 
+/// A kind of process.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Consumer {
+pub enum Consumer {
     /// The agent, its guard, and their children other than PostgreSQL.
     Agent,
     /// The backends of the agent's sessions.
@@ -31,40 +31,76 @@ enum Consumer {
     Etcd,
 }
 
-/// The seconds of CPU time that each process has used so far, by PID.
-type Usage = BTreeMap<i32, (Host, Consumer, f64)>;
+/// The CPU time that a process has used so far.
+struct Used {
+    host: Host,
+    consumer: Consumer,
+    seconds: f64,
+}
 
-/// Takes one sample, in percent of one core per host. `is_first` waits for the cluster to settle.
-pub fn measure(stage: &Stage, is_first: bool) -> Result<Sample> {
+/// A measurement of the hosts' CPU time that has begun.
+pub struct Meter {
+    started: Instant,
+    before: Vec<Used>,
+}
+
+/// The result of a [`Meter`].
+pub struct Usage {
+    seconds: f64,
+    before: Vec<Used>,
+    after: Vec<Used>,
+}
+
+impl Meter {
+    pub fn start(cluster: &Cluster) -> Result<Meter> {
+        Ok(Meter { started: Instant::now(), before: usage(cluster)? })
+    }
+
+    pub fn finish(self, cluster: &Cluster) -> Result<Usage> {
+        let seconds = self.started.elapsed().as_secs_f64();
+        Ok(Usage { seconds, before: self.before, after: usage(cluster)? })
+    }
+}
+
+impl Usage {
+    /// The mean of `hosts`, in percent of one core.
+    pub fn percent(&self, hosts: &[Host], consumer: Consumer) -> f64 {
+        let total = |all: &[Used]| -> f64 {
+            let selected = all.iter().filter(|used| hosts.contains(&used.host) && used.consumer == consumer);
+            selected.map(|used| used.seconds).sum()
+        };
+        let used = (total(&self.after) - total(&self.before)).max(0.0);
+        100.0 * used / self.seconds / hosts.len() as f64
+    }
+}
+
+/// Takes one sample, in percent of one core per host. `must_settle` first waits for the cluster to settle.
+pub fn measure(stage: &Stage, must_settle: bool) -> Result<Sample> {
     let cluster = stage.cluster;
     let primary =
-        if is_first { stage.prepare(|_| Ok(None::<()>))?.0 } else { load::quorum_primary(cluster)? };
+        if must_settle { stage.prepare(|_| Ok(None::<()>))?.0 } else { load::quorum_primary(cluster)? };
     // The agents and backends finish handling the health checks.
     std::thread::sleep(Duration::from_millis(200));
-    let (started, before) = (Instant::now(), usage(cluster)?);
-    std::thread::sleep(WINDOW.saturating_sub(started.elapsed()));
-    let (seconds, after) = (started.elapsed().as_secs_f64(), usage(cluster)?);
-    let percent = |hosts: &[Host], wanted: Consumer| {
-        let total = |usage: &Usage| -> f64 {
-            let selected =
-                usage.values().filter(|(host, consumer, _)| hosts.contains(host) && *consumer == wanted);
-            selected.map(|(_, _, used)| used).sum()
-        };
-        (total(&after) - total(&before)).max(0.0) * 100.0 / seconds / hosts.len() as f64
-    };
-    let agents = [percent(&[primary], Consumer::Agent), percent(&primary.others(), Consumer::Agent)];
-    let rest =
-        [Consumer::Monitoring, Consumer::Postgres, Consumer::Etcd].map(|consumer| percent(&NODES, consumer));
+    let meter = Meter::start(cluster)?;
+    std::thread::sleep(WINDOW.saturating_sub(meter.started.elapsed()));
+    let usage = meter.finish(cluster)?;
+    let details = vec![
+        usage.percent(&[primary], Consumer::Agent),
+        usage.percent(&primary.others(), Consumer::Agent),
+        usage.percent(&NODES, Consumer::Monitoring),
+        usage.percent(&NODES, Consumer::Postgres),
+        usage.percent(&NODES, Consumer::Etcd),
+    ];
     Ok(Sample {
-        value: percent(&NODES, Consumer::Agent),
-        details: super::results::named(&DETAILS, [&agents[..], &rest[..]].concat()),
+        value: usage.percent(&NODES, Consumer::Agent),
+        details: super::results::named(&DETAILS, details),
         note: format!("primary {primary}"),
         ..Sample::default()
     })
 }
 
-fn usage(cluster: &Cluster) -> Result<Usage> {
-    let mut usage = Usage::new();
+fn usage(cluster: &Cluster) -> Result<Vec<Used>> {
+    let mut usage = Vec::new();
     for host in NODES {
         let init = cluster.node(host).read("init.pid");
         let init: i32 = init.parse().context("init.pid")?;
@@ -76,7 +112,7 @@ fn usage(cluster: &Cluster) -> Result<Usage> {
                 Some(Target::Backends) if title.contains("[local]") => Consumer::Monitoring,
                 Some(_) => Consumer::Postgres,
             };
-            usage.extend(cpu_time(process.pid).map(|used| (process.pid, (host, consumer, used))));
+            usage.extend(cpu_time(process.pid).map(|seconds| Used { host, consumer, seconds }));
         }
     }
     Ok(usage)

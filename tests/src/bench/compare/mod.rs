@@ -2,13 +2,15 @@
 //!
 //! | Module | Purpose |
 //! |---|---|
-//! | `outage`, `production`, `bare`, `rejoin`, `cpu`, `warming` | One run of a row |
+//! | `outage`, `production`, `bare`, `rejoin`, `return_pause`, `cpu`, `throughput`, `warming` | One run of a row |
+//! | `baseline` | The alternation with another build or other settings |
 //! | `clients` | The outages of real drivers and pools, as a separate command |
 //! | `stage`, `cpu_groups` | The state of the cluster before a run |
 //! | `probe`, `timeline` | The client that measures outages, and the times of logged events |
 //! | `row`, `results`, `table`, `plot` | The results as JSON, Markdown and SVG |
 
 mod bare;
+mod baseline;
 pub mod clients;
 mod cpu;
 mod cpu_groups;
@@ -18,9 +20,11 @@ mod probe;
 mod production;
 mod rejoin;
 mod results;
+mod return_pause;
 mod row;
 mod stage;
 mod table;
+mod throughput;
 mod timeline;
 mod warming;
 
@@ -33,6 +37,7 @@ use clap::ValueEnum;
 use serde_json::json;
 
 use self::bare::BareCluster;
+use self::baseline::{Alternation, Side};
 use self::cpu_groups::CpuGroups;
 use self::production::Production;
 use self::results::{Results, Sample, Series};
@@ -61,13 +66,16 @@ pub struct Arguments {
     #[arg(long, default_value = "small")]
     size: Size,
     /// The rows to measure: netsplit-idle, netsplit-pgbench, switchover-idle, switchover-pgbench, crash-pgbench,
-    /// crash-restart, switchover-direct, crash-direct, rejoin-agent, rejoin-direct, cpu, or the first word of a name.
-    /// At production size: switchover, host-loss, crash, warming.
+    /// crash-restart, switchover-direct, crash-direct, rejoin-agent, rejoin-direct, return-pause, cpu, throughput-reads,
+    /// throughput-writes, throughput-connections, or the first words of a name.
+    /// At production size: switchover-production, switchover-writes, host-loss, crash, warming.
     #[arg(long, value_name = "ROW", value_delimiter = ',', value_parser = Row::parse_filter)]
     only: Vec<String>,
     /// Measures one system only.
     #[arg(long)]
     system: Option<System>,
+    #[command(flatten)]
+    baseline: baseline::Arguments,
     /// The number of runs per row.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..))]
     runs: u32,
@@ -112,8 +120,10 @@ fn key_and_value(text: &str) -> Result<(String, String), &'static str> {
 
 /// Measures the selected rows and writes the output. Returns whether every run succeeded without losing a row.
 pub fn run(arguments: &Arguments, options: &Options) -> Result<bool> {
+    arguments.baseline.check()?;
     let out = arguments.out.clone().unwrap_or_else(|| paths::reports().join("bench"));
-    let mut comparison = Comparison { arguments, out, results: Results::default(), bare: None };
+    let mut comparison =
+        Comparison { arguments, out, results: Results::default(), bare: None, alternation: None };
     for file in &arguments.merge {
         Results::read(file)?.series.into_iter().for_each(|series| comparison.results.insert(series));
     }
@@ -150,6 +160,7 @@ impl Arguments {
                 && row.size() == self.size
                 && row.applies_to(system)
                 && self.system.is_none_or(|only| only == system)
+                && (!self.baseline.is_given() || system == System::Primacy && row.with_agents().is_none())
                 && (self.only.is_empty() || self.only.iter().any(|filter| row.matches(filter)))
         };
         let mut rows: Vec<Row> = Row::value_variants().iter().copied().filter(is_selected).collect();
@@ -164,6 +175,8 @@ struct Comparison<'a> {
     results: Results,
     /// Primacy's cluster, once its agents have been stopped.
     bare: Option<BareCluster>,
+    /// Set if there is a baseline.
+    alternation: Option<Alternation<'a>>,
 }
 
 impl Comparison<'_> {
@@ -211,6 +224,9 @@ impl Comparison<'_> {
         };
         let (mut passed, mut is_loaded) = (true, false);
         self.bare = None;
+        if arguments.baseline.is_given() {
+            self.alternation = Some(Alternation::new(&arguments.baseline, cluster)?);
+        }
         for row in arguments.rows(system) {
             if row.is_loaded() && !std::mem::replace(&mut is_loaded, true) {
                 eprintln!("{}: loading pgbench at scale {}", system.title(), stage.scale);
@@ -230,8 +246,7 @@ impl Comparison<'_> {
                 settings["primary_start_timeout"] = 300.into();
             }
             let conditions = self.conditions(version, &settings, &sizes)?;
-            passed &=
-                self.repeat(&stage, Series { row, system, conditions, samples: vec![], failures: vec![] })?;
+            passed &= self.repeat(&stage, Series::new(row, system, conditions))?;
         }
         Ok(passed)
     }
@@ -239,33 +254,67 @@ impl Comparison<'_> {
     /// Runs a row. The output is written after each run, so that an interruption loses only one.
     fn repeat(&mut self, stage: &Stage, mut series: Series) -> Result<bool> {
         for run in 1..=self.arguments.runs {
-            let started = Instant::now();
-            let result = match series.row {
-                Row::Cpu => cpu::measure(stage, run == 1),
-                Row::Warming => warming::measure(stage),
-                Row::RejoinAgent => rejoin::by_agent(stage),
-                Row::RejoinDirect => rejoin::directly(stage),
-                row @ (Row::SwitchoverDirect | Row::CrashDirect) => self.measure_bare(stage, row),
-                row if row.size() == Size::Production => self.arguments.production().measure(stage, row),
-                row => outage::measure(stage, row),
-            };
-            let text = result.as_ref().map_or_else(|error| format!("failed: {error:#}"), describe);
-            let (system, row) = (series.system.title(), series.row.name());
-            eprintln!("{system} {row} {run} (took {} s): {text}", started.elapsed().as_secs());
-            let has_failed = result.is_err();
-            match result {
-                Ok(sample) => series.samples.push(sample),
-                Err(error) => series.failures.push(format!("{error:#}")),
+            let mut tested = None;
+            let mut baseline = None;
+            for side in Side::order(run) {
+                match (&mut self.alternation, side) {
+                    (Some(alternation), _) => alternation.select(stage.cluster, side)?,
+                    (None, Side::Baseline) => continue,
+                    (None, Side::Tested) => {}
+                }
+                let sample = self.run_once(stage, &mut series, run, side)?;
+                match side {
+                    Side::Tested => tested = sample,
+                    Side::Baseline => baseline = sample,
+                }
+            }
+            // Half of a pair would shift the later ones, but a lost row must not go unreported.
+            if self.alternation.is_none() || tested.is_some() && baseline.is_some() {
+                series.samples.extend(tested);
+                series.baseline.extend(baseline);
+            } else if let Some(sample) = tested.or(baseline).filter(|sample| sample.lost > 0) {
+                series.failures.push(describe(&sample));
             }
             self.results.insert(series.clone());
             self.write()?;
-            stage.cluster.lab().set_rules(Vec::new())?;
-            if has_failed {
-                ensure!(self.bare.is_none(), "the servers without agents cannot recover");
-                load::wait_caught_up(stage.cluster).context("the cluster did not recover")?;
-            }
         }
         Ok(series.passed())
+    }
+
+    /// Measures one run, and repairs the cluster. The error of a failed run is added to `series`.
+    fn run_once(
+        &mut self,
+        stage: &Stage,
+        series: &mut Series,
+        run: u32,
+        side: Side,
+    ) -> Result<Option<Sample>> {
+        let started = Instant::now();
+        let result = match series.row {
+            Row::Cpu => cpu::measure(stage, run == 1 || self.alternation.is_some()),
+            Row::Warming => warming::measure(stage),
+            Row::RejoinAgent => rejoin::by_agent(stage),
+            Row::RejoinDirect => rejoin::directly(stage),
+            Row::ReturnPause => return_pause::measure(stage),
+            row @ (Row::SwitchoverDirect | Row::CrashDirect) => self.measure_bare(stage, row),
+            row if row.is_throughput() => throughput::measure(stage, row),
+            row if row.size() == Size::Production => self.arguments.production().measure(stage, row),
+            row => outage::measure(stage, row),
+        };
+        let text = result.as_ref().map_or_else(|error| format!("failed: {error:#}"), describe);
+        let name = if side == Side::Baseline { "Baseline" } else { series.system.title() };
+        eprintln!("{name} {} {run} (took {} s): {text}", series.row.name(), started.elapsed().as_secs());
+        stage.cluster.lab().set_rules(Vec::new())?;
+        let error = match result {
+            Ok(sample) => return Ok(Some(sample)),
+            Err(error) => error,
+        };
+        series.failures.push(format!("{error:#}"));
+        self.results.insert(series.clone());
+        self.write()?;
+        ensure!(self.bare.is_none(), "the servers without agents cannot recover");
+        load::wait_caught_up(stage.cluster).context("the cluster did not recover")?;
+        Ok(None)
     }
 
     fn measure_bare(&mut self, stage: &Stage, row: Row) -> Result<Sample> {
@@ -280,9 +329,12 @@ impl Comparison<'_> {
         let pool = size.choose(String::new(), format!("; {sessions} sessions; {groups} CPU cgroups"));
         let (major, cores) = (postgres::major()?, std::thread::available_parallelism()?);
         let place = if *fault_etcd_leader { "on" } else { "not on" };
+        let baseline = &self.arguments.baseline;
+        let against =
+            if baseline.is_given() { format!("; baseline {}", baseline.describe()) } else { String::new() };
         Ok(format!(
             "{version} with `{settings}`; PostgreSQL {major} with `{sizes}`; scale {scale}{pool}; \
-             {warm_up} s of warm-up; {cores} cores; etcd's leader {place} the faulted host"
+             {warm_up} s of warm-up; {cores} cores; etcd's leader {place} the faulted host{against}"
         ))
     }
 

@@ -134,7 +134,10 @@ pub fn inject(
             }
             Ok((fault, None))
         }
-        Row::SwitchoverIdle | Row::SwitchoverPgbench | Row::SwitchoverProduction => {
+        Row::SwitchoverIdle
+        | Row::SwitchoverPgbench
+        | Row::SwitchoverProduction
+        | Row::SwitchoverWritesProduction => {
             let (now, body) =
                 (Timestamp::now(), json!({ "leader": primary, "candidate": primary.others()[0] }));
             let node = cluster.node(primary).clone();

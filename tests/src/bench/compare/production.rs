@@ -32,6 +32,10 @@ const RAMP_LIMIT: u64 = 90;
 
 const READ_MOSTLY: &str = "-M prepared -b select-only@99 -b simple-update@1";
 
+/// Changes ten pages from all over the accounts, so that each transaction dirties buffers and writes full pages to the WAL.
+const HEAVY_WRITES: &str = "UPDATE pgbench_accounts SET abalance = abalance + 1 WHERE aid = ANY (ARRAY(\
+    SELECT (random() * (SELECT max(aid) FROM pgbench_accounts))::int FROM generate_series(1, 10)))";
+
 /// The number of sessions that read their pages at the same time.
 const OPENERS: u32 = 4;
 
@@ -231,7 +235,14 @@ fn drop_page_cache(directory: &Path) -> Result<()> {
 
 /// Starts the row's pgbench, which reports each second.
 pub fn start_load(cluster: &Cluster, host: Host, row: Row) -> Result<Job> {
-    let scripts = if row == Row::CrashProduction { "-b tpcb-like" } else { READ_MOSTLY };
+    let scripts = match row {
+        Row::CrashProduction => "-b tpcb-like",
+        Row::SwitchoverWritesProduction => {
+            fs::write(cluster.client().home().join("heavy-writes.sql"), HEAVY_WRITES)?;
+            "-M prepared -f heavy-writes.sql"
+        }
+        _ => READ_MOSTLY,
+    };
     pgbench(cluster, host, &format!("{} -P 1 {scripts}", outage::PGBENCH))
 }
 

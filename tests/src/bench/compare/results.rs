@@ -52,11 +52,19 @@ pub struct Series {
     /// The versions, settings and options with which it was measured.
     pub conditions: String,
     pub samples: Vec<Sample>,
+    /// The baseline's run for each sample, if there is a baseline.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub baseline: Vec<Sample>,
     /// The errors of runs that produced no sample.
     pub failures: Vec<String>,
 }
 
 impl Series {
+    /// A series without runs.
+    pub fn new(row: Row, system: System, conditions: String) -> Series {
+        Series { row, system, conditions, samples: Vec::new(), baseline: Vec::new(), failures: Vec::new() }
+    }
+
     /// The median run, or the mean of the two middle runs. Unlike medians of each phase, its phases add up to its value.
     pub fn median(&self) -> Option<Sample> {
         let mut sorted: Vec<&Sample> = self.samples.iter().collect();
@@ -79,7 +87,7 @@ impl Series {
 
     /// Whether every run succeeded without losing a row.
     pub fn passed(&self) -> bool {
-        self.failures.is_empty() && self.samples.iter().all(|sample| sample.lost == 0)
+        self.failures.is_empty() && self.samples.iter().chain(&self.baseline).all(|sample| sample.lost == 0)
     }
 }
 
@@ -132,13 +140,7 @@ pub mod tests {
             details: named(&OUTAGE_PHASES, vec![value / 4.0; 4]),
             ..Sample::default()
         };
-        Series {
-            row,
-            system,
-            conditions: String::new(),
-            samples: values.iter().map(sample).collect(),
-            failures: vec![],
-        }
+        Series { samples: values.iter().map(sample).collect(), ..Series::new(row, system, String::new()) }
     }
 
     #[test]

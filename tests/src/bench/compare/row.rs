@@ -17,13 +17,18 @@ pub enum Row {
     CrashPgbench,
     CrashRestart,
     SwitchoverProduction,
+    SwitchoverWritesProduction,
     HostLossProduction,
     CrashProduction,
     SwitchoverDirect,
     CrashDirect,
     RejoinAgent,
     RejoinDirect,
+    ReturnPause,
     Cpu,
+    ThroughputReads,
+    ThroughputWrites,
+    ThroughputConnections,
     Warming,
 }
 
@@ -46,9 +51,11 @@ impl Row {
     /// The size of the cluster on which the row is measured.
     pub fn size(self) -> Size {
         match self {
-            Row::SwitchoverProduction | Row::HostLossProduction | Row::CrashProduction | Row::Warming => {
-                Size::Production
-            }
+            Row::SwitchoverProduction
+            | Row::SwitchoverWritesProduction
+            | Row::HostLossProduction
+            | Row::CrashProduction
+            | Row::Warming => Size::Production,
             _ => Size::Small,
         }
     }
@@ -68,13 +75,18 @@ impl Row {
             Row::CrashPgbench => "Postmaster killed, pgbench",
             Row::CrashRestart => "Postmaster killed, pgbench; Patroni restarts in place",
             Row::SwitchoverProduction => "Switchover, production size",
+            Row::SwitchoverWritesProduction => "Switchover, production size, heavy writes",
             Row::HostLossProduction => "Host loss, production size",
             Row::CrashProduction => "Postmaster killed, production size; Patroni restarts in place",
             Row::SwitchoverDirect => "Switchover, pgbench; PostgreSQL's steps, run directly",
             Row::CrashDirect => "Postmaster killed, pgbench; PostgreSQL's steps, run directly",
             Row::RejoinAgent => "Rejoin after a netsplit in a bulk load",
             Row::RejoinDirect => "The same steps, run directly",
+            Row::ReturnPause => "Longest pause of commits while a former primary rejoins",
             Row::Cpu => "Idle agent CPU",
+            Row::ThroughputReads => "Reads, relative to PostgreSQL without agents",
+            Row::ThroughputWrites => "Writes, relative to PostgreSQL without agents",
+            Row::ThroughputConnections => "New connections, relative to PostgreSQL without agents",
             Row::Warming => "Throughput with warm standbys, relative to that without",
         }
     }
@@ -82,6 +94,16 @@ impl Row {
     /// Whether the row measures a write outage.
     pub fn is_outage(self) -> bool {
         self <= Row::CrashProduction
+    }
+
+    /// Whether the row compares the throughput with that of PostgreSQL without agents.
+    pub fn is_throughput(self) -> bool {
+        matches!(self, Row::ThroughputReads | Row::ThroughputWrites | Row::ThroughputConnections)
+    }
+
+    /// The unit of the row's values.
+    pub fn unit(self) -> &'static str {
+        if self.is_throughput() || matches!(self, Row::Cpu | Row::Warming) { "%" } else { "s" }
     }
 
     /// Whether the row also measures the time until the throughput is back.
@@ -111,6 +133,9 @@ impl Row {
             | Row::CrashDirect
             | Row::RejoinAgent
             | Row::RejoinDirect
+            | Row::ThroughputReads
+            | Row::ThroughputWrites
+            | Row::ThroughputConnections
             | Row::Warming => system == System::Primacy,
             _ => true,
         }

@@ -2,19 +2,20 @@
 
 use std::collections::BTreeMap;
 
-use super::results::{Results, Sample, Series};
+use super::results::{Results, Sample, Series, median};
 use super::row::{FORMER_RATE, OUTAGE_PHASES, RAMP, RAMP_UNFINISHED, REJOIN_PHASES, Row};
-use super::{cpu, warming};
+use super::{cpu, return_pause, throughput, warming};
 use crate::bench::system::System;
 
 /// All tables, followed by the conditions of the measurements.
 pub fn markdown(results: &Results) -> String {
     let sections = [
         summary(results),
-        throughput(results, "From the start of the outage to 80 % of the throughput", |run| {
+        against_baseline(results),
+        ramps(results, "From the start of the outage to 80 % of the throughput", |run| {
             run.value + run.detail(RAMP)
         }),
-        throughput(results, "From the end of the outage to 80 % of the throughput", |run| run.detail(RAMP)),
+        ramps(results, "From the end of the outage to 80 % of the throughput", |run| run.detail(RAMP)),
         details(results, "Outage of the median run, in seconds", &OUTAGE_PHASES, |row| {
             row.is_outage() || row.with_agents().is_some()
         }),
@@ -23,6 +24,13 @@ pub fn markdown(results: &Results) -> String {
             matches!(row, Row::RejoinAgent | Row::RejoinDirect)
         }),
         details(results, "Percent of one core, per host", &cpu::DETAILS, |row| row == Row::Cpu),
+        details(results, "The median run", &return_pause::DETAILS, |row| row == Row::ReturnPause),
+        details(
+            results,
+            "The median run; CPU in percent of one core, per host",
+            &throughput::DETAILS,
+            Row::is_throughput,
+        ),
         details(results, "The median run", &warming::DETAILS, |row| row == Row::Warming),
         notes(results),
     ];
@@ -50,7 +58,7 @@ fn summary(results: &Results) -> String {
                 ratio(row.with_agents().and_then(|row| median(row, System::Primacy)), own)
                     .map(|it| format!("Primacy takes {it:.2} times as long"))
             }
-            Row::Cpu => ratio(own, other).map(|it| format!("{it:.2} of Patroni's")),
+            Row::Cpu | Row::ReturnPause => ratio(own, other).map(|it| format!("{it:.2} of Patroni's")),
             _ => ratio(other, own).map(|it| format!("{it:.1} times as fast")),
         };
         let cells = [patroni, primacy, ratio].map(Option::unwrap_or_default);
@@ -59,8 +67,44 @@ fn summary(results: &Results) -> String {
     text
 }
 
+/// Compares each value and each detail with the baseline's. The ratios are those of adjacent runs.
+fn against_baseline(results: &Results) -> String {
+    let mut lines = String::new();
+    for series in &results.series {
+        let Some(first) = series.baseline.first() else { continue };
+        lines += &paired_line(series, series.row.title(), |run| run.value);
+        for name in first.details.keys() {
+            lines += &paired_line(series, &format!("— {name}"), |run| run.detail(name));
+        }
+    }
+    if lines.is_empty() {
+        return lines;
+    }
+    format!("| Median (min to max) | Baseline | Tested | Ratio in each pair |\n|---|--:|--:|--:|\n{lines}")
+}
+
+fn paired_line(series: &Series, title: &str, value: impl Fn(&Sample) -> f64) -> String {
+    let baseline: Vec<f64> = series.baseline.iter().map(&value).collect();
+    let tested: Vec<f64> = series.samples.iter().map(&value).collect();
+    let mut ratios = Vec::new();
+    for (own, other) in tested.iter().zip(&baseline) {
+        if *other > 0.0 {
+            ratios.push(own / other);
+        }
+    }
+    format!("| {title} | {} | {} | {} |\n", spread(&baseline), spread(&tested), spread(&ratios))
+}
+
+/// The median and the range; empty if there is no value.
+fn spread(values: &[f64]) -> String {
+    let Some(middle) = median(values.iter().copied()) else { return String::new() };
+    let min = values.iter().copied().fold(f64::INFINITY, f64::min);
+    let max = values.iter().copied().fold(0.0, f64::max);
+    format!("{} ({} to {})", figure(middle), figure(min), figure(max))
+}
+
 /// Compares the `seconds` of the runs at production size. Their median can be from another run than that of the outage.
-fn throughput(results: &Results, title: &str, seconds: fn(&Sample) -> f64) -> String {
+fn ramps(results: &Results, title: &str, seconds: fn(&Sample) -> f64) -> String {
     let mut lines = String::new();
     for row in results.rows().into_iter().filter(|row| row.has_ramp()) {
         let [(patroni, other), (primacy, own)] = [System::Patroni, System::Primacy].map(|system| {
@@ -88,7 +132,7 @@ fn throughput(results: &Results, title: &str, seconds: fn(&Sample) -> f64) -> St
 /// The median and the range of a series.
 pub fn cell(series: &Series) -> String {
     let (median, (min, max)) = (series.median().unwrap_or_default().value, series.range());
-    let unit = if matches!(series.row, Row::Cpu | Row::Warming) { "%" } else { "s" };
+    let unit = series.row.unit();
     format!("{} {unit} ({} to {})", figure(median), figure(min), figure(max))
 }
 
@@ -166,6 +210,16 @@ mod tests {
         runs.samples[1].details.insert(RAMP_UNFINISHED.into(), 1.0);
         let text = markdown(&Results { series: vec![runs] });
         assert!(text.contains("| 6.00 s (3.00 to 92.0); 1 ended below 80 % |"), "{text}");
+    }
+
+    #[test]
+    fn a_baseline_is_compared_in_pairs() {
+        let mut runs = series(Row::SwitchoverIdle, System::Primacy, &[1.0, 6.0, 3.0]);
+        runs.baseline = series(Row::SwitchoverIdle, System::Primacy, &[2.0, 4.0, 12.0]).samples;
+        let text = markdown(&Results { series: vec![runs] });
+        let line = "| Switchover, idle | 4.00 (2.00 to 12.0) | 3.00 (1.00 to 6.00) | 0.500 (0.250 to 1.50) |";
+        assert!(text.contains(line), "{text}");
+        assert!(text.contains("| — admission | 1.00 (0.500 to 3.00) |"), "{text}");
     }
 
     #[test]
