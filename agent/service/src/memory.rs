@@ -19,6 +19,32 @@ pub(crate) struct ServerMemory {
     pub huge_page_bytes: u64,
     /// The number of huge pages that any program on the host uses or has been promised.
     pub huge_pages_taken: u64,
+    /// The number of reserved huge pages besides those.
+    #[serde(default)]
+    pub huge_pages_unused: u64,
+}
+
+/// The host's huge pages of the default size.
+pub(crate) struct HugePagePool {
+    /// All memory of the host.
+    pub host_bytes: u64,
+    /// 0 if the kernel has no huge pages.
+    pub page_bytes: u64,
+    taken: u64,
+    unused: u64,
+}
+
+impl HugePagePool {
+    pub fn read() -> io::Result<HugePagePool> {
+        let host = read_to_string("/proc/meminfo")?;
+        let unused = field(&host, "HugePages_Free").saturating_sub(field(&host, "HugePages_Rsvd"));
+        Ok(HugePagePool {
+            host_bytes: field(&host, "MemTotal"),
+            page_bytes: field(&host, "Hugepagesize"),
+            taken: field(&host, "HugePages_Total").saturating_sub(unused),
+            unused,
+        })
+    }
 }
 
 impl ServerMemory {
@@ -31,21 +57,32 @@ impl ServerMemory {
             fs::read(format!("/proc/{postmaster}/{file}")).map(|it| String::from_utf8_lossy(&it).into_owned())
         };
         let status = own("status")?;
-        let host = read_to_string("/proc/meminfo")?;
+        let pool = HugePagePool::read()?;
         let is_own =
             |status: &String| ["Pid", "PPid"].iter().any(|key| field(status, key) == postmaster as u64);
         let tables: Vec<u64> = statuses().filter(is_own).map(|status| field(&status, "VmPTE")).collect();
-        let [total, free, promised] =
-            ["Total", "Free", "Rsvd"].map(|key| field(&host, &format!("HugePages_{key}")));
         Ok(ServerMemory {
             processes: tables.len(),
             page_table_bytes: tables.iter().sum(),
             shared_bytes: largest_shared_mapping(&own("maps")?)
                 .ok_or_else(|| io::Error::other("it has no shared memory"))?,
             uses_huge_pages: field(&status, "HugetlbPages") > 0,
-            huge_page_bytes: field(&host, "Hugepagesize"),
-            huge_pages_taken: (total + promised).saturating_sub(free),
+            huge_page_bytes: pool.page_bytes,
+            huge_pages_taken: pool.taken,
+            huge_pages_unused: pool.unused,
         })
+    }
+
+    /// The huge pages that its shared memory needs; `None` if the kernel has none. PostgreSQL rounds
+    /// `shared_memory_size_in_huge_pages` in the same way.
+    pub fn huge_pages_needed(&self) -> Option<u64> {
+        Some(self.shared_bytes.checked_div(self.huge_page_bytes)?.saturating_add(1))
+    }
+
+    /// The value of `vm.nr_hugepages` that suffices for this server and for the other programs.
+    pub fn huge_pages_to_reserve(&self) -> Option<u64> {
+        let missing = if self.uses_huge_pages { 0 } else { self.huge_pages_needed()? };
+        Some(self.huge_pages_taken.saturating_add(missing))
     }
 }
 

@@ -5,7 +5,7 @@ use super::terminal::prompt;
 use crate::config::{Address, DEFAULT_PATH, Endpoint, parse_duration};
 use crate::pki::Token;
 use crate::setup::protocol::Ports;
-use crate::setup::{Installed, service};
+use crate::setup::{HugePages, Installed, service};
 use serde_json::{Value, json};
 use std::path::Path;
 use std::time::Duration;
@@ -25,6 +25,9 @@ pub struct StartArgs {
     /// Only write the files; do not enable or start the systemd service
     #[arg(long)]
     no_start: bool,
+    /// Do not reserve huge pages for PostgreSQL
+    #[arg(long)]
+    no_huge_pages: bool,
     /// How long to wait for the member to become ready, not counting the copy of the database
     #[arg(long, default_value = "120s", value_name = "DURATION", value_parser = duration)]
     timeout: Duration,
@@ -61,10 +64,14 @@ pub struct Provisioned<'a> {
 impl Provisioned<'_> {
     pub async fn start<'a>(installed: &'a Installed, args: &StartArgs) -> Result<Provisioned<'a>, Failure> {
         let unit = service::unit(installed);
-        let role = match unit.as_ref().filter(|_| !args.no_start) {
-            Some(unit) => Some(service::start(unit, &installed.settings, args.timeout).await?),
-            None => None,
-        };
+        let mut role = None;
+        if let Some(unit) = unit.as_ref().filter(|_| !args.no_start) {
+            let huge_pages = if args.no_huge_pages { None } else { HugePages::allow(installed) };
+            role = Some(service::start(unit, &installed.settings, args.timeout).await?);
+            if let Some(huge_pages) = huge_pages {
+                huge_pages.reserve(installed);
+            }
+        }
         Ok(Provisioned { installed, unit, role })
     }
 

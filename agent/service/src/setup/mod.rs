@@ -18,6 +18,7 @@ mod client;
 pub mod connection_string;
 mod document;
 pub mod from_backup;
+mod huge_pages;
 pub mod init;
 mod install;
 pub mod join;
@@ -32,6 +33,7 @@ pub mod restore_files;
 pub mod service;
 mod sizing;
 
+pub use huge_pages::HugePages;
 pub use install::Installed;
 pub use member::Options;
 pub use sizing::Sizing;

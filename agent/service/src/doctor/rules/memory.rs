@@ -11,6 +11,9 @@ use serde::Deserialize as _;
 /// all over 1 GB of buffers reach it.
 const LARGE_PAGE_TABLES: u64 = 256 << 20;
 
+/// Bytes of unused huge pages that are reported. Nothing else can use that memory.
+const LARGE_UNUSED: u64 = 1 << 30;
+
 pub(super) fn huge_pages(facts: &Facts) -> Vec<Outcome> {
     each_member(facts, |_, status| {
         match Fact::<ServerMemory>::deserialize(status.diagnostic(ServerMemory::FIELD)) {
@@ -27,13 +30,14 @@ fn judge(memory: &ServerMemory) -> Outcome {
         memory.processes,
         Bytes(memory.page_table_bytes)
     );
+    let unused = memory.huge_pages_unused.saturating_mul(memory.huge_page_bytes);
+    if unused >= LARGE_UNUSED {
+        return unused_pages(memory, unused);
+    }
     if memory.uses_huge_pages {
         return Outcome::ok(format!("{tables}, and use huge pages"));
     }
-    // PostgreSQL rounds shared_memory_size_in_huge_pages in the same way.
-    let Some(needed) =
-        memory.shared_bytes.checked_div(memory.huge_page_bytes).map(|whole| whole.saturating_add(1))
-    else {
+    let Some(needed) = memory.huge_pages_needed() else {
         return Outcome::skipped(format!("{tables}, and the kernel has no huge pages"));
     };
     let pages = format!("{needed} huge pages of {}", Bytes(memory.huge_page_bytes));
@@ -45,7 +49,20 @@ fn judge(memory: &ServerMemory) -> Outcome {
         format!(
             "reserve {pages} with `sysctl vm.nr_hugepages={}` and in /etc/sysctl.d, leave huge_pages at `try`, and restart \
              PostgreSQL; `primacy doctor -v` has the other members' numbers (docs/operations/sizing.md)",
-            needed.saturating_add(memory.huge_pages_taken)
+            memory.huge_pages_to_reserve().unwrap_or_default()
+        ),
+    )
+}
+
+fn unused_pages(memory: &ServerMemory, bytes: u64) -> Outcome {
+    let pages = memory.huge_pages_to_reserve().unwrap_or_default();
+    let restart =
+        if memory.uses_huge_pages { "" } else { ", leave huge_pages at `try`, and restart PostgreSQL" };
+    Outcome::warning(
+        format!("{} of memory are reserved as huge pages that no program uses", Bytes(bytes)),
+        format!(
+            "unless a program that is stopped needs them, run `sysctl vm.nr_hugepages={pages}`, set that in \
+             /etc/sysctl.d{restart} (docs/operations/sizing.md)"
         ),
     )
 }

@@ -544,6 +544,18 @@ fn large_page_tables_need_huge_pages() {
     );
 }
 
+#[test]
+fn unused_huge_pages_are_a_finding() {
+    let with = |unused: u64| {
+        let memory = json!({"processes": 9, "page_table_bytes": 0, "shared_bytes": GB, "uses_huge_pages": true,
+            "huge_page_bytes": 2 << 20, "huge_pages_taken": 520, "huge_pages_unused": unused});
+        after(|facts| status(facts, 0).set_diagnostic("memory", json!({"Ok": memory})))
+    };
+    assert_eq!(with(511), []);
+    let remedy = with(512).remove(0).remedy.expect("a remedy");
+    assert!(remedy.contains("vm.nr_hugepages=520`"), "{remedy}");
+}
+
 /// The outcomes of `cluster.crash` for three members that all report `handling`.
 fn crash_outcomes(handling: serde_json::Value, change: impl FnOnce(&mut Facts)) -> Vec<Outcome> {
     let mut facts = healthy();
