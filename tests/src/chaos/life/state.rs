@@ -5,7 +5,6 @@ use std::path::PathBuf;
 use anyhow::{Context, Result};
 
 use super::hosts::{Command, Ended, Machine, Role, Transcript};
-use super::oracles::Oracle;
 use super::plan::{NEWEST_POSTGRES, Plan, Shape};
 use crate::cases::procedures::ledger::{Ledger, Rows};
 use crate::cases::procedures::managed_backups::fixture::Repository;
@@ -66,7 +65,7 @@ impl Life<'_> {
 
     /// The primary of a cluster that serves. On a busy machine, a single health check can time out.
     pub fn primary(&self) -> Result<Node> {
-        Oracle::Serves.judge(retry("the primary answers", ANSWER_TIME, || self.present_primary()))
+        retry("the primary answers", ANSWER_TIME, || self.present_primary())
     }
 
     /// The member that accepts writes now, according to PostgreSQL and to its agent.
