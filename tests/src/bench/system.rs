@@ -10,7 +10,7 @@ use rustix::process::{Pid, setpriority_process};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::cluster::{Cluster, member_config};
+use crate::cluster::{Cluster, Node, member_config};
 use crate::host::store;
 use crate::lab::{EtcdOptions, Lab, Options};
 use crate::network::{CLIENT, Host, NODES};
@@ -105,6 +105,9 @@ impl Setup<'_> {
             Installation::copy_into(lab)?.replace_agents(&nodes)?;
             version = Command::new(nodes[0].program());
             version.arg("agent");
+        } else {
+            // A live upgrade executes the path from which the agent was started, so each host needs its own.
+            nodes.iter().try_for_each(Node::install_tested_agent)?;
         }
         version.arg("--version");
         let version = capture(version).context("ask for the version")?.trim().to_owned();

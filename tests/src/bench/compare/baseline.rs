@@ -1,7 +1,10 @@
 //! Alternates one cluster between the build under test and a baseline: another executable, other settings, or both.
 
 use std::fs;
+use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
+use std::thread::sleep;
+use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 
@@ -9,6 +12,9 @@ use crate::bench::load::{RECOVERY_TIMEOUT, wait_caught_up};
 use crate::cluster::{Cluster, Node};
 use crate::lab::shell::retry;
 use crate::network::NODES;
+
+/// After a live upgrade, the leader keeps a longer lease without early failover for about this long.
+const EXTENDED_LEASE: Duration = Duration::from_secs(15);
 
 /// The options that define the baseline.
 #[derive(Debug, clap::Args)]
@@ -86,6 +92,9 @@ impl<'a> Alternation<'a> {
         for host in NODES {
             self.replace_agent(cluster, cluster.node(host), side)?;
         }
+        if self.arguments.executable.is_some() {
+            sleep(EXTENDED_LEASE);
+        }
         if !self.arguments.settings.is_empty() {
             self.configure(primary, side)?;
             primary.cli(&["reload", "--force"])?.checked()?;
@@ -104,7 +113,7 @@ impl<'a> Alternation<'a> {
         }
         fs::File::open(node.program())?.sync_all()?;
         node.cli(&["upgrade"])?.checked().with_context(|| format!("replace the agent of {}", node.host))?;
-        Ok(())
+        check_running_executable(node)
     }
 
     fn configure(&self, primary: &Node, side: Side) -> Result<()> {
@@ -121,6 +130,18 @@ impl<'a> Alternation<'a> {
         primary.cli(&command)?.checked().context("--baseline-set")?;
         Ok(())
     }
+}
+
+/// `primacy upgrade` also succeeds if it finds nothing to replace, and both sides would then be the same build.
+fn check_running_executable(node: &Node) -> Result<()> {
+    let installed = fs::metadata(node.program())?;
+    let processes = node.processes()?;
+    for pid in [processes.agent, processes.guard] {
+        let pid = pid.with_context(|| format!("{} has no agent or no guard", node.host))?;
+        let running = fs::metadata(format!("/proc/{pid}/exe"))?;
+        ensure!(running.ino() == installed.ino(), "process {pid} does not run {}", node.program());
+    }
+    Ok(())
 }
 
 fn restart_if_pending(node: &Node) -> Result<()> {

@@ -87,12 +87,19 @@ fn paired_line(series: &Series, title: &str, value: impl Fn(&Sample) -> f64) -> 
     let baseline: Vec<f64> = series.baseline.iter().map(&value).collect();
     let tested: Vec<f64> = series.samples.iter().map(&value).collect();
     let mut ratios = Vec::new();
+    let mut above_zero = 0;
     for (own, other) in tested.iter().zip(&baseline) {
         if *other > 0.0 {
             ratios.push(own / other);
+        } else if *own > 0.0 {
+            above_zero += 1;
+        } else {
+            ratios.push(1.0);
         }
     }
-    format!("| {title} | {} | {} | {} |\n", spread(&baseline), spread(&tested), spread(&ratios))
+    let remark =
+        if above_zero > 0 { format!("; in {above_zero}, only the baseline is 0") } else { String::new() };
+    format!("| {title} | {} | {} | {}{remark} |\n", spread(&baseline), spread(&tested), spread(&ratios))
 }
 
 /// The median and the range; empty if there is no value.

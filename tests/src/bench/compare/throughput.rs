@@ -30,7 +30,7 @@ const SETTLING_TIME: Duration = Duration::from_secs(6);
 pub const DETAILS: [&str; 5] =
     ["tps without agents", "tps also without the clients' TLS", "agents", "monitoring backends", "etcd"];
 
-/// Takes one sample. The runs without agents lie between those with them, so that a steady drift has no effect.
+/// Takes one sample. The runs without agents lie between those with them, so that a steady drift has little effect.
 pub fn measure(stage: &Stage, row: Row) -> Result<Sample> {
     let cluster = stage.cluster;
     let primary = wait_caught_up(cluster)?;
