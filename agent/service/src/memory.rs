@@ -22,6 +22,9 @@ pub(crate) struct ServerMemory {
     /// The number of reserved huge pages besides those.
     #[serde(default)]
     pub huge_pages_unused: u64,
+    /// How many of the taken pages the kernel has allocated on demand, because too few were reserved.
+    #[serde(default)]
+    pub huge_pages_surplus: u64,
 }
 
 /// The host's huge pages of the default size.
@@ -32,6 +35,7 @@ pub(crate) struct HugePagePool {
     pub page_bytes: u64,
     taken: u64,
     unused: u64,
+    surplus: u64,
 }
 
 impl HugePagePool {
@@ -43,6 +47,7 @@ impl HugePagePool {
             page_bytes: field(&host, "Hugepagesize"),
             taken: field(&host, "HugePages_Total").saturating_sub(unused),
             unused,
+            surplus: field(&host, "HugePages_Surp"),
         })
     }
 }
@@ -70,6 +75,7 @@ impl ServerMemory {
             huge_page_bytes: pool.page_bytes,
             huge_pages_taken: pool.taken,
             huge_pages_unused: pool.unused,
+            huge_pages_surplus: pool.surplus,
         })
     }
 

@@ -39,7 +39,7 @@ pub(super) async fn get(State(api): State<Api>, uri: Uri) -> ApiResponse {
         host::debian_clusters(&settings),
         auth::denied_members(&api)
     );
-    let crash = CrashHandling::of(&settings, &api.directory, &denied);
+    let crash = CrashHandling::of(&settings, &api.directory, &api.status.view(), &denied);
     report.host.scheduling = Some(host::scheduling(&settings, postmaster));
     report.host.routes = Some(routes);
     report.finished_ms = jiff::Timestamp::now().as_millisecond();

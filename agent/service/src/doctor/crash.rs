@@ -4,6 +4,7 @@ use crate::config::Settings;
 use crate::http::privacy;
 use crate::store::directory::Directory;
 use primacy_core::Span;
+use primacy_core::store::View;
 use serde::{Deserialize, Serialize};
 
 /// What a member does if its server crashes while it is a busy primary.
@@ -33,6 +34,8 @@ pub(crate) struct CrashHandling {
     pub reaction: Reaction,
     /// The number of standbys that confirm each commit.
     pub acks: usize,
+    /// The standbys in the quorum record.
+    pub electable: Vec<String>,
     pub obstacles: Vec<Obstacle>,
 }
 
@@ -41,7 +44,12 @@ impl CrashHandling {
     pub(crate) const FIELD: &str = "crash";
 
     /// `denied` are the other members that `restapi.allowlist` does not admit.
-    pub(crate) fn of(settings: &Settings, directory: &Directory, denied: &[String]) -> CrashHandling {
+    pub(crate) fn of(
+        settings: &Settings,
+        directory: &Directory,
+        view: &View,
+        denied: &[String],
+    ) -> CrashHandling {
         let mut obstacles = Vec::new();
         if !settings.rest.authenticates() {
             obstacles.push(Obstacle {
@@ -55,13 +63,17 @@ impl CrashHandling {
                 remedy: exposure.to_string(),
             });
         }
-        if !denied.is_empty() {
+        // The leader only sends WAL, which its own allowlist does not affect.
+        let leads = view.reign.as_ref().is_some_and(|lease| lease.holder == settings.name);
+        if !denied.is_empty() && !leads {
             obstacles.push(Obstacle {
                 cause: format!("its restapi.allowlist denies {}", denied.join(", ")),
                 remedy: "add them to restapi.allowlist, or set restapi.allowlist_include_members".to_owned(),
             });
         }
-        CrashHandling { reaction: reaction(settings), acks: settings.core.acks, obstacles }
+        let electable = view.rule.iter().flat_map(|record| record.quorum.members.keys());
+        let electable = electable.map(ToString::to_string).collect();
+        CrashHandling { reaction: reaction(settings), acks: settings.core.acks, electable, obstacles }
     }
 }
 

@@ -1,7 +1,6 @@
 //! The rule for the outage after a crash of a busy primary.
 
 use super::subjects::{NO_MEMBER, answering};
-use crate::config::tags;
 use crate::doctor::crash::{CrashHandling, Reaction};
 use crate::doctor::facts::{Facts, MemberStatus};
 use crate::doctor::outcome::Outcome;
@@ -9,31 +8,42 @@ use serde::Deserialize as _;
 
 const IN_PLACE: &str = "a crash of the primary under load is recovered in place";
 
+const NO_REPORT: &str =
+    "its agent does not answer /diagnostics, or is too old to report how it handles a crash";
+
 /// A recovery in place that the operator has chosen, or that another check reports, is no finding.
 pub(super) fn crash(facts: &Facts) -> Vec<Outcome> {
-    let Some((_, primary)) = answering(facts).find(|(_, status)| status.role == "primary") else {
+    let Some((leader, primary)) = answering(facts).find(|(_, status)| status.role == "primary") else {
         return vec![without_primary(facts)];
     };
     let Some(handling) = handling_of(primary) else {
-        return vec![Outcome::skipped("the primary's agent does not report how it handles a crash")];
+        return vec![Outcome::skipped(NO_REPORT).about(leader)];
     };
     if let Some(outcome) = chosen_reaction(facts, &handling) {
         return vec![outcome];
     }
-    let mut outcomes = Vec::new();
-    for (name, status) in answering(facts) {
-        for obstacle in handling_of(status).map(|handling| handling.obstacles).unwrap_or_default() {
-            let message = format!(
-                "{IN_PLACE}, which takes longer than a failover: the standbys cannot get its last WAL, because {}",
-                obstacle.cause
-            );
-            let remedy =
-                format!("{} (docs/concepts/failover.md, \"Crash of a busy primary\")", obstacle.remedy);
-            outcomes.push(Outcome::warning(message, remedy).about(name));
-        }
-    }
+    let involved = handling.electable.iter().map(String::as_str).chain([leader]);
+    let mut outcomes: Vec<_> = involved.flat_map(|name| obstacles(facts, name)).collect();
     if outcomes.is_empty() {
         outcomes.push(with_data(primary));
+    }
+    outcomes
+}
+
+/// The findings for a member that must send or receive the crashed primary's last WAL.
+fn obstacles(facts: &Facts, name: &str) -> Vec<Outcome> {
+    let status = answering(facts).find(|(other, _)| *other == name);
+    let Some(handling) = status.and_then(|(_, status)| handling_of(status)) else {
+        return vec![Outcome::unknown(NO_REPORT).about(name)];
+    };
+    let mut outcomes = Vec::new();
+    for obstacle in handling.obstacles {
+        let message = format!(
+            "{IN_PLACE}, which takes longer than a failover: the standbys cannot get its last WAL, because {}",
+            obstacle.cause
+        );
+        let remedy = format!("{} (docs/concepts/failover.md, \"Crash of a busy primary\")", obstacle.remedy);
+        outcomes.push(Outcome::warning(message, remedy).about(name));
     }
     outcomes
 }
@@ -54,10 +64,10 @@ fn without_primary(facts: &Facts) -> Outcome {
 
 /// The outcome if the cluster's settings or size decide; `None` if they allow a failover.
 fn chosen_reaction(facts: &Facts, primary: &CrashHandling) -> Option<Outcome> {
-    let is_eligible = |status: &MemberStatus| {
-        status.replication_state.as_deref() == Some("streaming") && !tags::forbids_failover(&status.tags)
-    };
-    let standbys = answering(facts).filter(|(_, status)| is_eligible(status)).count();
+    if facts.config.as_ref().is_ok_and(|config| config.maintenance.is_some()) {
+        return Some(Outcome::ok("a crash of the primary causes no failover in maintenance mode"));
+    }
+    let standbys = primary.electable.len();
     let reason = match primary.reaction {
         Reaction::FailsOverAtOnce => {
             return Some(Outcome::ok(

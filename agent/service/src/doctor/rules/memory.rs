@@ -1,4 +1,4 @@
-//! The rule for PostgreSQL's page tables.
+//! The rule for PostgreSQL's page tables and huge pages.
 
 use super::subjects::each_member;
 use crate::doctor::facts::{Fact, Facts};
@@ -13,6 +13,9 @@ const LARGE_PAGE_TABLES: u64 = 256 << 20;
 
 /// Bytes of unused huge pages that are reported. Nothing else can use that memory.
 const LARGE_UNUSED: u64 = 1 << 30;
+
+/// Bytes of huge pages in use that are reported if they are not reserved.
+const LARGE_SURPLUS: u64 = 256 << 20;
 
 pub(super) fn huge_pages(facts: &Facts) -> Vec<Outcome> {
     each_member(facts, |_, status| {
@@ -35,7 +38,7 @@ fn judge(memory: &ServerMemory) -> Outcome {
         return unused_pages(memory, unused);
     }
     if memory.uses_huge_pages {
-        return Outcome::ok(format!("{tables}, and use huge pages"));
+        return used_pages(memory, &tables);
     }
     let Some(needed) = memory.huge_pages_needed() else {
         return Outcome::skipped(format!("{tables}, and the kernel has no huge pages"));
@@ -54,15 +57,36 @@ fn judge(memory: &ServerMemory) -> Outcome {
     )
 }
 
+fn used_pages(memory: &ServerMemory, tables: &str) -> Outcome {
+    let pages = memory.huge_pages_taken;
+    let surplus = memory.huge_pages_surplus;
+    if surplus == 0 {
+        return Outcome::ok(format!("{tables}, and use huge pages"));
+    }
+    let lack = format!("{surplus} of the {pages} huge pages in use are not reserved");
+    if surplus.saturating_mul(memory.huge_page_bytes) < LARGE_SURPLUS {
+        return Outcome::ok(format!("{tables}, and use huge pages; {lack}"));
+    }
+    Outcome::warning(
+        format!("{lack}, so PostgreSQL's next start may have to do without huge pages"),
+        format!(
+            "run `sysctl vm.nr_hugepages={pages}`, and set that in /etc/sysctl.d (docs/operations/sizing.md)"
+        ),
+    )
+}
+
 fn unused_pages(memory: &ServerMemory, bytes: u64) -> Outcome {
-    let pages = memory.huge_pages_to_reserve().unwrap_or_default();
-    let restart =
-        if memory.uses_huge_pages { "" } else { ", leave huge_pages at `try`, and restart PostgreSQL" };
+    let mut remedy = format!(
+        "unless a program that is stopped needs them, release them with `sysctl vm.nr_hugepages={}`, and set that in /etc/sysctl.d",
+        memory.huge_pages_taken
+    );
+    if let Some(pages) = memory.huge_pages_to_reserve().filter(|_| !memory.uses_huge_pages) {
+        remedy += &format!(
+            ". To let PostgreSQL use them instead, set vm.nr_hugepages={pages} and huge_pages=try, and restart it"
+        );
+    }
     Outcome::warning(
         format!("{} of memory are reserved as huge pages that no program uses", Bytes(bytes)),
-        format!(
-            "unless a program that is stopped needs them, run `sysctl vm.nr_hugepages={pages}`, set that in \
-             /etc/sysctl.d{restart} (docs/operations/sizing.md)"
-        ),
+        format!("{remedy} (docs/operations/sizing.md)"),
     )
 }

@@ -556,6 +556,27 @@ fn unused_huge_pages_are_a_finding() {
     assert!(remedy.contains("vm.nr_hugepages=520`"), "{remedy}");
 }
 
+#[test]
+fn pages_that_postgres_does_not_take_can_be_released() {
+    let memory = json!({"processes": 9, "page_table_bytes": 0, "shared_bytes": GB, "uses_huge_pages": false,
+        "huge_page_bytes": 2 << 20, "huge_pages_taken": 0, "huge_pages_unused": 513});
+    let mut findings = after(|facts| status(facts, 0).set_diagnostic("memory", json!({"Ok": memory})));
+    let remedy = findings.remove(0).remedy.expect("a remedy");
+    assert!(remedy.contains("vm.nr_hugepages=0`") && remedy.contains("vm.nr_hugepages=513 "), "{remedy}");
+}
+
+#[test]
+fn a_reservation_that_is_too_small_is_a_finding() {
+    let with = |surplus: u64| {
+        let memory = json!({"processes": 9, "page_table_bytes": 0, "shared_bytes": GB, "uses_huge_pages": true,
+            "huge_page_bytes": 2 << 20, "huge_pages_taken": 520, "huge_pages_surplus": surplus});
+        after(|facts| status(facts, 0).set_diagnostic("memory", json!({"Ok": memory})))
+    };
+    assert_eq!(with(127), []);
+    let remedy = with(128).remove(0).remedy.expect("a remedy");
+    assert!(remedy.contains("vm.nr_hugepages=520`"), "{remedy}");
+}
+
 /// The outcomes of `cluster.crash` for three members that all report `handling`.
 fn crash_outcomes(handling: serde_json::Value, change: impl FnOnce(&mut Facts)) -> Vec<Outcome> {
     let mut facts = healthy();
@@ -570,7 +591,7 @@ fn crash_outcomes(handling: serde_json::Value, change: impl FnOnce(&mut Facts)) 
 #[test]
 fn a_recovery_in_place_is_a_finding_only_if_nobody_has_chosen_it() {
     let obstacles = json!([{"cause": "no password", "remedy": "set one"}]);
-    let handling = |reaction, acks| json!({"reaction": reaction, "acks": acks, "obstacles": obstacles});
+    let handling = |reaction, acks| json!({"reaction": reaction, "acks": acks, "electable": ["b", "c"], "obstacles": obstacles});
     let blocked = crash_outcomes(handling("fails_over_if_faster", 1), |_| ());
     assert_eq!(blocked.iter().map(|outcome| outcome.status).collect::<Vec<_>>(), [Verdict::Warning; 3]);
     for (reaction, acks, reason) in [
@@ -585,9 +606,39 @@ fn a_recovery_in_place_is_a_finding_only_if_nobody_has_chosen_it() {
     }
 }
 
+/// The report of a member without obstacles.
+fn unobstructed(electable: &[&str]) -> serde_json::Value {
+    json!({"reaction": "fails_over_if_faster", "acks": 1, "electable": electable, "obstacles": []})
+}
+
+#[test]
+fn only_the_standbys_in_the_quorum_count_for_a_crash() {
+    let with_nosync = crash_outcomes(unobstructed(&["b"]), |_| ());
+    assert!(with_nosync[0].message.contains("the cluster has 1"), "{with_nosync:?}");
+    let with_other = crash_outcomes(unobstructed(&["b", "c"]), |facts| {
+        facts.members.push(member("d", "replica"));
+        let mut handling = unobstructed(&["b", "c"]);
+        handling["obstacles"] = json!([{"cause": "no password", "remedy": "set one"}]);
+        status(facts, 3).set_diagnostic("crash", handling);
+    });
+    assert!(with_other[0].message.contains("causes a failover"), "{with_other:?}");
+}
+
+#[test]
+fn a_failover_is_not_promised_in_maintenance_mode_or_without_a_standbys_report() {
+    let paused = crash_outcomes(unobstructed(&["b", "c"]), |facts| {
+        facts.config.as_mut().expect("a configuration").maintenance = Some((None, None));
+    });
+    assert!(paused[0].message.contains("maintenance mode"), "{paused:?}");
+    let refused = crash_outcomes(unobstructed(&["b", "c"]), |facts| {
+        status(facts, 2).set_diagnostic("crash", json!(null));
+    });
+    assert_eq!(refused.iter().map(|outcome| outcome.status).collect::<Vec<_>>(), [Verdict::Unknown]);
+}
+
 #[test]
 fn a_failover_is_not_promised_if_it_would_lose_a_slot() {
-    let handling = json!({"reaction": "fails_over_if_faster", "acks": 1, "obstacles": []});
+    let handling = unobstructed(&["b", "c"]);
     assert!(crash_outcomes(handling.clone(), |_| ())[0].message.contains("causes a failover"));
     let with_slot = crash_outcomes(handling, |facts| status(facts, 0).unreplicated_slots.push("cdc".into()));
     assert!(with_slot[0].message.contains("recovered in place"), "{with_slot:?}");
