@@ -4,7 +4,10 @@ use super::pinned::Purpose;
 use crate::error::Error;
 use crate::settings::Settings;
 use crate::util::layout::client_socket_dir;
+use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
+use tokio::sync::Mutex;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
 use tokio_postgres::error::{DbError, Severity};
@@ -27,6 +30,8 @@ pub(crate) enum Libraries {
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Repeat {
     Harmless,
+    /// Harmless, and so frequent that each session keeps its plan. The script must be a single query.
+    Frequent,
     Never,
 }
 
@@ -79,6 +84,8 @@ impl SqlError {
 pub(crate) struct Session {
     client: Client,
     task: JoinHandle<()>,
+    /// The statement that executes each prepared query.
+    prepared: Mutex<BTreeMap<String, String>>,
 }
 
 impl Session {
@@ -89,7 +96,7 @@ impl Session {
                 tracing::debug!(%why, "connection ended");
             }
         });
-        Ok(Session { client, task })
+        Ok(Session { client, task, prepared: Mutex::default() })
     }
 
     pub fn is_closed(&self) -> bool {
@@ -107,15 +114,36 @@ impl Session {
         let statement = i32::try_from(left.as_millis()).unwrap_or(i32::MAX);
         let lock = (left / 8).min(LOCK_TIMEOUT).as_millis();
         let reset = format!("RESET ALL; SET statement_timeout = {statement}; SET lock_timeout = {lock}");
-        if repeat == Repeat::Harmless {
-            let is_fatal = |error: &DbError| error.parsed_severity() != Some(Severity::Error);
-            return match self.client.simple_query(&format!("{reset}; {script}")).await {
-                Err(error) if error.as_db_error().is_none_or(is_fatal) => None,
-                result => Some(result.map_err(SqlError::from)),
-            };
+        let result = match repeat {
+            Repeat::Harmless => self.client.simple_query(&format!("{reset}; {script}")).await,
+            Repeat::Frequent => self.run_prepared(&reset, script).await,
+            Repeat::Never => {
+                self.client.batch_execute(&reset).await.ok()?;
+                return Some(self.client.simple_query(script).await.map_err(SqlError::from));
+            }
+        };
+        let is_fatal = |error: &DbError| error.parsed_severity() != Some(Severity::Error);
+        match result {
+            Err(error) if error.as_db_error().is_none_or(is_fatal) => None,
+            result => Some(result.map_err(SqlError::from)),
         }
-        self.client.batch_execute(&reset).await.ok()?;
-        Some(self.client.simple_query(script).await.map_err(SqlError::from))
+    }
+
+    /// Uses SQL's `PREPARE`, because the callers read the text format of the simple protocol.
+    async fn run_prepared(
+        &self,
+        reset: &str,
+        query: &str,
+    ) -> Result<Vec<SimpleQueryMessage>, tokio_postgres::Error> {
+        // A `PREPARE` that is cancelled may have taken effect, so no name is used twice.
+        static NAMES: AtomicU64 = AtomicU64::new(0);
+        let mut prepared = self.prepared.lock().await;
+        if !prepared.contains_key(query) {
+            let name = format!("primacy_{}", NAMES.fetch_add(1, Ordering::Relaxed));
+            self.client.batch_execute(&format!("{reset}; PREPARE {name} AS {query}")).await?;
+            prepared.insert(query.to_owned(), format!("EXECUTE {name}"));
+        }
+        self.client.simple_query(&format!("{reset}; {}", prepared[query])).await
     }
 }
 

@@ -100,6 +100,16 @@ impl Sessions {
         row_of(what, self.pool.run(self, what, (query, Repeat::Harmless), deadline).await?)
     }
 
+    /// Like [`Sessions::read_row`], for a constant query that is not to be planned each time.
+    pub(crate) async fn read_frequent_row(
+        &self,
+        what: &'static str,
+        query: &'static str,
+        deadline: Instant,
+    ) -> Result<Vec<Option<String>>, Error> {
+        row_of(what, self.pool.run(self, what, (query, Repeat::Frequent), deadline).await?)
+    }
+
     /// The first column of the first row; empty if it is null.
     pub(crate) async fn value(
         &self,

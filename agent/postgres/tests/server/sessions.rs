@@ -55,6 +55,23 @@ fn probes_behind_a_lock_do_not_pile_up() {
 }
 
 #[test]
+fn each_new_session_prepares_the_status_query() {
+    if as_postgres("sessions::each_new_session_prepares_the_status_query") {
+        runtime().block_on(async {
+            let a = primary("s").await;
+            let own = "FROM pg_stat_activity WHERE application_name = 'primacy'";
+            for _ in 0..2 {
+                let before = a.position().await;
+                a.query("CREATE TABLE t (); DROP TABLE t");
+                assert!(a.postgres.probe(soon()).await.unwrap().position.lsn > before.lsn);
+                assert_ne!(a.query(&format!("SELECT count(*) {own} AND query LIKE '%; EXECUTE %'")), "0");
+                a.query(&format!("SELECT pg_terminate_backend(pid, 5000) {own}"));
+            }
+        });
+    }
+}
+
+#[test]
 fn databases_can_be_copied_closed_and_dropped() {
     if as_postgres("sessions::databases_can_be_copied_closed_and_dropped") {
         runtime().block_on(async {
