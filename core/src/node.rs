@@ -210,6 +210,11 @@ impl Node {
         matches!(self.state.operations.running(), Some(Op::Checkpoint | Op::Stop))
     }
 
+    /// Whether the leader has chosen the target of a switchover, and has yet to begin the shutdown.
+    pub fn is_preparing_switchover(&self) -> bool {
+        self.state.role.switching_to().is_some()
+    }
+
     /// Whether a restart requested by an operator is in progress.
     pub fn is_restarting(&self) -> bool {
         self.state.requests.is_restarting()

@@ -88,6 +88,17 @@ fn refuse(state: &mut State, out: &mut Output, request: &Switchover, reason: Ref
     state.role.refuse_switchover(Switchover { refused: Some(reason), ..request.clone() });
 }
 
+/// Handles [`Message::PostponeSwitchover`](crate::Message::PostponeSwitchover). No older agent could read a new reason in the store.
+pub(crate) fn postpone(state: &mut State, out: &mut Output) {
+    if state.role.switching_to().is_none() || procedure::must_step_down(state) {
+        return;
+    }
+    let Some(request) = switchover::request(state) else { return };
+    state.role.set_switching_to(None);
+    state.role.refuse_switchover(Switchover { refused: Some(Refusal::NotEligible), ..request });
+    out.report(Notice::SwitchoverPostponed);
+}
+
 /// Writes a checkpoint to shorten the shutdown. On a full disk it is skipped, because it would crash the server before the
 /// standbys have all WAL.
 pub(crate) fn checkpoint_before_stop(state: &mut State, out: &mut Output) {

@@ -8,7 +8,7 @@ pub(crate) use visit::visit;
 use crate::action::output::Output;
 use crate::action::{
     self, command, crash, cut_off, failsafe, fencing, observe, operation, overdue, peers, reconfigure,
-    restart, store, suspension,
+    restart, store, suspension, switchover,
 };
 use crate::protocol::input::Input;
 use crate::protocol::inquiry::Answer;
@@ -49,6 +49,7 @@ pub(crate) fn step(state: &mut State, now: Time, message: Message) -> Vec<Action
         Message::Reverted(data_dir) => state.rollback.set_reverted(Some(data_dir)),
         Message::StorageFails(fails) => state.host.set_storage_fails(fails),
         Message::Hold(held) => state.requests.set_held(held),
+        Message::PostponeSwitchover => switchover::postpone(state, &mut out),
         Message::Found(finding) => state.host.note_finding(finding),
         Message::Release(release) => state.cut_off.set_release(Some(release)),
         Message::RunningMembers(names) => state.requests.set_running_members(names),

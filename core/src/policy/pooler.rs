@@ -9,11 +9,19 @@
 //! - Any agent ends a marked pause that has lasted for [`Options::pause_timeout`].
 //!
 //! A pause without a marker is an operator's, and is left alone. Each agent has one [`Controller`] for each pooler.
+//!
+//! A proxy that runs a pooler of its own has the only controller for it. It learns the state of the leader from an
+//! [`Announcement`].
 
+mod announcement;
 #[cfg(test)]
 mod model;
+mod patience;
 #[cfg(test)]
 mod tests;
+
+pub use self::announcement::{Announcement, DrainRequest, Route};
+pub use self::patience::Patience;
 
 use crate::types::{Epoch, Span, Time};
 use alloc::vec::Vec;
@@ -142,6 +150,8 @@ pub enum Step {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 struct Drain {
     since: Time,
+    /// The longest wait for open transactions.
+    limit: Span,
     has_paused: bool,
 }
 
@@ -166,7 +176,18 @@ impl Controller {
 
     /// Records that a shutdown waits for [`Step::EndDrain`].
     pub fn begin_drain(&mut self, now: Time) {
-        self.drain = Some(Drain { since: now, has_paused: false });
+        self.drain = Some(Drain { since: now, limit: self.options.drain_timeout, has_paused: false });
+    }
+
+    /// Like [`Controller::begin_drain`], but within the limit of the `request`. A drain that can postpone a switchover ends
+    /// a little before `drain_timeout`, so that the leader still receives its result.
+    pub fn begin_requested_drain(&mut self, now: Time, request: DrainRequest) {
+        let timeout = self.options.drain_timeout;
+        let limit = match request.limit {
+            Some(limit) => limit.min(Span(timeout.0 / 10 * 9)),
+            None => timeout,
+        };
+        self.drain = Some(Drain { since: now, limit, has_paused: false });
     }
 
     /// Whether a shutdown waits for this pooler.
@@ -252,7 +273,7 @@ impl Controller {
         let waited = now.since(drain.since);
         let is_wanted = member.primary_since.is_some() && member.is_stopping && !member.is_last;
         if is_wanted && !drain.has_paused {
-            if pooler.logins > 0 && waited < LOGIN_WAIT.min(self.options.drain_timeout) {
+            if pooler.logins > 0 && waited < LOGIN_WAIT.min(drain.limit) {
                 return Step::Wait(DRAIN_POLL_INTERVAL);
             }
             self.drain = Some(Drain { has_paused: true, ..drain });
@@ -262,7 +283,7 @@ impl Controller {
             }
         }
         let is_held = pooler.groups.iter().any(|group| group.is_paused || group.is_marked);
-        if is_wanted && is_held && pooler.transactions > 0 && waited < self.options.drain_timeout {
+        if is_wanted && is_held && pooler.transactions > 0 && waited < drain.limit {
             return Step::Wait(DRAIN_POLL_INTERVAL);
         }
         self.drain = None;

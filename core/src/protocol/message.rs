@@ -57,6 +57,9 @@ pub enum Message {
     /// Whether a [procedure](crate::policy::procedure) needs the cluster without a primary. A leader then shuts down and releases its
     /// lease, no member is elected or gives a failsafe grant, and a stopped server stays down. Fencing stays in effect.
     Hold(bool),
+    /// The shutdown for a requested switchover would abort transactions that its requester wants to keep. If the leader is writing
+    /// the checkpoint for it, it refuses the request as [`NotEligible`](crate::store::Refusal::NotEligible). An exit is not postponed.
+    PostponeSwitchover,
 }
 
 impl From<Input> for Message {

@@ -41,6 +41,8 @@ pub enum Notice {
     PrimarySuspended { timeout: Span },
     /// The lease was renewed while PostgreSQL was suspended.
     PrimaryResumed,
+    /// The leader keeps its role, because the switchover would abort transactions through a pooler.
+    SwitchoverPostponed,
 }
 
 /// The reason why a failover cannot replace crash recovery.
@@ -85,6 +87,7 @@ impl Notice {
             Notice::TtlPending { .. } => "ttl_pending",
             Notice::PrimarySuspended { .. } => "primary_suspended",
             Notice::PrimaryResumed => "primary_resumed",
+            Notice::SwitchoverPostponed => "switchover_postponed",
         }
     }
 }
@@ -108,6 +111,9 @@ impl fmt::Display for Notice {
                 "waiting up to {timeout} for {standby} to receive the WAL before shutting down; after that, it can lack \
                  the last commits"
             ),
+            Notice::SwitchoverPostponed => {
+                f.write_str("postponed the switchover, because it would abort transactions through PgBouncer")
+            }
             Notice::LimitsRestart => f.write_str(
                 "WAL replay is paused because a limit such as max_connections is lower than on the primary; restarting \
                  PostgreSQL with the primary's values",

@@ -367,6 +367,30 @@ fn target_lost_during_checkpoint_is_refused() {
     assert_eq!(a.store.switchover.as_ref().unwrap().refused, Some(Refusal::NotStreaming));
 }
 
+#[test]
+fn postponed_switchover_is_refused_and_can_be_requested_again() {
+    let (mut a, checkpoint) = checkpointing();
+    a.step(primacy_core::Message::PostponeSwitchover);
+    assert!(!a.node.is_preparing_switchover());
+    a.complete(&checkpoint);
+    a.settle();
+    assert_eq!(a.role(), "primary");
+    assert_eq!(a.store.switchover.as_ref().unwrap().refused, Some(Refusal::NotEligible));
+    a.write_watched([Record::Switchover(switchover_request(Some("b")))]);
+    let checkpoint = a.take_operation();
+    a.complete(&checkpoint);
+    assert_eq!(a.op(), Some(&Op::Stop));
+}
+
+#[test]
+fn exit_is_not_postponed() {
+    let (mut a, checkpoint) = checkpointing();
+    a.command(primacy_core::Command::Shutdown);
+    a.step(primacy_core::Message::PostponeSwitchover);
+    a.complete(&checkpoint);
+    assert!(a.take_events().contains(&Event::HandsOver { to: Some("b".into()) }));
+}
+
 /// A switchover to `b` with its checkpoint in flight.
 fn checkpointing() -> (Host, PendingOperation) {
     let mut a = Host::primary_of(&[("b", 200)]);

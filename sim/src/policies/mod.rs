@@ -5,6 +5,7 @@
 mod clone_source;
 mod document;
 mod former_primary;
+mod pooler;
 mod retry;
 mod routing;
 mod schedule;
@@ -24,6 +25,7 @@ pub(crate) struct Policies {
     clone_source: clone_source::Check,
     document: document::Check,
     former_primary: former_primary::Check,
+    pooler: pooler::Check,
     retry: retry::Check,
     routing: routing::Check,
     schedule: schedule::Check,
@@ -40,6 +42,7 @@ impl Policies {
             clone_source: clone_source::Check::default(),
             document: document::Check::new(seed),
             former_primary: former_primary::Check::new(seed),
+            pooler: pooler::Check::new(seed),
             retry: retry::Check::default(),
             routing: routing::Check::new(seed),
             schedule: schedule::Check::default(),
@@ -69,6 +72,7 @@ impl Policies {
         self.schedule.advance(world, rng).map_err(violated("I25", "schedule"))?;
         self.document.advance().map_err(violated("I47", "document"))?;
         self.former_primary.advance(world).map_err(violated("I49", "former primary"))?;
+        self.pooler.advance(world).map_err(violated("I40", "pooler"))?;
         self.retry.advance(world, rng).map_err(violated("I26", "peer requests"))
     }
 }

@@ -124,3 +124,37 @@ fn the_timeout_of_a_pause_begins_when_a_procedure_releases_the_member() {
     });
     assert_eq!(expired, Some(130));
 }
+
+#[test]
+fn a_drain_that_can_postpone_ends_at_its_limit_and_before_drain_timeout() {
+    let busy = |millis| Observation { transactions: 1, ..seen(millis, Target::Fixed, &[OURS]) };
+    for (limit, end) in [(Some(Span::secs(1)), 1_000), (Some(Span::secs(60)), 4_500), (None, 5_000)] {
+        let mut controller = Controller::default();
+        controller.begin_requested_drain(at(0), DrainRequest::new(7, limit));
+        assert!(matches!(step(&mut controller, STOPPING, busy(end - 1)), Step::Wait(_)), "{limit:?}");
+        assert_eq!(step(&mut controller, STOPPING, busy(end)), Step::EndDrain { transactions: 1 });
+    }
+}
+
+#[test]
+fn an_announcement_does_not_apply_to_a_later_leader() {
+    let stopping = Announcement { epoch: Epoch(1), serves: false, drain: None };
+    let leader = |epoch, announcement| {
+        let route = Route { epoch: Epoch(epoch), is_open: true, is_held: false };
+        Member::default().following_route(route, announcement, Time(0))
+    };
+    assert_eq!(leader(1, Some(&stopping)), STOPPING);
+    assert_eq!(leader(1, None), PRIMARY);
+    assert_eq!(leader(2, Some(&stopping)), Member { epoch: Epoch(2), ..PRIMARY });
+}
+
+#[test]
+fn a_switchover_is_postponed_twice_with_longer_drains_and_for_a_limited_time() {
+    let mut patience = Patience::NEW;
+    assert_eq!(patience.drain_limit(), Span::secs(1));
+    assert_eq!(patience.postpone(at(1_000)), Some(at(31_000)));
+    assert_eq!(patience.clone().postpone(at(31_000)), None);
+    assert_eq!(patience.drain_limit(), Span::secs(2));
+    assert_eq!(patience.postpone(at(9_000)), Some(at(31_000)));
+    assert_eq!(patience.postpone(at(15_000)), None);
+}
