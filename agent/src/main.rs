@@ -16,7 +16,8 @@ use cli::{Cli, Command};
 use primacy_base::{config, host, http, status, telemetry};
 use primacy_instance::instance;
 use primacy_service::{
-    api, backup, control, doctor, offline, pgbouncer, pki, procedure, proxy, rotation, setup, warming,
+    api, backup, control, doctor, offline, pgbouncer, pki, poolers, procedure, proxy, rotation, setup,
+    warming,
 };
 use primacy_store::{patroni, peer, store};
 use std::ffi::OsString;

@@ -144,7 +144,7 @@ sections! {
         pub OptionalPgBouncer: pgbouncer;
         pub Aside: aside;
     } without fields {
-        Text: restore_stall_timeout = "10min", suspend_timeout = "30s";
+        Text: restore_stall_timeout = "10min", suspend_timeout = "30s", pooler_key_file;
         Count: disk_reserve_mb = 0;
         Flag: require_proxy_source = false, forward_postgres_log = false;
         BackupSecrets: backup_secrets;

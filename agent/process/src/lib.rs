@@ -40,12 +40,16 @@ pub fn set_service_user(user: User) {
     }
 }
 
+/// The user as which a [`command`] runs, if that is not the user of this process.
+pub fn command_user() -> Option<User> {
+    service_user().clone().filter(|_| geteuid().is_root())
+}
+
 /// A program that does not get the privileges of root.
 pub fn command(program: impl AsRef<OsStr>) -> Command {
-    let user = service_user().clone();
-    match user {
-        Some(user) if geteuid().is_root() => command_as(user, program.as_ref()),
-        _ => Command::new(program),
+    match command_user() {
+        Some(user) => command_as(user, program.as_ref()),
+        None => Command::new(program),
     }
 }
 

@@ -11,6 +11,7 @@
 //! | [`doctor`] | health checks of hosts, cluster and etcd |
 //! | [`procedure`] | rolling restarts, restores and major upgrades of the whole cluster |
 //! | [`backup`] | managed backups, and restores beside the cluster |
+//! | [`poolers`] | keys and roles for the proxies' poolers |
 //! | [`rotation`] | replacing the CA and the passwords |
 //! | [`pki`] | the cluster CA, certificate renewal and join tokens |
 //! | [`control`] | switchovers, restarts, maintenance mode and their schedules |
@@ -33,6 +34,7 @@ mod memory;
 pub mod offline;
 pub mod pgbouncer;
 pub mod pki;
+pub mod poolers;
 pub mod procedure;
 pub mod proxy;
 pub mod rotation;

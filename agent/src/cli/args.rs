@@ -39,7 +39,7 @@ pub enum Command {
     ///
     /// `primacy init` and `primacy token` print the complete command. It can be repeated at any time.
     Join(super::join::JoinArgs),
-    /// Print the command that adds a host, with a new join token
+    /// Print the command that adds a host or a pooler, with a new token
     Token(TokenArgs),
     /// Replace the cluster CA with all keys, or the generated passwords, while the cluster runs
     ///
@@ -57,8 +57,8 @@ pub enum Command {
     Proxy(super::proxy::ProxyArgs),
     /// Configure and start the proxy on an application's host, and print its connection strings
     ///
-    /// `primacy init`, `primacy join` and `primacy dsn --for proxy` print the complete command. This host receives nothing
-    /// secret, and needs neither PostgreSQL nor etcd.
+    /// `primacy init`, `primacy join` and `primacy dsn --for proxy` print the complete command. This host needs neither
+    /// PostgreSQL nor etcd. It receives nothing secret, except with --pooler, for which `primacy token --pooler` prints the command.
     SetupProxy(super::setup_proxy::SetupProxyArgs),
     /// Check a configuration and its requirements on this host, without changing anything
     Validate {
@@ -248,6 +248,9 @@ pub struct TokenArgs {
     /// How long the token is valid
     #[arg(long, default_value = "1h", value_name = "DURATION", value_parser = provision::duration)]
     pub ttl: Duration,
+    /// Print a token for `primacy setup-proxy --pooler`, which cannot add a member
+    #[arg(long, conflicts_with = "revoke")]
+    pub pooler: bool,
     /// Revoke all tokens that have been issued, instead of printing a new one
     #[arg(long, conflicts_with = "ttl")]
     pub revoke: bool,
@@ -495,7 +498,7 @@ pub struct SwitchoverArgs {
     /// Schedule it for this time, such as 2026-12-24T03:00+01:00; local time if it has no offset
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     pub scheduled: Option<Timestamp>,
-    /// Do not ask for confirmation
+    /// Do not ask for confirmation, and abort the transactions through PgBouncer that outlast drain_timeout
     #[arg(long)]
     pub force: bool,
 }

@@ -65,6 +65,7 @@ impl<'a> Routes<'a> {
     pub fn help(&self, dsn: &str) -> Option<String> {
         Some(format!(
             "Applications need a role with a password. To connect through the proxy, run this on each of their hosts:\n\n  {}\n\n\
+             For a proxy with a pooler, which hides planned changes from them, `primacy token --pooler` prints the command.\n\
              Without the proxy, they need a copy of {}, and all members in `host`;\n\
              `{dsn}` prints the current string:\n\n  {}",
             self.proxy_command().ok()?,

@@ -2,7 +2,8 @@
 
 use super::failure::Failure;
 use super::terminal::{notify, print};
-use crate::config::{ClientOptions, ProxySettings, Settings, Source, StoreUrl};
+use crate::config::{ClientOptions, PoolerSettings, ProxySettings, Settings, Source, StoreUrl};
+use crate::proxy::standalone::Configuration;
 use crate::{http, proxy};
 use clap::Args;
 use serde_json::{Value, json};
@@ -45,11 +46,12 @@ pub struct ProxyArgs {
 
 /// Runs the proxy until it is told to stop.
 pub async fn run(args: &ProxyArgs) -> Result<(), Failure> {
-    let (settings, use_store) = args.read().map_err(Failure::not_done)?;
+    let (configuration, use_store) = args.read().map_err(Failure::not_done)?;
+    let settings = &configuration.settings;
     for key in settings.unknown.iter().filter(|_| settings.client_only) {
         notify(&format!("warning: ignoring {key}"));
     }
-    Ok(proxy::standalone::run(settings, use_store, || Ok(args.read()?.0)).await?)
+    Ok(proxy::standalone::run_configured(configuration, use_store, || Ok(args.read()?.0)).await?)
 }
 
 /// Checks the file of a standalone proxy. Returns `None` if it is a member's file or has no `proxy` section.
@@ -64,7 +66,7 @@ pub async fn validate(path: Option<&Path>, ignore_ports: bool, strict: bool) -> 
 }
 
 async fn check(args: &ProxyArgs, ignore_ports: bool, strict: bool) -> Result<(), Failure> {
-    let (settings, _) = args.read().map_err(Failure::not_done)?;
+    let Configuration { settings, pooler, .. } = args.read().map_err(Failure::not_done)?.0;
     let mut problems = settings.warnings.clone();
     for key in &settings.unknown {
         if strict || key.is_mistake {
@@ -75,7 +77,9 @@ async fn check(args: &ProxyArgs, ignore_ports: bool, strict: bool) -> Result<(),
     }
     problems.extend(proxy::check_source(&settings.proxy.ports).err().map(|error| format!("{error:#}")));
     let mut sockets = Vec::new();
-    for (key, address) in settings.proxy.ports.addresses().filter(|_| !ignore_ports) {
+    problems.extend(pooler.iter().flat_map(proxy::check_pooler));
+    let pooled = pooler.iter().map(|pooler| ("pooler.listen", &pooler.listen));
+    for (key, address) in settings.proxy.ports.addresses().chain(pooled).filter(|_| !ignore_ports) {
         match proxy::bind(key, address).await {
             Ok(socket) => sockets.push(socket),
             Err(error) => {
@@ -100,13 +104,14 @@ fn with_own_remedies(error: String) -> String {
 
 impl ProxyArgs {
     /// Reads the settings, and returns them with whether they name a store.
-    fn read(&self) -> Result<(Settings, bool), String> {
+    fn read(&self) -> Result<(Configuration, bool), String> {
         let read = |store| {
             let options = ClientOptions { scope: self.scope.clone(), store, ..ClientOptions::default() };
             Source::for_command(self.config.as_deref(), None, options).read(None).map_err(with_own_remedies)
         };
         let document = Source::of(self.config.as_deref()).document().unwrap_or_default();
-        let mut proxy = ProxySettings::read(&self.apply_to(&document["proxy"]));
+        let section = self.apply_to(&document["proxy"]);
+        let mut proxy = ProxySettings::read(&section);
         if !proxy.errors.is_empty() && (self.config.is_none() || !document.is_null()) {
             return Err(proxy.errors.join("\n"));
         }
@@ -128,7 +133,8 @@ impl ProxyArgs {
         if files.trusted.is_some() || files.certificate.is_some() {
             http::tls_client(&settings.rest).map_err(|error| format!("ctl: TLS: {error}"))?;
         }
-        Ok((Settings { proxy, ..settings }, use_store))
+        let pooler = PoolerSettings::read(&section).map_err(|errors| errors.join("\n"))?;
+        Ok((Configuration::new(Settings { proxy, ..settings }, pooler), use_store))
     }
 
     fn apply_to(&self, section: &Value) -> Value {

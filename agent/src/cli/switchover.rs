@@ -20,6 +20,12 @@ use tokio::time::timeout;
 /// The longest that a member which does not answer delays the command.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// The member may check PgBouncer for 17 s, and then wait 20 s for the outcome.
+const ANSWER_TIMEOUT: Duration = Duration::from_secs(40);
+
+/// Without `--force`, it also makes two more attempts, and waits 30 s for open transactions.
+const PATIENT_ANSWER_TIMEOUT: Duration = Duration::from_secs(110);
+
 pub async fn run(args: &SwitchoverArgs) -> Result<(), Failure> {
     let settings = settings(&args.cluster)?;
     let contents = match read_cluster(&settings).await {
@@ -50,10 +56,11 @@ pub async fn run(args: &SwitchoverArgs) -> Result<(), Failure> {
     }
     confirm(args.force, &format!("Switch the primary from {leader} to {to}{when}?"))?;
     let at = args.scheduled.map(|at| at.to_string());
-    let body = json!({"leader": leader, "candidate": args.candidate, "scheduled_at": at}).to_string();
+    let body = json!({"leader": leader, "candidate": args.candidate, "scheduled_at": at, "keep_transactions": !args.force});
     let mut addresses = members(&contents, &leader, is_cut_off);
     addresses.extend(settings.own_endpoint());
-    post(&addresses, &settings.rest, &body).await
+    let limit = if args.force { ANSWER_TIMEOUT } else { PATIENT_ANSWER_TIMEOUT };
+    post(&addresses, &settings.rest, &body.to_string(), limit).await
 }
 
 async fn status_of(contents: &Contents, rest: &Rest, name: &str) -> Option<MemberStatus> {
@@ -124,10 +131,9 @@ pub(super) fn report(answer: Answer) -> Result<(), Failure> {
 }
 
 /// Tries the members in order until one may have received the request.
-async fn post(addresses: &[Endpoint], rest: &Rest, body: &str) -> Result<(), Failure> {
+async fn post(addresses: &[Endpoint], rest: &Rest, body: &str, limit: Duration) -> Result<(), Failure> {
     for address in addresses {
-        // The member may check PgBouncer for 17 s, and then wait 20 s for the outcome.
-        match http::command(rest, address, "/switchover", body, Duration::from_secs(40)).await {
+        match http::command(rest, address, "/switchover", body, limit).await {
             Ok(answer) => return report(answer),
             Err(error @ http::Error::NotSent(_)) => drop(Failure::request_failed(address, error).report()),
             Err(error @ http::Error::Unknown(_)) => return Err(Failure::request_failed(address, error)),

@@ -1,7 +1,8 @@
-//! `primacy token`: prints the command that adds a host, with a new token.
+//! `primacy token`: prints the command that adds a host or a pooler, with a new token.
 
 use super::args::TokenArgs;
 use super::cluster::{read_cluster, settings, store_client};
+use super::connecting::Routes;
 use super::failure::Failure;
 use super::provision::{Format, Invitation};
 use super::terminal::{notify, print};
@@ -39,7 +40,24 @@ pub async fn run(args: &TokenArgs) -> Result<(), Failure> {
             "no database member is running, so no host could join; start an agent first",
         ));
     }
+    if args.pooler {
+        let token = Token::issue_for_pooler(&authority, generation, Timestamp::now(), args.ttl)?;
+        let command = format!("{} --pooler", Routes::new(&settings, &snapshot).proxy_command()?);
+        return print(&describe_for_pooler(&token, &command, args.output));
+    }
     let invitation =
         Invitation { token: Token::issue(&authority, generation, Timestamp::now(), args.ttl)?, members };
     print(&if args.output == Format::Json { format!("{:#}", invitation.json()) } else { invitation.text() })
+}
+
+fn describe_for_pooler(token: &Token, command: &str, format: Format) -> String {
+    let expires = token.expires();
+    let token = token.encode();
+    match format {
+        Format::Json => format!("{:#}", json!({"token": token, "expires": expires, "command": command})),
+        Format::Pretty => format!(
+            "Install the package pgbouncer on each application's host, and run this command there. During a rotation, add \
+             --update-ca.\n\n  {command}\n\nIt asks for this token. Keep it secret; it expires at {expires}.\n\n  {token}"
+        ),
+    }
 }

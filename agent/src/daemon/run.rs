@@ -233,14 +233,15 @@ fn spawn_schedulers(agent: &Handles, run_dir: &Path, dynamic: Option<&Section>) 
     stopped_demotion::start(agent, run_dir, dynamic)
 }
 
-/// Starts the tasks that run scheduled restarts and procedures, renew the certificates, warm the cache and
-/// take backups.
+/// Starts the tasks that run scheduled restarts and procedures, renew the certificates, warm the cache, take
+/// backups, and read the roles for the poolers.
 fn spawn_upkeep(agent: &Handles, instance: &InstanceManager, restarts: RestartScheduler, backups: Backups) {
     spawn_permanent(restarts.run());
     spawn_permanent(procedure::run(agent.clone(), instance.postgres()));
     spawn_permanent(backups.run(instance.postgres()));
     let Handles { settings: live, status, directory, .. } = agent.clone();
     spawn_permanent(pki::keep_renewed(live.clone(), Some(instance.postgres())));
+    spawn_permanent(crate::poolers::publish_roles(status.clone(), instance.postgres()));
     spawn_permanent(crate::warming::start(live, status, directory, instance.postgres()));
 }
 

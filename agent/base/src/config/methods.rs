@@ -29,6 +29,8 @@ pub struct Methods {
     pub(super) forwards_log: bool,
     /// `primacy.suspend_timeout`, for the same reason.
     pub(super) suspend_timeout: Option<primacy_core::Span>,
+    /// `primacy.pooler_key_file`, for the same reason.
+    pub(super) pooler_key_file: Option<std::path::PathBuf>,
 }
 
 /// A named command, and the keys of its section.
@@ -263,6 +265,7 @@ pub(super) fn config(document: &Value, errors: &mut Errors) -> Methods {
         stall_timeout,
         sections,
         forwards_log: false,
+        pooler_key_file: None,
         suspend_timeout: None,
     };
     methods.replica = methods.named(&names.unwrap_or_default());

@@ -62,7 +62,7 @@ pub use pgbouncer::PgBouncer;
 pub use pki::{Pki, is_host};
 pub use postgres::{ForRole, Login, Postgres};
 pub use primacy_config::tags;
-pub use proxy::{ProxyPorts, ProxySettings, parse_bytes};
+pub use proxy::{PoolerSettings, ProxyPorts, ProxySettings, parse_bytes};
 pub use rest::Rest;
 pub use section::{Section, changed, patch};
 pub use settings::{Settings, refuse};

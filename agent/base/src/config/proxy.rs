@@ -3,6 +3,10 @@
 //! Its errors are only collected here. They stop `primacy proxy`, but not an agent, whose file may have had an unrelated key
 //! of this name before.
 
+mod pooler;
+
+pub use self::pooler::PoolerSettings;
+
 use super::address::{Address, Endpoint, parse_address, parse_port};
 use super::tags::flag;
 use super::time::{DURATION_SYNTAX, parse_duration};
@@ -13,7 +17,7 @@ use serde_json::Value;
 use std::net::IpAddr;
 use std::time::Duration;
 
-const KEYS: [&str; 14] = [
+const KEYS: [&str; 15] = [
     "read_write",
     "read_only",
     "http",
@@ -28,6 +32,7 @@ const KEYS: [&str; 14] = [
     "drain_timeout",
     "threads",
     "embedded",
+    "pooler",
 ];
 
 const LISTEN_SYNTAX: &str = "HOST:PORT, such as 0.0.0.0:5000";
@@ -70,8 +75,8 @@ pub struct ProxyPorts {
 impl ProxySettings {
     /// Reads the section, which is null if it is absent.
     pub fn read(section: &Value) -> ProxySettings {
-        let mut keys = Keys { section, errors: Vec::new() };
-        keys.check_names();
+        let mut keys = Keys { path: "proxy", section, errors: Vec::new() };
+        keys.check_names(&KEYS);
         let ports = keys.ports();
         let mut read_only = ReadOnly::default();
         keys.set("max_lag", "a size such as 16MB", size, &mut read_only.max_lag);
@@ -82,14 +87,22 @@ impl ProxySettings {
         keys.set("members", "a list of REST addresses as [https://]HOST:PORT", endpoints, &mut members);
         keys.set("drain_timeout", DURATION_SYNTAX, timeout, &mut drain_timeout);
         keys.set("embedded", "true or false", flag, &mut embedded);
+        keys.errors.extend(PoolerSettings::read(section).err().into_iter().flatten());
         if keys.errors.is_empty() && !section.is_null() && !ports.has_port() {
             keys.errors.push("proxy: set read_write, read_only or both".to_owned());
         }
         ProxySettings { ports, members, read_only, drain_timeout, embedded, errors: keys.errors }
     }
 
-    /// Applies `primacy.require_proxy_source` of a member's `document`. `own` is its `postgresql.connect_address`.
+    /// Applies the rules for a member's `document`, such as `primacy.require_proxy_source`. `own` is its `postgresql.connect_address`.
     pub fn require_source(&mut self, document: &Value, own: &Address) {
+        if self.embedded && !document["proxy"]["pooler"].is_null() && !document["postgresql"].is_null() {
+            self.errors.push(
+                "proxy.pooler: an agent runs no pooler, because its restart would disconnect all clients; set proxy.embedded to \
+                 false, and run `primacy proxy`"
+                    .to_owned(),
+            );
+        }
         let is_set = |key| flag(&document["primacy"][key]) == Some(true);
         let is_shared = self.ports.limits.source_address.is_none_or(|source| own.host.parse() == Ok(source));
         if is_set("require_proxy_source") && !is_set("witness") && self.ports.is_public() && is_shared {
@@ -137,22 +150,25 @@ impl ProxyPorts {
 }
 
 struct Keys<'a> {
+    /// The key of the section itself.
+    path: &'static str,
     section: &'a Value,
     errors: Vec<String>,
 }
 
 impl Keys<'_> {
-    fn check_names(&mut self) {
+    fn check_names(&mut self, known: &[&'static str]) {
+        let path = self.path;
         if !self.section.is_null() && !self.section.is_object() {
-            self.errors.push("proxy: expected a mapping of keys to values".to_owned());
+            self.errors.push(format!("{path}: expected a mapping of keys to values"));
         }
         let names = self.section.as_object().into_iter().flat_map(|section| section.keys());
-        for name in names.filter(|name| !KEYS.contains(&name.as_str())) {
-            let hint = similar(name, KEYS).map_or_else(
-                || format!("the keys are {}", KEYS.join(", ")),
+        for name in names.filter(|name| !known.contains(&name.as_str())) {
+            let hint = similar(name, known.iter().copied()).map_or_else(
+                || format!("the keys are {}", known.join(", ")),
                 |meant| format!("did you mean {meant:?}?"),
             );
-            self.errors.push(format!("proxy.{name}: unknown key; {hint}"));
+            self.errors.push(format!("{path}.{name}: unknown key; {hint}"));
         }
     }
 
@@ -183,15 +199,16 @@ impl Keys<'_> {
 
     /// Replaces the default in `target` if `key` is set.
     fn set<T>(&mut self, key: &str, expected: &str, parse: impl Fn(&Value) -> Option<T>, target: &mut T) {
+        let path = self.path;
         let value = &self.section[key];
         match parse(value) {
             _ if value.is_null() => {}
             Some(parsed) => *target = parsed,
             // A URL may contain a password.
             None if value.to_string().contains('@') => {
-                self.errors.push(format!("proxy.{key}: expected {expected}"));
+                self.errors.push(format!("{path}.{key}: expected {expected}"));
             }
-            None => self.errors.push(format!("proxy.{key}: expected {expected}, found {value}")),
+            None => self.errors.push(format!("{path}.{key}: expected {expected}, found {value}")),
         }
     }
 }

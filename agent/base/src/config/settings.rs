@@ -120,6 +120,11 @@ impl Settings {
         self.methods.forwards_log
     }
 
+    /// The file with the keys of the proxies' poolers, besides those that the cluster CA provides.
+    pub fn pooler_key_file(&self) -> Option<&std::path::Path> {
+        self.methods.pooler_key_file.as_deref()
+    }
+
     /// How long routes may lead writers to a former primary, which then ends its client sessions. Zero disables that.
     pub fn stale_route_timeout(&self) -> Span {
         stale_route_timeout(self.dynamic.get("primacy").unwrap_or(&Value::Null), &mut Errors::default())
@@ -284,6 +289,7 @@ fn build(
     let mut postgres = storage::config(&file.primacy, postgres, &mut errors);
     postgres.disk_reserve = storage::reserve(&document["primacy"]["disk_reserve_mb"], &mut errors);
     methods.forwards_log = super::tags::is_true(&document["primacy"]["forward_postgres_log"]);
+    methods.pooler_key_file = document["primacy"]["pooler_key_file"].as_str().map(Into::into);
     backup::apply(document, &scope, (&mut postgres, &mut methods), &mut warnings, &mut errors);
     let slots = slots::config(&file.bootstrap.dcs, core.acks > 0, &mut postgres, &mut ignored, &mut errors);
     let standby_cluster = super::standby_cluster::config(document, &mut postgres, &mut errors);

@@ -13,6 +13,7 @@ pub mod etcd;
 pub mod events;
 pub mod member;
 pub mod pgbouncer;
+pub mod poolers;
 pub mod progress;
 pub mod proxies;
 pub mod restart;
@@ -60,6 +61,8 @@ pub struct StatusHandle {
     pub node_changed: watch::Sender<()>,
     /// The state of each PgBouncer, and the requests to pause them.
     pub pgbouncer: pgbouncer::PgBouncers,
+    /// The proxies' own poolers, and the drain of all poolers before a planned shutdown.
+    pub poolers: poolers::Poolers,
     /// The proxies that use this agent.
     pub proxies: proxies::Proxies,
     /// The results of cache warming, and the requests to hurry it.
@@ -390,6 +393,7 @@ impl StatusHandle {
             config_revision: watch::Sender::default(),
             node_changed: watch::Sender::default(),
             pgbouncer: pgbouncer::PgBouncers::default(),
+            poolers: poolers::Poolers::default(),
             proxies: proxies::Proxies::default(),
             warming: warming::Warming::default(),
             notes: Shared::default(),

@@ -14,6 +14,7 @@ pub(crate) mod logins;
 pub(crate) mod lost_standbys;
 pub(crate) mod observe;
 pub(crate) mod old_sessions;
+pub(crate) mod pooled;
 pub(crate) mod process;
 pub(crate) mod reconfigure;
 pub(crate) mod roles;

@@ -32,7 +32,7 @@ pub(super) enum Callers {
     AuthenticatedOrPause,
     /// Like `Authenticated`, but a [`Permit`] serves if the API has no authentication.
     AuthenticatedOrPermit,
-    /// The body has a signature from the CA's key, which the handler verifies. A joining host has no other credential yet.
+    /// The request has a signature from the CA's key or a pooler's key, which the handler verifies. Its sender has no other credential.
     Signed,
 }
 

@@ -10,6 +10,7 @@ use crate::doctor::facts::DEBIAN_FIELD;
 use crate::host::tasks::blocking;
 use crate::memory::ServerMemory;
 use crate::procedure::old_directories;
+use crate::status::poolers::SeenPooler;
 use axum::extract::State;
 use axum::http::{StatusCode, Uri};
 use primacy_postgres::Instant;
@@ -49,6 +50,7 @@ pub(super) async fn get(State(api): State<Api>, uri: Uri) -> ApiResponse {
             document["copies"] = serde_json::json!(copies);
             document[DEBIAN_FIELD] = serde_json::json!(debian);
             document[CrashHandling::FIELD] = serde_json::json!(crash);
+            document[SeenPooler::FIELD] = serde_json::json!(api.status.poolers.recent());
             ApiResponse::json(StatusCode::OK, &document)
         }
         Err(error) => ApiResponse::text(StatusCode::INTERNAL_SERVER_ERROR, error.to_string()),

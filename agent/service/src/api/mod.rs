@@ -17,6 +17,7 @@ mod failsafe;
 mod health;
 mod join;
 mod origin;
+mod pooler;
 mod reinitialize;
 mod reload;
 mod request;

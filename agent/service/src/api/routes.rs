@@ -8,8 +8,8 @@ use super::request::{OptionalBody, Params};
 use super::response::{ApiResponse, ApiResult};
 use super::state::Api;
 use super::{
-    audit, backup, diagnostics, dynamic, events, failover, failsafe, health, join, reinitialize, reload,
-    restart, rotation, routing, status, switchover, ui, upgrade, wal, warming,
+    audit, backup, diagnostics, dynamic, events, failover, failsafe, health, join, pooler, reinitialize,
+    reload, restart, rotation, routing, status, switchover, ui, upgrade, wal, warming,
 };
 use crate::http::Outcome;
 use axum::Router;
@@ -106,6 +106,8 @@ pub(super) fn routes() -> Vec<Route> {
         Route::new(Method::POST, "/wal", Authenticated, wal::post).carries_data(),
         Route::new(Method::POST, "/upgrade-bundle", Authenticated, upgrade::post).carries_data(),
         Route::new(Method::POST, "/join", Signed, join::post),
+        Route::new(Method::GET, "/pooler", Signed, pooler::get).carries_data(),
+        Route::new(Method::POST, "/pooler", Signed, pooler::post).carries_data(),
         Route::new(Method::POST, "/rotation", Signed, rotation::post),
     ]
 }

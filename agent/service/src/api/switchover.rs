@@ -4,6 +4,7 @@ use super::request::{Fields, OptionalBody, RequiredBody, parse_schedule};
 use super::response::{ApiResponse, ApiResult};
 use super::state::Api;
 use crate::config::STORE;
+use crate::control::patient_switchover::PatientSwitchover;
 use crate::control::switchover::{Requested, current_leader, execute};
 use crate::http::{Answer, Outcome};
 use crate::store::directory::Directory;
@@ -47,16 +48,10 @@ pub(super) async fn run(api: &Api, body: &[u8]) -> ApiResult {
     {
         return Err(ApiResponse::bad_request(text));
     }
-    let candidate = request.candidate.as_deref();
     let Some(at) = request.at else {
-        let settings = api.settings.get();
-        let api = api.clone();
+        let keeps_transactions = Fields::required(body)?.flag("keep_transactions")?;
         // A separate task continues even if the client disconnects while the candidate warms its cache.
-        let task = tokio::spawn(async move {
-            let leader = Some(request.leader.as_str());
-            let candidate = request.candidate.as_deref();
-            execute(&settings, &api.status, &api.directory, leader, candidate, Requested::Switchover).await
-        });
+        let task = tokio::spawn(run_now(api.clone(), request, keeps_transactions));
         return Ok(task.await.map_err(|_| ApiResponse::exiting())?.into());
     };
     if at < Timestamp::now() {
@@ -65,6 +60,7 @@ pub(super) async fn run(api: &Api, body: &[u8]) -> ApiResult {
             "Cannot schedule switchover in the past",
         ));
     }
+    let candidate = request.candidate.as_deref();
     match switchover::schedule(&api.connect_to_store()?, &request.leader, candidate, at).await {
         Ok(()) => Ok(ApiResponse::text(StatusCode::ACCEPTED, "Switchover scheduled")),
         Err(error) if error.may_be_applied() => {
@@ -73,6 +69,23 @@ pub(super) async fn run(api: &Api, body: &[u8]) -> ApiResult {
         }
         Err(error) => {
             Err(ApiResponse::unavailable(format!("could not schedule the switchover in {STORE}: {error}")))
+        }
+    }
+}
+
+/// Only the leader's agent can keep the transactions, because it is the one that drains the poolers.
+async fn run_now(api: Api, request: SwitchoverRequest, keeps_transactions: bool) -> Answer {
+    let Api { status, directory, .. } = &api;
+    let settings = &api.settings.get();
+    let candidate = request.candidate.as_deref();
+    let is_leader = request.leader == settings.name.as_str();
+    match api.rotator.postgres().filter(|_| keeps_transactions && is_leader) {
+        Some((postgres, runtime)) => {
+            PatientSwitchover { settings, status, directory, postgres, runtime, candidate }.run().await
+        }
+        None => {
+            execute(settings, status, directory, Some(&request.leader), candidate, Requested::Switchover)
+                .await
         }
     }
 }

@@ -3,6 +3,7 @@
 pub mod access;
 pub mod failure;
 mod handles;
+pub(crate) mod patient_switchover;
 pub mod pause;
 mod pooled_clients;
 pub mod preconditions;

@@ -34,7 +34,7 @@ pub enum Requested {
 }
 
 impl Requested {
-    fn impossible(self, reason: &str) -> Answer {
+    pub(super) fn impossible(self, reason: &str) -> Answer {
         let name = if self == Requested::Switchover { "switchover" } else { "failover" };
         Answer::new(StatusCode::PRECONDITION_FAILED, format!("{name} is not possible: {reason}"))
     }
@@ -55,19 +55,48 @@ pub async fn execute(
     candidate: Option<&str>,
     requested: Requested,
 ) -> Answer {
+    match prepare(settings, status, directory, candidate, requested).await {
+        Ok(()) => request(status, directory, leader, candidate, requested).await,
+        Err(refusal) => refusal,
+    }
+}
+
+/// Checks the preconditions that the core does not know, and lets the candidate warm its cache.
+pub(super) async fn prepare(
+    settings: &Settings,
+    status: &StatusHandle,
+    directory: &Directory,
+    candidate: Option<&str>,
+    requested: Requested,
+) -> Result<(), Answer> {
     let before = current_leader(status, directory);
     if before.as_ref().is_some_and(|leader| lacks_space(directory, leader, candidate)) {
-        return requested.impossible("the new primary's volume would be full; see `primacy list`");
+        return Err(requested.impossible("the new primary's volume would be full; see `primacy list`"));
     }
     if let Err(reason) = pooled_clients::check(settings, status, directory, candidate).await {
-        return requested.impossible(&reason);
+        return Err(requested.impossible(&reason));
     }
     if requested == Requested::Switchover {
         crate::warming::before_switchover(settings, status, directory, candidate).await;
     }
     if current_leader(status, directory) != before {
-        return Answer::new(StatusCode::PRECONDITION_FAILED, "leader name does not match");
+        return Err(leader_changed());
     }
+    Ok(())
+}
+
+pub(super) fn leader_changed() -> Answer {
+    Answer::new(StatusCode::PRECONDITION_FAILED, "leader name does not match")
+}
+
+/// Passes the request to the core, and waits for its outcome.
+pub(super) async fn request(
+    status: &StatusHandle,
+    directory: &Directory,
+    leader: Option<&str>,
+    candidate: Option<&str>,
+    requested: Requested,
+) -> Answer {
     match status.command(Command::Switchover { to: candidate.map(Name::from) }).await {
         Some(reply) => {
             if let Reply::SwitchedTo(name) = &reply {

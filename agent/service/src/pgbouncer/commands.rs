@@ -103,6 +103,22 @@ impl<'a> Databases<'a> {
         seen
     }
 
+    /// The PostgreSQL processes whose transactions [`observation`](Self::observation) counts. `servers` is the result of
+    /// `SHOW SERVERS`.
+    pub fn busy_processes(&self, pools: &[Row], servers: &[Row]) -> Vec<u32> {
+        let is_awaited = |server: &&Row| {
+            let is_own = |pool: &&Row| ["database", "user"].iter().all(|it| pool.text(it) == server.text(it));
+            let is_session =
+                pools.iter().find(is_own).is_some_and(|pool| pool.text("pool_mode") == "session");
+            server.text("state") == "active" && self.is_controlled(server.text("database")) && !is_session
+        };
+        servers
+            .iter()
+            .filter(is_awaited)
+            .filter_map(|server| server.text("remote_pid").parse().ok())
+            .collect()
+    }
+
     /// The entries for this cluster's clients.
     pub fn entries(&self) -> impl Iterator<Item = &Row> {
         let is_for_clients = |name: &str| name != ADMIN_DATABASE && !name.starts_with(MARKER);
@@ -250,6 +266,14 @@ mod tests {
         assert_eq!((seen.target, seen.transactions, seen.logins), (Target::Here, 2, 1));
         assert!(matches!(seen.groups[..], [Group { is_marked: false, is_paused: true, .. }]));
         assert_eq!(databases.observation("db2", &[]).target, Target::Other);
+        let pools = rows(&["database=a user=u pool_mode=transaction", "database=a user=s pool_mode=session"]);
+        let servers = rows(&[
+            "database=a user=u state=active remote_pid=1",
+            "database=a user=u state=idle remote_pid=2",
+            "database=a user=s state=active remote_pid=3",
+            "database=c user=u state=active remote_pid=4",
+        ]);
+        assert_eq!(databases.busy_processes(&pools, &servers), [1]);
     }
 
     #[test]

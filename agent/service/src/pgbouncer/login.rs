@@ -9,9 +9,10 @@ use postgres_protocol::authentication::sasl::{ChannelBinding, SCRAM_SHA_256, Scr
 use postgres_protocol::message::backend::Message;
 use postgres_protocol::message::frontend;
 use primacy_tls::{Client, Files, ServerVerification};
+use std::path::Path;
 use std::time::Duration;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
-use tokio::net::TcpStream;
+use tokio::net::{TcpStream, UnixStream};
 
 /// The time limit of a connection attempt, a login, and one observation with its step.
 pub const TIMEOUT: Duration = Duration::from_secs(2);
@@ -53,10 +54,23 @@ pub async fn log_in(
     settings: &PgBouncer,
     database: &str,
 ) -> Result<Console> {
-    let mut console = Console::new(match &settings.tls {
+    let console = Console::new(match &settings.tls {
         Some(files) => start_tls(stream, address, files).await?,
         None => Box::new(stream),
     });
+    authenticate(console, settings, database).await
+}
+
+/// Connects and logs in to the admin console at a Unix `socket`.
+pub async fn open_socket(socket: &Path, settings: &PgBouncer) -> Result<Console> {
+    let login = async {
+        let console = Console::new(Box::new(UnixStream::connect(socket).await?));
+        authenticate(console, settings, ADMIN_DATABASE).await
+    };
+    tokio::time::timeout(TIMEOUT, login).await.context("no answer")?
+}
+
+async fn authenticate(mut console: Console, settings: &PgBouncer, database: &str) -> Result<Console> {
     let user = settings.username.as_str();
     let password = || {
         let password = settings.password.as_ref().context("primacy.pgbouncer.password is not set");

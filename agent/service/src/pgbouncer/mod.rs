@@ -1,4 +1,5 @@
 //! Pauses, repoints and resumes PgBouncer through its admin console. [`primacy_core::policy::pooler`] makes the decisions.
+//! An agent does this for `primacy.pgbouncer`, and a proxy for its own PgBouncer.
 //!
 //! | Module | Responsibility |
 //! |---|---|
@@ -6,6 +7,7 @@
 //! | [`task`] | the loop for one PgBouncer |
 //! | [`trial`], [`inspection`] | the checks before a switchover, and for `primacy doctor` |
 //! | [`entries`] | the members to which the entries of `[databases]` lead |
+//! | [`program`] | the executable for a proxy's own PgBouncer |
 //! | [`shared`] | the settings and this member's state |
 //! | [`commands`] | observations and steps as console commands |
 //! | [`console`], [`login`] | the wire protocol |
@@ -15,6 +17,7 @@ mod console;
 mod entries;
 mod inspection;
 mod login;
+mod program;
 mod shared;
 mod supervisor;
 mod task;
@@ -24,3 +27,9 @@ pub use entries::Members;
 pub use inspection::Inspection;
 pub use supervisor::run;
 pub use trial::Trial;
+
+pub(crate) use console::{Console, Row};
+pub(crate) use login::{ADMIN_DATABASE, TIMEOUT, open_socket};
+pub(crate) use program::Program;
+pub(crate) use shared::Shared;
+pub(crate) use task::Task;

@@ -8,7 +8,7 @@ use crate::config::Address;
 use crate::host::clock::now;
 use crate::status::pgbouncer::Report;
 use anyhow::{Context, Result, ensure};
-use primacy_core::policy::pooler::{Controller, Member, Observation, Step, Target};
+use primacy_core::policy::pooler::{Controller, DrainRequest, Member, Observation, Step, Target};
 use std::convert::Infallible;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -31,6 +31,8 @@ pub struct Task<'a> {
     requests: watch::Receiver<u64>,
     /// The last drain request that the controller was told about.
     request: u64,
+    /// The content of that request.
+    drain: DrainRequest,
     /// The last step was a repoint, with these errors.
     repointed: Option<Vec<String>>,
     /// Where the entries led before the last repoint from another member.
@@ -50,6 +52,7 @@ impl<'a> Task<'a> {
             member: shared.member.subscribe(),
             requests,
             request,
+            drain: DrainRequest::default(),
             repointed: None,
             former: Destinations::new(),
         }
@@ -82,6 +85,10 @@ impl<'a> Task<'a> {
 
     /// Returns a connection, or an error and the time until the next attempt.
     async fn open(&self) -> Result<Console, (anyhow::Error, Duration)> {
+        if let Some(socket) = &self.shared.socket {
+            let console = login::open_socket(socket, &self.shared.settings).await;
+            return console.map_err(|error| (error, RECONNECT_INTERVAL));
+        }
         let stream = login::connect(self.address).await.map_err(|error| (error, RECONNECT_INTERVAL))?;
         let console = limited(async {
             let mut console =
@@ -128,7 +135,8 @@ impl<'a> Task<'a> {
         let at = now();
         let request = *self.requests.borrow_and_update();
         if std::mem::replace(&mut self.request, request) != request {
-            self.controller.begin_drain(at);
+            self.drain = shared.status.poolers.request.borrow().unwrap_or_default();
+            self.controller.begin_requested_drain(at, self.drain);
         }
         let databases = Databases::new(&shared.settings, console.show("DATABASES").await?);
         let pools = if self.controller.is_draining() { console.show("POOLS").await? } else { Vec::new() };
@@ -150,11 +158,10 @@ impl<'a> Task<'a> {
                     }
                 }
             }
-            Step::EndDrain { transactions } if transactions > 0 => tracing::warn!(
-                pgbouncer = %self.address,
-                transactions,
-                "transactions through PgBouncer are still open, and the shutdown will abort them; see primacy.pgbouncer.drain_timeout"
-            ),
+            Step::EndDrain { transactions } if transactions > 0 => {
+                let pids = databases.busy_processes(&pools, &console.show("SERVERS").await?);
+                self.report_open(&pids);
+            }
             Step::Serve { repoint, resume: groups } => {
                 if repoint && seen.target == Target::Other {
                     self.former = databases.destinations();
@@ -175,6 +182,17 @@ impl<'a> Task<'a> {
             _ => {}
         }
         Ok(Duration::ZERO)
+    }
+
+    fn report_open(&self, pids: &[u32]) {
+        self.shared.status.poolers.note_open(self.drain.id, pids);
+        if self.drain.limit.is_none() && !pids.is_empty() {
+            tracing::warn!(
+                pgbouncer = %self.address,
+                transactions = pids.len(),
+                "transactions through PgBouncer are still open after drain_timeout, and the shutdown will abort them"
+            );
+        }
     }
 
     /// The reload and the resume share one write. In between, a new client of a paused database would cause a login that

@@ -1,4 +1,4 @@
-//! Join tokens. A token is signed with a key that all members have, so it is stored nowhere.
+//! The tokens for joining and for a pooler. A token is signed with a key that all members have, so it is stored nowhere.
 
 use super::authority::Authority;
 use super::certificate::Pin;
@@ -12,6 +12,10 @@ use std::time::Duration;
 use subtle::ConstantTimeEq as _;
 
 const PREFIX: &str = "primacy1.";
+
+/// The purposes of tokens. Each has its own signing key.
+const JOIN: &str = "primacy join token";
+const POOLER: &str = "primacy pooler token";
 
 /// The expiry, the generation, the pin and the signature. A checksum of four bytes follows.
 const BODY_BYTES: usize = 4 + 4 + 32 + 16;
@@ -39,13 +43,36 @@ impl Token {
         now: Timestamp,
         ttl: Duration,
     ) -> anyhow::Result<Token> {
+        Token::issue_for(JOIN, authority, generation, now, ttl)
+    }
+
+    /// Like [`Token::issue`], for a token that only sets up a pooler.
+    ///
+    /// # Errors
+    /// If the expiry is out of range.
+    pub fn issue_for_pooler(
+        authority: &Authority,
+        generation: u32,
+        now: Timestamp,
+        ttl: Duration,
+    ) -> anyhow::Result<Token> {
+        Token::issue_for(POOLER, authority, generation, now, ttl)
+    }
+
+    fn issue_for(
+        purpose: &str,
+        authority: &Authority,
+        generation: u32,
+        now: Timestamp,
+        ttl: Duration,
+    ) -> anyhow::Result<Token> {
         let expires = now.checked_add(ttl).ok().and_then(|time| u32::try_from(time.as_second()).ok());
         let expires = expires.context("the token's lifetime is too long")?;
         Ok(Token {
             expires,
             generation,
             pin: authority.pin(),
-            signature: sign(authority, expires, generation),
+            signature: sign(purpose, authority, expires, generation),
         })
     }
 
@@ -90,10 +117,20 @@ impl Token {
     /// # Errors
     /// Says why the token is refused.
     pub fn verify(&self, authority: &Authority, now: Timestamp) -> anyhow::Result<()> {
-        let is_signed = sign(authority, self.expires, self.generation)[..].ct_eq(&self.signature[..]);
-        ensure!(bool::from(is_signed), "the token was not issued by this cluster");
+        ensure!(!self.is_signed(POOLER, authority), "the token is only for a pooler");
+        self.verify_for_pooler(authority, now)
+    }
+
+    /// Like [`Token::verify`], but also accepts a token that only sets up a pooler.
+    pub(crate) fn verify_for_pooler(&self, authority: &Authority, now: Timestamp) -> anyhow::Result<()> {
+        let is_signed = self.is_signed(JOIN, authority) || self.is_signed(POOLER, authority);
+        ensure!(is_signed, "the token was not issued by this cluster");
         ensure!(now < self.expires(), "the token expired at {}", self.expires());
         Ok(())
+    }
+
+    fn is_signed(&self, purpose: &str, authority: &Authority) -> bool {
+        sign(purpose, authority, self.expires, self.generation)[..].ct_eq(&self.signature[..]).into()
     }
 
     /// Whether the token was issued before the latest of `revocations`.
@@ -102,9 +139,9 @@ impl Token {
     }
 }
 
-fn sign(authority: &Authority, expires: u32, generation: u32) -> [u8; 16] {
+fn sign(purpose: &str, authority: &Authority, expires: u32, generation: u32) -> [u8; 16] {
     let tag = hmac::sign(
-        &authority.derived_key("primacy join token"),
+        &authority.derived_key(purpose),
         &[expires.to_be_bytes(), generation.to_be_bytes()].concat(),
     );
     tag.as_ref()[..16].try_into().expect("SHA-256 has 32 bytes")
@@ -137,6 +174,17 @@ mod tests {
         assert!(refusal(&Token { expires: u32::MAX, ..token.clone() }, &ours, now).contains("not issued"));
         assert!(refusal(&Token { generation: 2, ..token.clone() }, &ours, now).contains("not issued"));
         assert_eq!([0, 1, 2].map(|count| token.is_revoked(count)), [false, false, true]);
+    }
+
+    #[test]
+    fn a_token_for_a_pooler_admits_no_member() {
+        let now = Timestamp::now();
+        let ca = Authority::generate(now).expect("a CA");
+        let token = Token::issue_for_pooler(&ca, 0, now, HOUR).expect("a token");
+        assert!(
+            token.verify_for_pooler(&ca, now).is_ok() && token.verify_for_pooler(&ca, now + HOUR).is_err()
+        );
+        assert!(token.verify(&ca, now).expect_err("a refusal").to_string().contains("only for a pooler"));
     }
 
     #[test]

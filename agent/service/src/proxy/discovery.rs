@@ -52,6 +52,8 @@ pub struct Destinations {
     pub epoch: Epoch,
     /// The leader. It is in `keep` until it is deposed, and in `open` while it admits clients.
     pub read_write: Servers,
+    /// The leader's REST API.
+    pub leader_agent: Option<Endpoint>,
     /// The standbys.
     pub read_only: Servers,
     /// An agent that answers reports that a restore or a major upgrade keeps the cluster without a primary.
@@ -267,11 +269,18 @@ impl Discovery {
         Destinations {
             epoch: routes.epoch,
             read_write: self.servers(&routes.read_write),
+            leader_agent: routes.read_write.keep.first().and_then(|leader| self.endpoint_of(leader)),
             read_only: self.servers(&routes.read_only),
             is_held: self.agents.values().any(|agent| agent.is_held),
             store_reachable: self.store_reachable,
             agents_reachable,
         }
+    }
+
+    /// An agent can be known under several addresses. One that answers is preferred.
+    fn endpoint_of(&self, name: &Name) -> Option<Endpoint> {
+        let known = self.agents.iter().filter(|(_, agent)| agent.name.as_ref() == Some(name));
+        known.max_by_key(|(_, agent)| agent.reachable == Some(true)).map(|(endpoint, _)| endpoint.clone())
     }
 
     fn servers(&self, route: &Route) -> Servers {

@@ -4,6 +4,7 @@
 //! | Module | Responsibility |
 //! |---|---|
 //! | `standalone`, `embedded` | the life of `primacy proxy`, and of the proxy inside an agent |
+//! | `pooler` | the PgBouncer of `primacy proxy` |
 //! | `service` | binds the ports and publishes the routes |
 //! | `self_check` | the condition that the proxy reports to the agents |
 //! | `monitoring` | metrics and health checks |
@@ -13,6 +14,7 @@
 mod discovery;
 mod embedded;
 mod monitoring;
+mod pooler;
 mod saved_agents;
 mod self_check;
 mod service;
@@ -20,4 +22,5 @@ mod sources;
 pub mod standalone;
 
 pub use embedded::embed;
+pub use pooler::check_pooler;
 pub use service::{bind, check_source};

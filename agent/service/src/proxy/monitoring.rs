@@ -1,6 +1,7 @@
 //! The proxy's HTTP interface: Prometheus metrics and health checks.
 
 use super::discovery::{Destinations, Servers};
+use super::pooler::{self, Health};
 use crate::host::clock::now;
 use crate::patroni::Page;
 use axum::Router;
@@ -8,8 +9,8 @@ use axum::extract::State;
 use axum::http::{StatusCode, header};
 use axum::routing::{any, get};
 use primacy_proxy::{Proxy, Stats};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use tokio::sync::watch;
 
 /// A value for each port: the metric's name after `primacy_proxy_`, its help text, and its source.
@@ -61,6 +62,8 @@ pub(super) struct Monitor {
     pub(super) ports: Vec<Port>,
     pub(super) destinations: watch::Receiver<Destinations>,
     pub(super) is_draining: AtomicBool,
+    /// Set if the proxy has a pooler.
+    pub(super) pooler: OnceLock<watch::Receiver<Health>>,
 }
 
 impl Monitor {
@@ -75,7 +78,12 @@ impl Monitor {
         let metrics = |State(monitor): State<Arc<Monitor>>| async move {
             ([(header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")], monitor.metrics())
         };
+        let pooler = |State(monitor): State<Arc<Monitor>>| async move {
+            let is_running = monitor.pooler.get().is_some_and(|health| health.borrow().is_running);
+            if is_running { StatusCode::OK } else { StatusCode::SERVICE_UNAVAILABLE }
+        };
         Router::new()
+            .route("/pooler", any(pooler))
             .route("/health", check(None))
             .route("/read-write", check(Some(Port::ReadWrite)))
             .route("/read-only", check(Some(Port::ReadOnly)))
@@ -127,6 +135,9 @@ impl Monitor {
         destinations.store_reachable.into_iter().for_each(|reachable| page.sample(&[], u8::from(reachable)));
         page.put("epoch", "Epoch of the newest known leader", destinations.epoch);
         page.put("max_connections", "Connection limit in effect", self.proxy.max_connections());
+        if let Some(health) = self.pooler.get() {
+            pooler::add_metrics(&mut page, &health.borrow());
+        }
         page.text
     }
 }

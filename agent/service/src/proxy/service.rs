@@ -11,8 +11,8 @@ use crate::status::proxies::{Condition, ProxyReport};
 use anyhow::Context as _;
 use primacy_proxy::{Limits, Listener, Proxy, Route};
 use std::net::{TcpListener, UdpSocket};
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::watch;
 
@@ -39,9 +39,9 @@ pub async fn bind(key: &str, address: &Address) -> anyhow::Result<TcpListener> {
 /// A proxy that accepts connections. Dropping it cuts all sessions.
 pub(super) struct Service {
     /// The settings with which it was started.
-    ports: ProxyPorts,
+    pub(super) ports: ProxyPorts,
     reserved_files: usize,
-    monitor: Arc<Monitor>,
+    pub(super) monitor: Arc<Monitor>,
     http: Option<api::AcceptGate>,
     report: watch::Sender<ProxyReport>,
     tasks: [tokio::task::AbortHandle; 2],
@@ -87,6 +87,7 @@ impl Service {
             ports: kinds,
             destinations: discovery::start(settings.clone(), use_store, report.subscribe()),
             is_draining: AtomicBool::new(false),
+            pooler: OnceLock::new(),
         });
         let serve = |socket| api::start_router(socket, Monitor::router(&monitor), watch::channel(None).1);
         let http = http.map(serve).transpose().context("could not serve proxy.http")?;

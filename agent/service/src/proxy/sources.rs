@@ -119,7 +119,7 @@ pub(super) async fn follow_agent(
     }
 }
 
-async fn connect(endpoint: &Endpoint, settings: &LiveSettings) -> Result<Connection, String> {
+pub(super) async fn connect(endpoint: &Endpoint, settings: &LiveSettings) -> Result<Connection, String> {
     let settings = settings.get();
     let tls =
         if endpoint.tls { Some(blocking(move || http::tls_client(&settings.rest)).await?) } else { None };

@@ -1,11 +1,13 @@
 //! `primacy proxy`: a process that only routes clients.
 
+use super::pooler::Pooler;
 use super::service::Service;
-use crate::config::Settings;
 use crate::config::live::LiveSettings;
+use crate::config::{PoolerSettings, Settings};
 use crate::host::systemd;
 use crate::telemetry;
 use anyhow::Context as _;
+use futures_util::future::OptionFuture;
 use std::time::Duration;
 use tokio::signal::unix::{SignalKind, signal};
 
@@ -23,6 +25,32 @@ pub async fn run(
     use_store: bool,
     reload: impl Fn() -> Result<Settings, String>,
 ) -> anyhow::Result<()> {
+    let without_pooler = |settings| Configuration::new(settings, None);
+    run_configured(without_pooler(settings), use_store, || reload().map(without_pooler)).await
+}
+
+/// The settings of `primacy proxy`.
+#[non_exhaustive]
+pub struct Configuration {
+    pub settings: Settings,
+    pub pooler: Option<PoolerSettings>,
+}
+
+impl Configuration {
+    pub fn new(settings: Settings, pooler: Option<PoolerSettings>) -> Configuration {
+        Configuration { settings, pooler }
+    }
+}
+
+/// Like [`run`], for a proxy that may have a pooler.
+///
+/// # Errors
+/// If the proxy cannot start.
+pub async fn run_configured(
+    Configuration { settings, pooler }: Configuration,
+    use_store: bool,
+    reload: impl Fn() -> Result<Configuration, String>,
+) -> anyhow::Result<()> {
     let install = |kind| signal(kind).context("could not install a signal handler");
     let mut terminate = install(SignalKind::terminate())?;
     let mut interrupt = install(SignalKind::interrupt())?;
@@ -36,13 +64,23 @@ pub async fn run(
     telemetry::init(&settings.log, &"proxy".into()).context("could not start logging")?;
     let settings = LiveSettings::new(settings);
     let service = Service::start(&settings, use_store, RESERVED_FILES).await?;
+    let mut pooler = pooler.map(|pooler| start_pooler(pooler, &settings, &service)).transpose()?;
     tracing::info!(scope = settings.get().scope, version = env!("CARGO_PKG_VERSION"), "proxy started");
     systemd::notify_ready();
     loop {
         tokio::select! {
             () = stop() => break,
+            Some(()) = OptionFuture::from(pooler.as_mut().map(Pooler::failure)) => {
+                anyhow::bail!("the pooler's thread has ended; please report this bug");
+            }
             _ = hangup.recv() => match reload() {
-                Ok(new) => apply(new, &settings, &service),
+                Ok(new) => {
+                    let result = reload_pooler(&mut pooler, new.pooler, &settings, &service);
+                    apply(new.settings, &settings, &service);
+                    if let Err(error) = result {
+                        tracing::error!("could not start the pooler: {error:#}");
+                    }
+                }
                 Err(error) => {
                     tracing::error!("could not reload the configuration; keeping the previous one: {error}");
                 }
@@ -52,12 +90,43 @@ pub async fn run(
     let timeout = settings.get().proxy.drain_timeout;
     tracing::info!("draining for up to {} s; a second signal stops at once", timeout.as_secs());
     systemd::notify_stopping();
+    let stop_pooler = tokio::time::timeout(timeout, OptionFuture::from(pooler.as_mut().map(Pooler::stop)));
     tokio::select! {
-        () = service.drain(timeout) => {}
+        _ = async { tokio::join!(service.drain(timeout), stop_pooler) } => {}
         () = stop() => {}
     }
     tracing::info!("proxy stopped");
     telemetry::flush(FLUSH_TIMEOUT);
+    Ok(())
+}
+
+fn start_pooler(
+    pooler: PoolerSettings,
+    settings: &LiveSettings,
+    service: &Service,
+) -> anyhow::Result<Pooler> {
+    let server = service
+        .ports
+        .read_write
+        .clone()
+        .context("proxy.pooler needs a restart, which opens proxy.read_write")?;
+    let pooler = Pooler::start(pooler, server, settings.clone(), service.monitor.destinations.clone())?;
+    service.monitor.pooler.get_or_init(|| pooler.health());
+    Ok(pooler)
+}
+
+fn reload_pooler(
+    running: &mut Option<Pooler>,
+    new: Option<PoolerSettings>,
+    settings: &LiveSettings,
+    service: &Service,
+) -> anyhow::Result<()> {
+    match (&running, new) {
+        (Some(pooler), Some(new)) => pooler.reload(&new),
+        (Some(_), None) => tracing::warn!("the removal of proxy.pooler needs a restart"),
+        (None, Some(new)) => *running = Some(start_pooler(new, settings, service)?),
+        (None, None) => {}
+    }
     Ok(())
 }
 

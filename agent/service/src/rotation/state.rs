@@ -88,6 +88,12 @@ impl State {
         self.progress.is_some_and(|it| it.stage == Stage::Switched)
     }
 
+    /// The CA that the hosts already trust, and are about to sign with.
+    pub(crate) fn incoming_authority(&self) -> anyhow::Result<Option<Authority>> {
+        let is_trusted = self.progress.is_some_and(|it| it.stage == Stage::Trusting);
+        self.secrets.ca.as_ref().filter(|_| is_trusted).map(NewAuthority::authority).transpose()
+    }
+
     /// The CA in use, and the one that is about to replace it.
     pub(super) fn authorities(&self, dir: &Path) -> anyhow::Result<Vec<Authority>> {
         [Authority::load(dir)]

@@ -71,6 +71,28 @@ pub async fn authenticate(settings: &Settings, request: &Request) -> Result<(Aut
     Ok((authority, token.map_err(bad_token)?))
 }
 
+/// Like [`authenticate`], for the token of `primacy setup-proxy --pooler`.
+pub(crate) async fn authenticate_pooler(settings: &Settings, token: &str) -> Result<Token, Denial> {
+    let authority = authority(settings).await?;
+    let refused = |why| Denial::Token(format!("{why}"));
+    let token = Token::parse(token).map_err(refused)?;
+    token.verify_for_pooler(&authority, Timestamp::now()).map_err(refused)?;
+    Ok(token)
+}
+
+/// Refuses a revoked token.
+pub(crate) async fn check_revocation(
+    settings: &Settings,
+    store: &StoreClient,
+    token: &Token,
+) -> Result<(), Denial> {
+    let dir = &settings.pki.as_ref().ok_or(Denial::NotOffered)?.dir;
+    if token.is_revoked(revocation::current(store, dir).await.map_err(unavailable)?) {
+        return Err(Denial::Token("the token has been revoked".to_owned()));
+    }
+    Ok(())
+}
+
 fn bad_token(why: impl Display) -> Denial {
     Denial::Token(format!("{why}; `primacy token` on a member prints a new one"))
 }
@@ -85,8 +107,9 @@ pub async fn admit(
     request: &Request,
 ) -> Result<Offer, Denial> {
     let dir = settings.pki.as_ref().ok_or(Denial::NotOffered)?.dir.clone();
-    if token.is_revoked(revocation::current(store, &dir).await.map_err(unavailable)?) {
-        return Err(bad_token("the token has been revoked"));
+    match check_revocation(settings, store, &token).await {
+        Err(Denial::Token(why)) => return Err(bad_token(why)),
+        result => result?,
     }
     if spawn_blocking(move || State::load(&dir))
         .await

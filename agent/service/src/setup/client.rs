@@ -78,6 +78,21 @@ impl Session {
             .with_context(|| format!("invalid response to GET {path} (HTTP status {code})"))
     }
 
+    /// Sends any request to the verified member, and returns the status code and the body of its response.
+    pub async fn send(
+        &self,
+        method: Method,
+        path: &str,
+        authorization: Option<&str>,
+        body: &str,
+    ) -> anyhow::Result<(u16, String)> {
+        let response = async {
+            let connection = Connection::open(Some(&self.tls), &self.endpoint).await?;
+            connection.fetch(method, path, authorization, body).await
+        };
+        Ok(timeout(RESPONSE_TIMEOUT, response).await.context("no response")??)
+    }
+
     pub async fn request(&self, request: &Request) -> Result<Offer, Refusal> {
         let body = serde_json::to_string(request).expect("a request is JSON");
         match exchange(&self.tls, &self.endpoint, Method::POST, PATH, &body)

@@ -18,18 +18,27 @@ pub struct Target {
     servers: Vec<Address>,
     /// The file of the CA's certificate on the application's host.
     ca: Option<String>,
-    is_direct: bool,
+    /// Further options for libpq and for pgJDBC, separated by spaces.
+    libpq_options: &'static str,
+    jdbc_options: &'static str,
 }
 
 impl Target {
     /// All members, among which the driver looks for the primary.
     pub fn members(servers: Vec<Address>, ca: Option<&str>) -> Target {
-        Target { servers, ca: ca.map(str::to_owned), is_direct: true }
+        Target { servers, ca: ca.map(str::to_owned), libpq_options: LIBPQ_DIRECT, jdbc_options: JDBC_DIRECT }
     }
 
     /// A proxy on the application's host. It ends the sessions on a lost primary, so the driver needs no timeouts.
     pub fn proxy(address: Address, ca: &str) -> Target {
-        Target { servers: vec![address], ca: Some(ca.to_owned()), is_direct: false }
+        Target { servers: vec![address], ca: Some(ca.to_owned()), libpq_options: "", jdbc_options: "" }
+    }
+
+    /// A proxy's pooler on the loopback interface. It verifies the server's certificate itself.
+    pub(super) fn pooler(address: Address, prepares_statements: bool) -> Target {
+        let jdbc_options =
+            if prepares_statements { "sslmode=disable" } else { "sslmode=disable prepareThreshold=0" };
+        Target { servers: vec![address], ca: None, libpq_options: "sslmode=disable", jdbc_options }
     }
 
     /// libpq's keywords and values.
@@ -40,30 +49,31 @@ impl Target {
             ports.truncate(1);
         }
         let mut words = vec![keyword("host", &hosts.join(",")), keyword("port", &ports.join(","))];
-        words.extend(self.options(LIBPQ_DIRECT).map(|(key, value)| keyword(key, value)));
+        words.extend(self.options(self.libpq_options).map(|(key, value)| keyword(key, value)));
         words.join(" ")
     }
 
     /// libpq's URI.
     pub fn uri(&self) -> String {
-        self.url("postgresql", LIBPQ_DIRECT)
+        self.url("postgresql", self.libpq_options)
     }
 
     /// pgJDBC's URL.
     pub fn jdbc(&self) -> String {
-        self.url("jdbc:postgresql", JDBC_DIRECT)
+        self.url("jdbc:postgresql", self.jdbc_options)
     }
 
-    fn url(&self, scheme: &str, direct: &'static str) -> String {
+    fn url(&self, scheme: &str, options: &'static str) -> String {
         let servers: Vec<_> = self.servers.iter().map(ToString::to_string).collect();
         let parameter = |(key, value)| format!("{key}={}", utf8_percent_encode(value, RESERVED));
-        let query: Vec<_> = self.options(direct).map(parameter).collect();
+        let query: Vec<_> = self.options(options).map(parameter).collect();
         format!("{scheme}://{}/?{}", servers.join(","), query.join("&"))
     }
 
-    fn options(&self, direct: &'static str) -> impl Iterator<Item = (&str, &str)> {
-        let direct = direct.split(' ').filter(|_| self.is_direct).filter_map(|option| option.split_once('='));
-        direct.chain(self.ca.iter().flat_map(|ca| [("sslmode", "verify-full"), ("sslrootcert", ca.as_str())]))
+    fn options(&self, options: &'static str) -> impl Iterator<Item = (&str, &str)> {
+        let options = options.split(' ').filter_map(|option| option.split_once('='));
+        options
+            .chain(self.ca.iter().flat_map(|ca| [("sslmode", "verify-full"), ("sslrootcert", ca.as_str())]))
     }
 }
 

@@ -24,6 +24,7 @@ mod install;
 pub mod join;
 mod member;
 pub mod playground;
+pub mod pooler;
 mod ports;
 mod programs;
 pub mod protocol;

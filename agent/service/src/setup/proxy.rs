@@ -1,13 +1,14 @@
-//! Creates the files of a proxy on an application's host. They contain nothing secret.
+//! Creates the files of a proxy on an application's host. Only the key of a pooler is secret.
 
 use super::client::{CONNECT_TIMEOUT, Session};
 use super::connection_string::Target;
+use super::pooler::{self, NewPooler, Pooled};
 use super::protocol::{Hello, PATH};
 use super::{document, ports, render};
-use crate::config::{self, Address, Endpoint, ProxySettings, Source};
+use crate::config::{self, Address, Endpoint, PoolerSettings, ProxySettings, Source};
 use crate::host::account::create_all;
-use crate::host::files::{self, PUBLIC};
-use crate::pki::{Certificate, Pin};
+use crate::host::files::{self, PRIVATE, PUBLIC};
+use crate::pki::{Certificate, Pin, Token};
 use crate::status::routing::{MemberUrls, RoutingReport};
 use anyhow::{Context as _, anyhow, bail, ensure};
 use futures_util::future::join_all;
@@ -24,6 +25,58 @@ const HEADER: &str = "\
 # Check a change with `primacy validate --ignore-listen-port FILE`.
 # Connection strings for the generated settings:
 ";
+
+/// The operator's choices for a new proxy.
+#[non_exhaustive]
+pub struct NewProxy {
+    /// The port for sessions on the primary. The next one leads to the standbys.
+    pub port: u16,
+    /// The address for metrics and health checks.
+    pub http: Option<Address>,
+    pub pooler: Option<NewPooler>,
+}
+
+/// An address that a new proxy needs, and the option that chooses it.
+struct Listener {
+    option: &'static str,
+    address: Address,
+}
+
+impl NewProxy {
+    /// A proxy with only the ports for sessions.
+    pub fn on(port: u16) -> NewProxy {
+        NewProxy { port, http: None, pooler: None }
+    }
+
+    fn addresses(&self) -> Vec<Listener> {
+        let mut all = Vec::from(
+            [self.port, self.port + 1].map(|port| Listener { option: "--port", address: local(port) }),
+        );
+        all.extend(self.http.clone().map(|address| Listener { option: "--http", address }));
+        all.extend(
+            self.pooler.as_ref().map(|it| Listener { option: "--pooler-port", address: local(it.port) }),
+        );
+        all
+    }
+}
+
+/// A proxy whose files have been written.
+#[non_exhaustive]
+pub struct Created {
+    /// The cluster's name.
+    pub scope: String,
+    /// The unpooled port.
+    pub target: Target,
+    pub pooled: Option<Pooled>,
+}
+
+fn local(port: u16) -> Address {
+    Address { host: HOST.to_owned(), port }
+}
+
+fn comment(target: &Target) -> String {
+    format!("#   {}\n#   {}\n#   {}\n", target.libpq(), target.uri(), target.jdbc())
+}
 
 /// The paths of a proxy's files.
 pub struct ProxyFiles {
@@ -60,46 +113,93 @@ impl ProxyFiles {
         pin: Pin,
         port: u16,
     ) -> anyhow::Result<(String, Target)> {
+        let created = self.create_with(members, pin, &NewProxy::on(port)).await?;
+        Ok((created.scope, created.target))
+    }
+
+    /// Like [`ProxyFiles::create`], with further choices.
+    ///
+    /// # Errors
+    /// Also if the token of the pooler is refused.
+    pub async fn create_with(
+        &self,
+        members: &[Endpoint],
+        pin: Pin,
+        new: &NewProxy,
+    ) -> anyhow::Result<Created> {
         ensure!(
             self.config.symlink_metadata().is_err(),
             "{} exists, and was not changed. After a CA rotation, add --update-ca. For a second cluster, pass --config \
-             /etc/primacy/proxy-NAME.yml and another --port. To begin again, stop the proxy and delete the file",
+             /etc/primacy/proxy-NAME.yml and another --port. To begin again, as for adding a pooler, stop the proxy and \
+             delete the file",
             self.config.display()
         );
-        let [read_write, read_only] = [port, port + 1].map(|port| Address { host: HOST.to_owned(), port });
-        config::refuse([read_write.port, read_only.port].into_iter().filter_map(|port| {
-            Some(ports::explain(port, "--port", &TcpListener::bind((HOST, port)).err()?))
-        }))?;
-        self.check_other_proxies([read_write.port, read_only.port])?;
+        self.check_ports(&new.addresses())?;
         let cluster = Cluster::find(members, pin).await?;
         cluster.check_reachable().await?;
         // A member that is down is known only from the command line.
         let members: BTreeSet<_> =
             cluster.agents().chain(cluster.silent.clone()).map(|it| it.to_string()).collect();
-        let document = document::section(json!({
-            "scope": cluster.scope,
-            "ctl": {"cacert": self.ca},
-            "proxy": {"members": members, "read_write": read_write.to_string(), "read_only": read_only.to_string()},
-        }));
+        let read_write = local(new.port);
+        let mut section = json!({"members": members, "read_write": read_write.to_string(), "read_only": local(new.port + 1).to_string()});
+        if let Some(http) = &new.http {
+            section["http"] = json!(http.to_string());
+        }
         let target = Target::proxy(read_write, &self.ca.to_string_lossy());
-        let header = format!("{HEADER}#   {}\n#   {}\n#   {}\n", target.libpq(), target.uri(), target.jdbc());
+        let mut header = format!("{HEADER}{}", comment(&target));
+        let mut key = None;
+        let mut pooled = None;
+        if let Some(NewPooler { program, port, token }) = &new.pooler {
+            key = Some(pooler::fetch_key(&cluster.sessions, token, pin).await?);
+            let found = pooled.insert(Pooled::new(local(*port), &program.0, self.key_file()));
+            section["pooler"] = json!({"listen": found.address.to_string(), "key_file": found.key_file, "program": program.0.path});
+            header += &format!("# Through the pooler:\n{}", comment(&found.target));
+        }
+        let document =
+            document::section(json!({"scope": cluster.scope, "ctl": {"cacert": self.ca}, "proxy": section}));
         write(&self.ca, &cluster.ca)?;
+        if let Some(key) = key {
+            files::replace(&self.key_file(), &format!("{key}\n"), PRIVATE)?;
+            note!("wrote the pooler's key to {}", self.key_file().display());
+        }
         write(&self.config, &render::with_header(&header, &document))?;
         note!("wrote {} and {}", self.config.display(), self.ca.display());
-        Ok((cluster.scope, target))
+        Ok(Created { scope: cluster.scope, target, pooled })
+    }
+
+    fn key_file(&self) -> PathBuf {
+        let stem = self.config.file_stem().unwrap_or_default();
+        self.config.with_file_name(format!("{}-pooler.key", stem.display()))
+    }
+
+    fn check_ports(&self, wanted: &[Listener]) -> anyhow::Result<()> {
+        let mut problems = Vec::new();
+        for (index, Listener { option, address }) in wanted.iter().enumerate() {
+            if let Some(other) = wanted[..index].iter().find(|other| other.address.port == address.port) {
+                problems.push(format!(
+                    "{option}: {} uses port {} too; choose another",
+                    other.option, address.port
+                ));
+            } else if let Err(error) = TcpListener::bind(address.to_string()) {
+                problems.push(ports::explain(address.port, option, &error));
+            }
+        }
+        config::refuse(problems)?;
+        self.check_other_proxies(wanted)
     }
 
     /// The applications of a stopped proxy would otherwise reach this one, and so another cluster.
-    fn check_other_proxies(&self, ports: [u16; 2]) -> anyhow::Result<()> {
+    fn check_other_proxies(&self, wanted: &[Listener]) -> anyhow::Result<()> {
         let others = self.config.parent().and_then(|dir| files::list(dir).ok()).unwrap_or_default();
         for path in others.iter().filter(|path| config::is_yaml(path)) {
             let document = Source::of(Some(path)).document().unwrap_or_default();
-            for (key, Address { port, .. }) in ProxySettings::read(&document["proxy"]).ports.addresses() {
-                ensure!(
-                    !ports.contains(port),
-                    "port {port} is proxy.{key} in {}; choose another with --port",
-                    path.display()
-                );
+            let ports = ProxySettings::read(&document["proxy"]).ports;
+            let pooler = PoolerSettings::read(&document["proxy"]).ok().flatten();
+            let pooled = pooler.iter().map(|pooler| ("pooler.listen", &pooler.listen));
+            for (key, Address { port, .. }) in ports.addresses().chain(pooled) {
+                if let Some(Listener { option, .. }) = wanted.iter().find(|it| it.address.port == *port) {
+                    bail!("port {port} is proxy.{key} in {}; choose another with {option}", path.display());
+                }
             }
         }
         Ok(())
@@ -110,6 +210,14 @@ impl ProxyFiles {
     /// # Errors
     /// If the files are not those of a proxy for this cluster, or no member is reachable and has the pinned CA.
     pub async fn update_ca(&self, members: &[Endpoint], pin: Pin) -> anyhow::Result<()> {
+        self.update(members, pin, None).await
+    }
+
+    /// Like [`ProxyFiles::update_ca`]. With a `token`, it also replaces the key of the pooler.
+    ///
+    /// # Errors
+    /// Also if the token is refused, or the proxy's pooler is left with a key that a rotation replaces.
+    pub async fn update(&self, members: &[Endpoint], pin: Pin, token: Option<&Token>) -> anyhow::Result<()> {
         let path = self.config.display();
         let text = files::read(&self.config)
             .context("--update-ca needs the file of a proxy; name it with --config")?;
@@ -129,7 +237,23 @@ impl ProxyFiles {
             is_known && document["scope"] == cluster.scope,
             "{path} belongs to another cluster; name the right file with --config, or correct its scope and proxy.members"
         );
-        write(&self.ca, &cluster.ca)
+        let pooler = PoolerSettings::read(&document["proxy"])
+            .map_err(|errors| anyhow!("{path}: {}", errors.join("; ")))?;
+        let Some(pooler) = pooler else {
+            if token.is_some() {
+                note!("{path} has no pooler, so the token was not used");
+            }
+            return write(&self.ca, &cluster.ca);
+        };
+        let key = match token {
+            Some(token) => Some(pooler::fetch_key(&cluster.sessions, token, pin).await?),
+            None => None,
+        };
+        write(&self.ca, &cluster.ca)?;
+        if let Some(key) = key {
+            pooler::write_key(&pooler.key_file, &key)?;
+        }
+        pooler::check_key(&cluster.sessions, &pooler.key_file, &pooler.listen).await
     }
 }
 
@@ -154,18 +278,23 @@ struct Cluster {
     members: BTreeMap<String, MemberUrls>,
     /// The given endpoints that accepted no connection.
     silent: Vec<Endpoint>,
+    /// The members that have answered.
+    sessions: Vec<Session>,
 }
 
 impl Cluster {
     async fn find(members: &[Endpoint], pin: Pin) -> anyhow::Result<Cluster> {
-        let mut found = None;
+        let mut found = None::<Cluster>;
         let mut silent = Vec::new();
         let mut errors = Vec::new();
         for (member, result) in
             members.iter().zip(join_all(members.iter().map(|it| Cluster::ask(it, pin))).await)
         {
             match result {
-                Ok(cluster) => found = found.or(Some(cluster)),
+                Ok(cluster) => match &mut found {
+                    Some(first) => first.sessions.extend(cluster.sessions),
+                    None => found = Some(cluster),
+                },
                 Err(error) => {
                     silent.extend(error.is::<std::io::Error>().then(|| member.clone()));
                     errors.push(format!("{}: {error:#}", member.address));
@@ -188,7 +317,7 @@ impl Cluster {
             !members.is_empty(),
             "its agent knows no member yet; try again when `primacy list` shows one"
         );
-        Ok(Cluster { scope, ca, members, silent: Vec::new() })
+        Ok(Cluster { scope, ca, members, silent: Vec::new(), sessions: vec![session] })
     }
 
     fn agents(&self) -> impl Iterator<Item = Endpoint> {

@@ -31,6 +31,7 @@ const COMMENTS: &[(&str, &str)] = &[
     ("primacy.tls", "The agent renews this member's certificate with the cluster CA in this directory."),
     ("primacy.tls.names", "Add the other names under which clients connect, such as a load balancer's."),
     ("proxy.members", "The proxy discovers further members."),
+    ("proxy.pooler", "Add PgBouncer's own settings below it, such as `settings: {default_pool_size: 20}`."),
     ("bootstrap", "Used only to create the cluster. Afterwards, change `dcs` with `primacy edit-config`."),
     ("bootstrap.dcs.synchronous_mode", "A commit waits for one standby, while there is one."),
 ];

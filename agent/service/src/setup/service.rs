@@ -66,7 +66,7 @@ pub fn start_proxy(unit: &str) -> anyhow::Result<()> {
     })
 }
 
-fn log_end(unit: &str) -> String {
+pub(super) fn log_end(unit: &str) -> String {
     let log = run("journalctl", &["--unit", unit, "--lines", "15", "--no-pager", "--output", "cat"]);
     format!("The end of `journalctl -u {unit}`:\n{}", log.unwrap_or_default())
 }
@@ -180,7 +180,7 @@ fn property(unit: &str, name: &str) -> String {
     run("systemctl", &["show", "--value", "--property", name, unit]).unwrap_or_default()
 }
 
-fn run(program: &str, arguments: &[&str]) -> anyhow::Result<String> {
+pub(super) fn run(program: &str, arguments: &[&str]) -> anyhow::Result<String> {
     let output = primacy_process::system_command(program)
         .args(arguments)
         .output()

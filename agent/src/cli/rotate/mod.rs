@@ -214,6 +214,10 @@ impl Rotation<'_> {
             self.dir.join(CA_CERTIFICATE).display()
         ));
         self.print_proxy_command().await;
+        notify(
+            "A host with a pooler needs a new key too. There, run the command of `sudo primacy token --pooler` with --update-ca \
+             instead.",
+        );
         let is_ready = confirmed("Do all such clients use the new file?");
         is_ready.then_some(()).ok_or_else(|| {
             Failure::not_done("waiting for the clients; pass --clients-ready when they have the file")

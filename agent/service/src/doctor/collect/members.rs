@@ -7,6 +7,7 @@ use crate::doctor::crash::CrashHandling;
 use crate::doctor::facts::{DEBIAN_FIELD, Fact, Host, HostReport, Member, MemberStatus};
 use crate::http::{self, Connection};
 use crate::memory::ServerMemory;
+use crate::status::poolers::SeenPooler;
 use crate::store::snapshot::Snapshot;
 use crate::store::{addresses, hosts};
 use futures_util::future::join_all;
@@ -153,6 +154,8 @@ struct Report {
     debian_clusters: Value,
     #[serde(default)]
     crash: Value,
+    #[serde(default)]
+    poolers: Value,
 }
 
 async fn ask(
@@ -165,7 +168,7 @@ async fn ask(
     let status = async { get::<MemberStatus>(rest, endpoint.as_ref()?, "/patroni").await };
     let diagnostics = async {
         let sent = host::clock_ms();
-        let Report { answer, memory, copies, debian_clusters, crash } =
+        let Report { answer, memory, copies, debian_clusters, crash, poolers } =
             get(rest, endpoint.as_ref()?, "/diagnostics").await?;
         // The agent read its clock after the request was sent, and again before the response arrived.
         let offset = (answer.finished_ms - host::clock_ms(), answer.started_ms - sent);
@@ -177,6 +180,7 @@ async fn ask(
                 ("copies", copies),
                 (DEBIAN_FIELD, debian_clusters),
                 (CrashHandling::FIELD, crash),
+                (SeenPooler::FIELD, poolers),
             ],
         ))
     };

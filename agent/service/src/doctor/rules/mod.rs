@@ -8,6 +8,7 @@ mod etcd;
 mod etcd_storage;
 mod host;
 mod memory;
+mod poolers;
 mod postgres;
 mod routes;
 mod scheduling;
@@ -53,6 +54,7 @@ const CHECKS: &[(&str, Rule)] = &[
     ("backup.checksums", backup::checksums),
     ("backup.copies", backup::copies),
     ("route.proxy", routes::proxy),
+    ("route.pooler", poolers::pooler),
     ("route.pgbouncer", routes::pgbouncer),
     ("route.access", routes::access),
     ("host.rest", host::rest),

@@ -1,0 +1,99 @@
+//! A switchover that aborts no transaction of a pooler. [`Patience`] decides how often and for how long it is tried.
+
+use super::switchover::{Requested, current_leader, leader_changed, prepare, request};
+use crate::config::Settings;
+use crate::host::clock::now;
+use crate::host::escape::printable;
+use crate::http::{Answer, Outcome};
+use crate::status::StatusHandle;
+use crate::store::directory::Directory;
+use primacy_core::Time;
+use primacy_core::policy::pooler::Patience;
+use primacy_postgres::{Instant, OpenTransaction, Postgres};
+use std::collections::BTreeSet;
+use std::time::Duration;
+use tokio::runtime::Handle;
+use tokio::time::sleep;
+
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+const QUERY_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// The most sessions that a refusal names.
+const NAMED_MAX: usize = 3;
+
+/// A request that the leader's own agent has received.
+pub(crate) struct PatientSwitchover<'a> {
+    pub settings: &'a Settings,
+    pub status: &'a StatusHandle,
+    pub directory: &'a Directory,
+    pub postgres: Postgres,
+    /// The runtime on which `postgres` must be queried.
+    pub runtime: &'a Handle,
+    pub candidate: Option<&'a str>,
+}
+
+impl PatientSwitchover<'_> {
+    pub async fn run(&self) -> Answer {
+        let PatientSwitchover { settings, status, directory, candidate, .. } = *self;
+        let me = Some(settings.name.as_str());
+        if let Err(refusal) = prepare(settings, status, directory, candidate, Requested::Switchover).await {
+            return refusal;
+        }
+        let mut patience = Patience::NEW;
+        loop {
+            if current_leader(status, directory).as_deref() != me {
+                return leader_changed();
+            }
+            let Some(attempt) = status.poolers.begin_attempt(patience.drain_limit()) else {
+                return Answer::unavailable(Outcome::Busy, "Switchover failed (another one is in progress)");
+            };
+            let answer = request(status, directory, me, candidate, Requested::Switchover).await;
+            let pids = attempt.postponed_by();
+            drop(attempt);
+            if pids.is_empty() || answer.outcome != Outcome::Refused {
+                return answer;
+            }
+            let until = patience.postpone(now());
+            let open = self.wait_for_end(&pids, until.unwrap_or_default()).await;
+            if until.is_none() || !open.is_empty() {
+                return refusal(&open);
+            }
+        }
+    }
+
+    /// Waits until the present transactions of `pids` have ended, or for `until`. Returns those that are still open. Without
+    /// an answer from PostgreSQL, the next attempt finds that out.
+    async fn wait_for_end(&self, pids: &BTreeSet<u32>, until: Time) -> Vec<OpenTransaction> {
+        let start = Instant::now();
+        loop {
+            let postgres = self.postgres.clone();
+            let pids = pids.clone();
+            let query = async move {
+                postgres.open_transactions(&pids, start.elapsed(), Instant::now() + QUERY_TIMEOUT).await
+            };
+            let open = self.runtime.spawn(query).await.ok().and_then(Result::ok).unwrap_or_default();
+            if open.is_empty() || now() >= until {
+                return open;
+            }
+            sleep(POLL_INTERVAL).await;
+        }
+    }
+}
+
+fn refusal(open: &[OpenTransaction]) -> Answer {
+    let mut reason = "it would abort transactions through PgBouncer".to_owned();
+    for session in open.iter().take(NAMED_MAX) {
+        let OpenTransaction { pid, user, database, application, client, state, seconds, .. } = session;
+        let line = format!(
+            "process {pid}: user {user}, database {database}, application {application:?}, from {client}, {state}, \
+             open for {seconds} s"
+        );
+        reason += &format!("\n  {}", printable(&line));
+    }
+    if open.len() > NAMED_MAX {
+        reason += &format!("\n  and {} more", open.len() - NAMED_MAX);
+    }
+    reason += "\nThe primary is unchanged, and serves its clients. Try again later, or pass --force to abort the \
+               transactions that outlast drain_timeout";
+    Requested::Switchover.impossible(&reason)
+}

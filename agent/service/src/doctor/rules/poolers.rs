@@ -1,0 +1,64 @@
+//! Whether the PgBouncer of each proxy serves its clients.
+
+use super::subjects::answering;
+use crate::doctor::facts::Facts;
+use crate::doctor::outcome::Outcome;
+use crate::status::poolers::{KeyState, Pool, SeenPooler};
+use serde::Deserialize as _;
+
+/// A longer wait for a server connection shows that a pool is too small.
+const WAIT_SECONDS_MAX: u64 = 2;
+
+const RENEW_KEY: &str = "run `primacy token --pooler` on a member, and its command with --update-ca on that host \
+                         (docs/operations/pooler.md, \"Rotation\")";
+
+/// Poolers report only to the leader. `route.proxy` finds a proxy that has stopped.
+pub(super) fn pooler(facts: &Facts) -> Vec<Outcome> {
+    let mut leaders =
+        answering(facts).filter(|(_, it)| ["primary", "standby_leader"].contains(&it.role.as_str()));
+    let Some((_, leader)) = leaders.next() else { return vec![Outcome::skipped("no leader answered")] };
+    let poolers = Vec::<SeenPooler>::deserialize(leader.diagnostic(SeenPooler::FIELD)).unwrap_or_default();
+    if poolers.is_empty() {
+        return vec![Outcome::skipped("no proxy reports a pooler")];
+    }
+    poolers.iter().map(|seen| judge(seen).about(&seen.report.name)).collect()
+}
+
+fn judge(SeenPooler { report, key, .. }: &SeenPooler) -> Outcome {
+    let pools: Vec<String> = report.pools.iter().map(describe).collect();
+    let pools = if pools.is_empty() { "no client has connected".to_owned() } else { pools.join("; ") };
+    if *key == KeyState::Refused {
+        let message = "the pooler's key is not valid, so it gets no changes of roles, and its clients fail in a switchover";
+        return Outcome::critical(message, RENEW_KEY);
+    }
+    if let Some(problem) = &report.problem {
+        let outcome = Outcome::warning(problem.clone(), "see the proxy's log on that host");
+        return outcome.critical_if(!report.is_running);
+    }
+    if *key == KeyState::Outgoing {
+        return Outcome::warning(
+            "an unfinished `primacy rotate` is about to replace the pooler's key",
+            RENEW_KEY,
+        );
+    }
+    if !report.is_running {
+        return Outcome::unknown("PgBouncer is starting");
+    }
+    if report.is_paused {
+        return Outcome::ok(format!("PgBouncer is paused for a planned change; {pools}"));
+    }
+    if report.pools.iter().any(|pool| pool.wait_seconds >= WAIT_SECONDS_MAX) {
+        return Outcome::warning(
+            format!("clients wait for a server connection; {pools}"),
+            "end long transactions, or raise default_pool_size in proxy.pooler.settings; the proxy's log shows failed logins",
+        );
+    }
+    Outcome::ok(pools)
+}
+
+fn describe(pool: &Pool) -> String {
+    format!(
+        "{} in {}: {} clients, {} waiting, {} of {} server connections busy",
+        pool.user, pool.database, pool.clients, pool.waiting, pool.busy_servers, pool.servers
+    )
+}

@@ -1,0 +1,8 @@
+//! The leader's service for the proxies that run a pooler: their keys, and the roles that may log in through them.
+//!
+//! The agent reads the roles itself. A pooler therefore needs no role or function in any database, and survives a restore.
+
+pub(crate) mod keys;
+mod roles;
+
+pub use roles::publish_roles;
