@@ -15,18 +15,32 @@ final class Pool {
             while (pool.getHikariPoolMXBean().getTotalConnections() < config.getMaximumPoolSize()) {
                 Thread.sleep(10);
             }
+            int workers = Integer.parseInt(System.getenv().getOrDefault("WORKERS", "0"));
+            for (int worker = 1; worker < workers; worker++) {
+                new Thread(() -> saturate(pool, arguments[1])).start();
+            }
             while (true) {
                 write(pool, arguments[1]);
-                Thread.sleep(10);
+                if (workers == 0) {
+                    Thread.sleep(10);
+                }
             }
         }
     }
 
+    private static void saturate(HikariDataSource pool, String query) {
+        while (true) {
+            write(pool, query);
+        }
+    }
+
     private static void write(HikariDataSource pool, String query) {
+        long start = System.nanoTime();
         try (var connection = pool.getConnection(); var statement = connection.prepareStatement(query)) {
             var rows = statement.executeQuery();
             rows.next();
-            System.out.println("commit " + System.nanoTime() + " " + rows.getString(1));
+            long end = System.nanoTime();
+            System.out.println("commit " + end + " " + (end - start) + " " + rows.getString(1));
         } catch (SQLException error) {
             System.out.println("failed: " + error.getMessage());
         }

@@ -1,8 +1,10 @@
 //! Applications with real drivers and pools on the client host, configured as `docs/operations/connecting.md` says.
 //!
 //! The pool programs in `tests/drivers` take a connection string and a query. They fill a pool of ten connections, and then
-//! repeat the query with pauses of 10 ms. Each attempt prints `commit NANOSECONDS RESULT` or `failed: ERROR`.
+//! repeat the query with pauses of 10 ms. Each attempt prints `commit TIME DURATION RESULT`, in nanoseconds, or `failed: ERROR`.
+//! With the variable `WORKERS`, that many workers repeat it without pauses. `UNPREPARED` turns prepared statements off.
 
+mod pooler;
 mod route;
 
 use std::collections::HashSet;
@@ -11,9 +13,10 @@ use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 
+pub(crate) use self::pooler::PoolerHost;
 pub use self::route::Route;
 use crate::cluster::{Cluster, Node, TIMEOUT};
-use crate::lab::shell::{Job, wait_until};
+use crate::lab::shell::{Job, Shell, wait_until};
 use crate::network::Host;
 use crate::system::command::capture;
 use crate::system::drivers::{self, CLASS_PATH, PYTHON};
@@ -35,6 +38,9 @@ pub enum Driver {
     Jdbc,
     /// node-postgres with `pg.Pool`.
     NodePostgres,
+    /// pgx with `pgxpool`. It runs only through a pooler.
+    #[value(skip)]
+    Pgx,
 }
 
 /// Installs all drivers, and puts them and their programs into `drivers` on the client host.
@@ -80,6 +86,20 @@ pub struct Application {
     job: Job,
     /// The time of the row at which the search for the outage begins.
     measured_from: f64,
+    /// The length of the output that an earlier [`Period`] has covered.
+    read: usize,
+}
+
+/// What an application has seen since the previous period.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Period {
+    /// The longest time between two acknowledged rows, in seconds.
+    pub outage: f64,
+    /// The duration of the slowest request that has succeeded, in seconds.
+    pub slowest: f64,
+    pub acknowledged: usize,
+    /// The message of each failed request.
+    pub failures: Vec<String>,
 }
 
 /// What an application has seen.
@@ -108,33 +128,54 @@ impl Application {
         for (driver, route) in
             pairs.filter(|(driver, route)| *driver != Driver::NodePostgres || !route.is_direct())
         {
-            applications.push(Application::spawn(cluster, driver, route, query_seconds)?);
+            applications.push(Application::spawn(&cluster.client(), driver, route, query_seconds, "")?);
         }
         applications.iter().try_for_each(|it| it.wait_latest("a first row", |_| true))?;
         applications.iter_mut().for_each(Application::start_measuring);
         Ok(applications)
     }
 
-    fn spawn(cluster: &Cluster, driver: Driver, route: &Route, query_seconds: f64) -> Result<Application> {
+    /// Starts a driver on the host of `shell` with further `variables`, and waits for its first row.
+    pub(crate) fn start_on(
+        shell: &Shell,
+        driver: Driver,
+        route: &Route,
+        variables: &str,
+    ) -> Result<Application> {
+        let application = Application::spawn(shell, driver, route, 0.0, variables)?;
+        application.wait_latest("a first row", |_| true)?;
+        Ok(application)
+    }
+
+    fn spawn(
+        shell: &Shell,
+        driver: Driver,
+        route: &Route,
+        query_seconds: f64,
+        variables: &str,
+    ) -> Result<Application> {
         let (title, program, string) = match driver {
             Driver::Psycopg => {
                 ("psycopg", format!("PYTHONPATH=drivers/python {PYTHON} drivers/pool.py"), &route.libpq)
             }
             Driver::Jdbc => ("pgJDBC", format!("{JAVA} -cp {CLASS_PATH}:drivers Pool"), &route.jdbc),
             Driver::NodePostgres => ("node-postgres", "node drivers/pool.mjs".to_owned(), &route.uri),
+            Driver::Pgx => ("pgx", "drivers/pool-pgx".to_owned(), &route.libpq),
         };
         let query = format!(
             "INSERT INTO application SELECT gen_random_uuid() FROM pg_sleep({query_seconds}) \
              RETURNING id || ' ' || host(inet_server_addr()) || ' .'"
         );
         // Like a PostgreSQL backend, a program in its own session gets its own share of the CPU.
-        let (command, string) = (format!("setsid env {LOGIN} {program}"), string.replace("/?", "/postgres?"));
-        let words: Vec<&str> = command.split(' ').chain([string.as_str(), &query]).collect();
+        let (command, string) =
+            (format!("setsid env {LOGIN} {variables} {program}"), string.replace("/?", "/postgres?"));
+        let words: Vec<&str> = command.split_whitespace().chain([string.as_str(), &query]).collect();
         let way = if route.is_direct() { "directly" } else { "through the proxy" };
         let note = if driver == Driver::Jdbc { &route.jdbc_note } else { "" };
         Ok(Application {
             name: format!("{title} {way}{note}"),
-            job: cluster.client().spawn(&words)?,
+            job: shell.spawn(&words)?,
+            read: 0,
             measured_from: 0.0,
         })
     }
@@ -146,6 +187,23 @@ impl Application {
 
     fn latest_seconds(&self) -> f64 {
         self.job.text().lines().rev().find_map(Commit::parse).map_or(0.0, |commit| commit.seconds)
+    }
+
+    /// Waits for one more row, so that no outage is still in progress, and ends the present period.
+    pub(crate) fn end_period(&mut self) -> Result<Period> {
+        let latest = self.latest_seconds();
+        self.wait_latest("another row", |commit| commit.seconds > latest)?;
+        let output = self.job.text();
+        let end = output.rfind('\n').unwrap_or(self.read);
+        let lines = output[self.read..end].lines();
+        self.read = end;
+        let commits: Vec<Commit> = lines.clone().filter_map(Commit::parse).collect();
+        Ok(Period {
+            outage: commits.windows(2).map(|pair| pair[1].seconds - pair[0].seconds).fold(0.0, f64::max),
+            slowest: commits.iter().map(|commit| commit.duration).fold(0.0, f64::max),
+            acknowledged: commits.len(),
+            failures: lines.filter(|line| line.starts_with("failed:")).map(str::to_owned).collect(),
+        })
     }
 
     /// Waits until another host than `old` acknowledges the rows.
@@ -202,6 +260,8 @@ impl std::fmt::Display for Report {
 struct Commit<'a> {
     /// The time of the acknowledgement on the program's monotonic clock.
     seconds: f64,
+    /// The duration of the request, in seconds.
+    duration: f64,
     id: &'a str,
     server: &'a str,
 }
@@ -209,10 +269,11 @@ struct Commit<'a> {
 impl Commit<'_> {
     /// The full stop shows that the program has finished writing the line.
     fn parse(line: &str) -> Option<Commit<'_>> {
-        let ["commit", nanoseconds, id, server, "."] = line.split(' ').collect::<Vec<_>>()[..] else {
+        let ["commit", time, duration, id, server, "."] = line.split(' ').collect::<Vec<_>>()[..] else {
             return None;
         };
-        Some(Commit { seconds: nanoseconds.parse::<f64>().ok()? / 1e9, id, server })
+        let seconds = |nanoseconds: &str| Some(nanoseconds.parse::<f64>().ok()? / 1e9);
+        Some(Commit { seconds: seconds(time)?, duration: seconds(duration)?, id, server })
     }
 }
 
@@ -222,8 +283,8 @@ mod tests {
 
     #[test]
     fn report_has_the_longest_gap_and_the_missing_rows() {
-        let output = "commit 1000000000 a h1 .\ncommit 1500000000 b h1 .\nfailed: closed\na warning\n\
-                      commit 4000000000 c h2 .\ncommit 9000000000 d h";
+        let output = "commit 1000000000 1 a h1 .\ncommit 1500000000 1 b h1 .\nfailed: closed\na warning\n\
+                      commit 4000000000 1 c h2 .\ncommit 9000000000 1 d h";
         let report = Report::of(output, 0.0, &HashSet::from(["a", "c", "unacknowledged"]));
         assert_eq!(report, Report { outage: 2.5, acknowledged: 3, lost: 1, failed: 1 });
     }

@@ -120,6 +120,20 @@ impl Route {
         })
     }
 
+    /// The same strings for another port of the host.
+    pub(crate) fn with_port(&self, from: u16, to: u16) -> Route {
+        let moved = |text: &str| text.replace(&from.to_string(), &to.to_string());
+        let jdbc_note = self.jdbc_note.clone();
+        Route {
+            libpq: moved(&self.libpq),
+            uri: moved(&self.uri),
+            jdbc: moved(&self.jdbc),
+            jdbc_note,
+            proxy: None,
+            file: None,
+        }
+    }
+
     /// Whether the strings list the members themselves.
     pub fn is_direct(&self) -> bool {
         self.proxy.is_none()

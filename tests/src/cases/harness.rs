@@ -15,18 +15,25 @@ pub struct Case {
     pub quick: bool,
     /// The store that it needs, if it does not use the lab's.
     pub(super) store: Option<Store>,
+    /// Whether it needs the [spare hosts](crate::network::SPARES).
+    pub(super) has_spares: bool,
     pub(super) run: fn(&Cluster) -> anyhow::Result<()>,
 }
 
 impl Case {
     /// A case for every `cargo verify`.
     pub const fn quick(name: &'static str, run: fn(&Cluster) -> anyhow::Result<()>) -> Case {
-        Case { name, quick: true, store: None, run }
+        Case { name, quick: true, store: None, has_spares: false, run }
     }
 
     /// A case for `cargo verify --full` only.
     pub const fn full(name: &'static str, run: fn(&Cluster) -> anyhow::Result<()>) -> Case {
-        Case { name, quick: false, store: None, run }
+        Case { name, quick: false, store: None, has_spares: false, run }
+    }
+
+    /// Gives the lab its spare hosts.
+    pub const fn with_spares(self) -> Case {
+        Case { has_spares: true, ..self }
     }
 
     /// Runs the case on `store`.

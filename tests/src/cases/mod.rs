@@ -33,6 +33,7 @@ mod migrate;
 mod monitoring;
 mod names;
 pub(crate) mod pgbouncer;
+mod pooler;
 pub(crate) mod procedures;
 mod proxy;
 mod proxy_sessions;
@@ -111,6 +112,7 @@ pub const AREAS: &[(&str, &[Case])] = &[
     ("live", live_upgrade::CASES),
     ("rolling", rolling_restart::CASES),
     ("pgbouncer", pgbouncer::CASES),
+    ("pooler", pooler::CASES),
     ("monitoring", monitoring::CASES),
     ("health", health::CASES),
     ("rest-load", rest_load::CASES),
@@ -161,6 +163,7 @@ pub fn run(cases: &[Case], options: &Options, keep_logs: bool) -> Tally {
         let start = Instant::now();
         let mut options = options.clone();
         options.etcd.store = case.store.unwrap_or(options.etcd.store);
+        options.has_spares |= case.has_spares;
         let result = Cluster::run(case.name, &options, keep_logs, case.run);
         tally.log(case.name, result.map(|()| format!("{:.1} s", start.elapsed().as_secs_f64())));
     }

@@ -53,6 +53,7 @@ impl<'a> Life<'a> {
             repository: Repository::directory(cluster)?,
             major: plan.postgres,
             discarded: Default::default(),
+            pooler: None,
         };
         life.create_data(&primary)?;
         let mut setup = vec!["backup", "setup", "--force", "--repository", &life.repository.location];
@@ -67,6 +68,7 @@ impl<'a> Life<'a> {
         if plan.is_strict {
             life.require(&primary, &["edit-config", "--force", "-s", "synchronous_mode_strict=true"])?;
         }
+        life.set_up_pooler()?;
         Ok(life)
     }
 

@@ -6,6 +6,7 @@
 //! | `operations`, `members` | Each operation, by the manual |
 //! | `attempt` | A command's first attempt, with a fault and a mistake |
 //! | `data` | The tablespace, the subscription and the other contents besides the ledger |
+//! | `pooler` | The pooler on the client host |
 //! | `oracles`, `effects` | The guarantees, and their checks |
 //! | `state`, `hosts` | What the lab knows about the cluster; its hosts and commands |
 //! | `plan` | What a seed draws |
@@ -18,6 +19,7 @@ mod members;
 mod operations;
 mod oracles;
 mod plan;
+mod pooler;
 mod state;
 
 use std::cell::Cell;

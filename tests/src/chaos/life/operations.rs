@@ -41,6 +41,7 @@ impl Life<'_> {
         let client = has_client.then(|| self.ledger.keep_writing(&Vec::from_iter(&members))).transpose();
         let client = Oracle::Serves.judge(client)?;
         let node = self.member(step.member);
+        let pooled_client = self.begin_pooled_step(step, &node)?;
         match operation {
             Operation::Join => self.join(step)?,
             Operation::Remove => self.remove(step)?,
@@ -62,6 +63,7 @@ impl Life<'_> {
         }
         self.await_service()?;
         drop(client);
+        self.end_pooled_step(step, pooled_client)?;
         self.check_members()?;
         let has_new_data =
             matches!(operation, Operation::Accept | Operation::Upgrade | Operation::LossOfAllHosts);

@@ -55,6 +55,8 @@ pub enum Oracle {
     Succeeds,
     /// An enabled subscription misses no row.
     Subscription,
+    /// The pooler serves after every step, and its clients see no error in a planned change without a fault.
+    Pooler,
 }
 
 /// The error for a broken guarantee.

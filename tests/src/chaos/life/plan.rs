@@ -27,6 +27,9 @@ pub struct Plan {
     pub is_strict: bool,
     /// The repository is compressed, as it is by default.
     pub is_compressed: bool,
+    /// The client host has a proxy with a pooler.
+    #[serde(default)]
+    pub has_pooler: bool,
     pub hosts: Vec<Traits>,
     pub data: Data,
     pub steps: Vec<Step>,
@@ -249,7 +252,19 @@ impl Plan {
                 steps.push(step);
             }
         }
-        Plan { seed, postgres, members, has_witness, is_strict, is_compressed, hosts, data, steps }
+        let has_pooler = Random::new(seed, 2).percent(50);
+        Plan {
+            seed,
+            postgres,
+            members,
+            has_witness,
+            is_strict,
+            is_compressed,
+            has_pooler,
+            hosts,
+            data,
+            steps,
+        }
     }
 
     /// The same plan without the step at `index`.

@@ -6,6 +6,7 @@ use anyhow::{Context, Result};
 
 use super::hosts::{Command, Ended, Machine, Role, Transcript};
 use super::plan::{NEWEST_POSTGRES, Plan, Shape};
+use crate::application::PoolerHost;
 use crate::cases::procedures::ledger::{Ledger, Rows};
 use crate::cases::procedures::managed_backups::fixture::Repository;
 use crate::cluster::{Cluster, Node};
@@ -27,6 +28,7 @@ pub struct Life<'a> {
     pub major: u32,
     /// The rows that no member may have. It must have all other acknowledged ones.
     pub discarded: Rows,
+    pub pooler: Option<PoolerHost>,
 }
 
 /// The programs of a major version that can be upgraded to [`NEWEST_POSTGRES`].

@@ -56,6 +56,7 @@ pub(super) fn helm_lint() -> Result<Command> {
     command.args(["lint", "--strict", "--set=image.repository=primacy", "agent/packaging/helm/primacy"]);
     // These values enable the optional parts of the templates.
     command.arg("--set=updateStrategy=StandbysFirst,monitoring.enabled=true,openshift=true,recovery.stanza=test-release-1");
+    command.arg("--set=pooler.enabled=true,pooler.settings.default_pool_size=40");
     command.arg(
         "--set=backup.repository=s3://bucket,backup.s3_endpoint=s3.example.com,backup.existingSecret=backup",
     );

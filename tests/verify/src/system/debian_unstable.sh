@@ -1,6 +1,6 @@
 #!/bin/sh
-# Unpacks PostgreSQL or pgBackRest from Debian unstable or experimental into a directory, with the libraries that it needs. The host's
-# packages and apt's own state do not change. Arguments: the directory, and the major version or "pgbackrest".
+# Unpacks PostgreSQL, pgBackRest or PgBouncer from Debian unstable or experimental into a directory, with the libraries that it needs.
+# The host's packages and apt's own state do not change. Arguments: the directory, and the major version, "pgbackrest" or "pgbouncer".
 set -eu
 prefix=$1 name=$2
 root=$prefix/root work=$prefix/apt
@@ -27,11 +27,11 @@ apt-get -c apt.conf -qq --error-on=any update
 
 # The other dependencies serve Debian's maintainer scripts, which do not run.
 libraries() { xargs apt-cache -c apt.conf depends --important "$@" | sed -n 's/^ *Depends: \(z\?lib\)/\1/p'; }
-if [ "$name" = pgbackrest ]; then
-    printf '%s\n' pgbackrest libpq5 > own
-else
-    printf '%s\n' "postgresql-$name" "postgresql-client-$name" libpq5 > own
-fi
+case $name in
+    pgbackrest) printf '%s\n' pgbackrest libpq5 ;;
+    pgbouncer) echo pgbouncer ;;
+    *) printf '%s\n' "postgresql-$name" "postgresql-client-$name" libpq5 ;;
+esac > own
 { echo patchelf; libraries < own | grep -vx libpq5; } > direct
 xargs apt-get -c apt.conf -qq -t experimental download < own
 libraries --recurse < direct > indirect
@@ -43,14 +43,19 @@ for package in ./*.deb; do dpkg-deb --extract "$package" "$root"; done
 lib=$(dirname "$root"/usr/lib/*/libc.so.6)
 loader=$(echo "$lib"/ld-linux*.so.*)
 bin=$root/usr/lib/postgresql/$name/bin
-if [ "$name" = pgbackrest ]; then
-    mkdir -p "$bin"
-    mv "$root/usr/bin/pgbackrest" "$bin"
-fi
+mkdir -p "$bin"
+case $name in
+    pgbackrest) mv "$root/usr/bin/pgbackrest" "$bin" ;;
+    pgbouncer) mv "$root/usr/sbin/pgbouncer" "$bin" ;;
+esac
 for program in "$bin"/*; do
     "$loader" --library-path "$lib" "$root/usr/bin/patchelf" --set-interpreter "$loader" --force-rpath --set-rpath "$lib" "$program"
 done
 ln -s "$bin" "$prefix/bin"
 cd "$prefix"
 rm -r "$work"
-if [ "$name" = pgbackrest ]; then "$bin/pgbackrest" version; else "$bin/postgres" --version; fi
+case $name in
+    pgbackrest) "$bin/pgbackrest" version ;;
+    pgbouncer) "$bin/pgbouncer" --version ;;
+    *) "$bin/postgres" --version ;;
+esac

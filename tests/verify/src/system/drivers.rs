@@ -25,13 +25,23 @@ const DEBIAN: &[Requirement] = &[
     Requirement { package: "default-jdk-headless", program: "javac" },
     Requirement { package: "libpostgresql-jdbc-java", program: JDBC },
     Requirement { package: "libhikaricp-java", program: "/usr/share/java/HikariCP.jar" },
+    Requirement { package: "golang-go", program: "/usr/bin/go" },
+    Requirement {
+        package: "golang-github-jackc-pgx-v4-dev",
+        program: "/usr/share/gocode/src/github.com/jackc/pgx/v4/conn.go",
+    },
 ];
+
+/// Makes Debian's Go use Debian's libraries.
+pub(crate) const GO_VARIABLES: [(&str, &str); 3] =
+    [("GO111MODULE", "off"), ("GOPATH", "/usr/share/gocode"), ("CGO_ENABLED", "0")];
+
 /// psycopg's binary package has a libpq that encrypts cancel requests.
 const PYPI: &[&str] =
     &["psycopg[binary]==3.3.9", "psycopg-pool==3.3.4", "asyncpg==0.32.0", "asyncpg-stubs==0.32.0"];
 const NPM: &[&str] = &["pg@8.23.1", "@types/pg@8.23.1", "@types/node@18"];
 
-/// Installs what is missing, and compiles the Java clients with all warnings as errors. Returns the directory, and a lock
+/// Installs what is missing, and compiles the Go client, and the Java clients with all warnings as errors. Returns the directory, and a lock
 /// that keeps other processes from changing it.
 pub fn install() -> Result<(PathBuf, File)> {
     let directory = paths::target().join("drivers");
@@ -49,6 +59,11 @@ pub fn install() -> Result<(PathBuf, File)> {
     javac.args(["-J-XX:TieredStopAtLevel=1", "-Xlint:all", "-Werror", "-cp", CLASS_PATH]);
     javac.args(["Client.java", "Pool.java"].map(|name| directory.join(name)));
     capture(javac).context("compile the JDBC clients")?;
+    let mut go = Command::new("/usr/bin/go");
+    go.args(["build", "-o", "pool-pgx", "pool.go"]).current_dir(&directory).envs(GO_VARIABLES);
+    go.env("GOCACHE", paths::target().join("go"));
+    capture(go).context("compile the pgx client")?;
+    paths::chown_to_target_owner(&paths::target().join("go"));
     paths::chown_to_target_owner(&directory);
     Ok((directory, lock))
 }

@@ -194,6 +194,15 @@ pub fn newest_pgbackrest() -> Result<PathBuf> {
     Ok(prefix.join("bin/pgbackrest"))
 }
 
+/// A PgBouncer that supports prepared statements. It is installed if it is missing.
+pub fn newest_pgbouncer() -> Result<PathBuf> {
+    let prefix = Path::new(CACHE).join("pgbouncer");
+    if !prefix.join("complete").exists() {
+        DEBIAN.run("a recent PgBouncer", "pgbouncer")?;
+    }
+    Ok(prefix.join("bin/pgbouncer"))
+}
+
 /// The directory of PostgreSQL's server programs: the installation in [`VARIABLE`], or else Debian's newest.
 pub fn bin_dir() -> Result<PathBuf> {
     match Choice::from_environment()? {

@@ -1,0 +1,142 @@
+//! Long transactions, silent proxies and leaders, and failovers.
+
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, ensure};
+
+use super::planned::{DRIVERS, saturating};
+use super::{check_writer, start, switch_over, wait_synchronous};
+use crate::application::{self, Application, PoolerHost};
+use crate::cases::harness::{Cluster, Job, Node, Signal, TIMEOUT, Target, wait_until};
+use crate::network::Rule;
+
+/// Opens a transaction through the pooler that runs `statement`.
+fn open_transaction(host: &PoolerHost, primary: &Node, statement: &str) -> Result<Job> {
+    let job = host.spawn_sql("application_name=report", &["BEGIN", statement, "COMMIT"])?;
+    let open = "SELECT count(*) FROM pg_stat_activity WHERE application_name = 'report' AND state <> 'idle'";
+    primary.wait_sql(open, "1")?;
+    Ok(job)
+}
+
+/// Runs `primacy switchover` on a terminal, and confirms it.
+fn spawn_confirmed_switchover(member: &Node) -> Result<Job> {
+    let command = format!("{} switchover -c {}", member.program(), member.config_file());
+    member.spawn(&["sh", "-c", &format!("echo y | script -qec '{command}' /dev/null")])
+}
+
+pub fn long_transactions(cluster: &Cluster) -> Result<()> {
+    let [first, second] = start::<2>(cluster, None)?;
+    let host = PoolerHost::start(cluster, cluster.client(), &first, None)?;
+    let mut writer = host.spawn_writer()?;
+
+    println!("  a transaction of 10 s ends, and the switchover follows");
+    let short = open_transaction(&host, &first, "SELECT pg_sleep(10)")?;
+    spawn_confirmed_switchover(&second)?.wait(TIMEOUT)?.checked()?;
+    short.wait(TIMEOUT)?.checked()?;
+    ensure!(wait_synchronous(cluster)? == second && first.log().contains("postponed the switchover"));
+
+    println!("  an idle transaction does not end");
+    let mut endless = open_transaction(&host, &second, r"\! sleep 600")?;
+    let switchover = spawn_confirmed_switchover(&first)?;
+    second.wait_log("postponed the switchover")?;
+    ensure!(
+        host.sql("", "SELECT pg_is_in_recovery()")? == "f",
+        "the pooler serves while the switchover waits"
+    );
+    let refused = switchover.wait(2 * TIMEOUT)?;
+    println!("{}", refused.text);
+    let expected = ["application \"report\"", "idle in transaction", "--force"];
+    ensure!(!refused.success && expected.iter().all(|text| refused.text.contains(text)), "{}", refused.text);
+    ensure!(second.log().matches("postponed the switchover").count() == 1, "the clients were stalled again");
+    ensure!(cluster.wait_primary()? == second && endless.is_running());
+
+    println!("  --force aborts it");
+    ensure!(switch_over(cluster)? == first);
+    host.sql("", "SELECT txid_current()")?;
+    check_writer(&mut writer)
+}
+
+pub fn silent_proxy_and_leader(cluster: &Cluster) -> Result<()> {
+    let [first, ..] = start::<3>(cluster, None)?;
+    let mut host = PoolerHost::start(cluster, cluster.client(), &first, None)?;
+    host.restart_with("drain_timeout: 8\npause_timeout: 10")?;
+    wait_until("the former proxy is forgotten", TIMEOUT, || {
+        Ok(first.get("/diagnostics")?.body["poolers"].as_array().is_some_and(|all| all.len() == 1))
+    })?;
+
+    println!("  the proxy is frozen");
+    host.proxy.signal("STOP")?;
+    let began = Instant::now();
+    first.cli(&["switchover", "--force"])?.checked()?;
+    println!("  the switchover took {:.1} s with a drain_timeout of 8 s", began.elapsed().as_secs_f64());
+    host.proxy.signal("CONT")?;
+    ensure!(first.log().contains("a proxy has not drained its PgBouncer"));
+    wait_until("the pooler serves", TIMEOUT, || host.sql("", "SELECT txid_current()").map(|_| true))?;
+
+    println!("  all agents freeze during a pause");
+    let primary = wait_synchronous(cluster)?;
+    let _open = open_transaction(&host, &primary, "SELECT pg_sleep(600)")?;
+    let _switchover =
+        primary.spawn(&[&primary.program(), "switchover", "--force", "-c", &primary.config_file()])?;
+    wait_until("the pooler is paused", TIMEOUT, || Ok(host.metric("pooler_paused")? == 1))?;
+    let nodes = cluster.nodes::<3>();
+    nodes.iter().try_for_each(|node| node.signal(&[Target::Agent], Signal::Stop))?;
+    wait_until("the proxy ends the pause", TIMEOUT, || Ok(host.metric("pooler_paused")? == 0))?;
+    ensure!(host.proxy.job.text().contains("within pause_timeout"), "{}", host.proxy.job.text());
+    nodes.iter().try_for_each(|node| node.signal(&[Target::Agent], Signal::Continue))?;
+    wait_until("the pooler serves", TIMEOUT, || host.sql("", "SELECT txid_current()").map(|_| true))
+}
+
+/// Each worker has at most one open transaction, so it may see one error.
+pub fn failover(cluster: &Cluster) -> Result<()> {
+    const WORKERS: usize = 4;
+    application::install(cluster)?;
+    let [first, ..] = start::<3>(cluster, None)?;
+    let host = PoolerHost::start(cluster, cluster.client(), &first, None)?;
+    let mut applications = Vec::new();
+    for driver in DRIVERS {
+        applications.push(Application::start_on(&host.shell, driver, &host.pooled, saturating(&host))?);
+    }
+    for is_power_loss in [true, false] {
+        let old = wait_synchronous(cluster)?;
+        host.shell.sh("rm -f go-on")?;
+        let idle = host.spawn_sql(
+            "",
+            &["SELECT 1", r"\! until [ -e go-on ]; do sleep 0.1; done", "SELECT txid_current()"],
+        )?;
+        wait_until("the idle client has connected", TIMEOUT, || Ok(!idle.text().is_empty()))?;
+        if is_power_loss {
+            println!("  the primary's host loses power");
+            cluster.lab().set_rules(Rule::isolate(old.host))?;
+            old.crash()?;
+            applications.iter().try_for_each(|application| application.wait_moved_from(old.host))?;
+        } else {
+            println!("  the primary's PostgreSQL is killed");
+            old.signal(&[Target::Postmaster, Target::Checkpointer, Target::Backends], Signal::Kill)?;
+        }
+        sleep(Duration::from_secs(1));
+        for application in &mut applications {
+            let period = application.end_period()?;
+            println!(
+                "    {}: {} requests failed; outage {:.1} s",
+                application.name,
+                period.failures.len(),
+                period.outage
+            );
+            ensure!(period.failures.len() <= WORKERS, "{}: {:#?}", application.name, period.failures);
+        }
+        host.shell.sh("touch go-on")?;
+        idle.wait(TIMEOUT)?.checked()?;
+        if is_power_loss {
+            cluster.lab().set_rules(Vec::new())?;
+            old.start()?;
+        }
+    }
+    let primary = cluster.wait_primary()?;
+    for application in applications {
+        let report = application.report(&primary)?;
+        ensure!(report.lost == 0, "{}: {report}", application.name);
+    }
+    Ok(())
+}
