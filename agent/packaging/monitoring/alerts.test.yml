@@ -499,6 +499,21 @@ tests:
               description: "Resume it in its admin console."
               manual: docs/operations/pgbouncer.md#troubleshooting
   - input_series:
+      - series: 'primacy_proxy_pooler_failing{job="primacy-proxy",instance="app1:8009",scope="main"}'
+        values: 0x19 1x40
+    interval: 1m
+    alert_rule_test:
+      - alertname: PrimacyPoolerFailing
+        eval_time: 20m
+      - alertname: PrimacyPoolerFailing
+        eval_time: 21m
+        exp_alerts:
+          - exp_labels: {job: primacy-proxy, instance: "app1:8009", scope: main, severity: critical}
+            exp_annotations:
+              summary: "The pooler at app1:8009 does not run, or does not follow the cluster"
+              description: "Run primacy doctor, and read the proxy's log."
+              manual: docs/operations/pooler.md#monitoring
+  - input_series:
       - series: 'primacy_proxy_route_available{job="primacy-proxy",instance="app1:8009",scope="main",port="read_write"}'
         values: 1x19 0x40
       - series: 'primacy_proxy_route_available{job="primacy-proxy",instance="app1:8009",scope="main",port="read_only"}'

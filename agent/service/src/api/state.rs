@@ -39,8 +39,10 @@ impl Api {
 /// Returns the state of an idle member `a` of cluster `x`. `restapi` holds further keys of that section.
 #[cfg(test)]
 pub(super) fn test_api(restapi: &str) -> Api {
+    let key_file = concat!(env!("CARGO_MANIFEST_DIR"), "/src/api/access/pooler.key");
     let file = format!(
-        "scope: x\nname: a\nrestapi: {{listen: '127.0.0.1:8008', {restapi}}}\netcd3: {{host: '127.0.0.1'}}\n\
+        "scope: x\nname: a\nprimacy: {{pooler_key_file: {key_file:?}}}\n\
+         restapi: {{listen: '127.0.0.1:8008', {restapi}}}\netcd3: {{host: '127.0.0.1'}}\n\
          postgresql:\n  listen: 127.0.0.1:5432\n  data_dir: /data\n  authentication:\n    \
          superuser: {{username: p, password: p}}\n    replication: {{username: r, password: r}}\n"
     );

@@ -5,7 +5,7 @@
 //! |---|---|
 //! | `standalone`, `embedded` | the life of `primacy proxy`, and of the proxy inside an agent |
 //! | `pooler` | the PgBouncer of `primacy proxy` |
-//! | `service` | binds the ports and publishes the routes |
+//! | `service` | publishes the routes; `sockets` binds its ports |
 //! | `self_check` | the condition that the proxy reports to the agents |
 //! | `monitoring` | metrics and health checks |
 //! | `discovery` | runs the router; `sources` supplies its inputs from the store and the agents |
@@ -18,9 +18,10 @@ mod pooler;
 mod saved_agents;
 mod self_check;
 mod service;
+mod sockets;
 mod sources;
 pub mod standalone;
 
 pub use embedded::embed;
 pub use pooler::check_pooler;
-pub use service::{bind, check_source};
+pub use sockets::{bind, check_source};

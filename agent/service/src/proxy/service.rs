@@ -3,38 +3,18 @@
 use super::discovery::{self, Destinations, Server, Servers};
 use super::monitoring::{Monitor, Port};
 use super::self_check;
+use super::sockets::{bind, check_source};
 use crate::api;
+use crate::config::ProxyPorts;
 use crate::config::live::LiveSettings;
-use crate::config::{Address, ProxyPorts};
 use crate::host::open_files;
 use crate::status::proxies::{Condition, ProxyReport};
 use anyhow::Context as _;
 use primacy_proxy::{Limits, Listener, Proxy, Route};
-use std::net::{TcpListener, UdpSocket};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 use tokio::sync::watch;
-
-/// # Errors
-/// If `proxy.source_address` cannot be used.
-pub fn check_source(ports: &ProxyPorts) -> anyhow::Result<()> {
-    let Some(source) = ports.limits.source_address else { return Ok(()) };
-    let bound = UdpSocket::bind((source, 0)).map(drop);
-    bound.with_context(|| {
-        format!("proxy.source_address: cannot use {source}; add it to an interface of this host")
-    })
-}
-
-/// Opens the listening socket for the setting `proxy.KEY`.
-///
-/// # Errors
-/// Names the address and the key.
-pub async fn bind(key: &str, address: &Address) -> anyhow::Result<TcpListener> {
-    let listener = tokio::net::TcpListener::bind(address.to_string()).await;
-    let listener = listener.and_then(tokio::net::TcpListener::into_std);
-    listener.with_context(|| format!("could not listen on {address} (proxy.{key})"))
-}
 
 /// A proxy that accepts connections. Dropping it cuts all sessions.
 pub(super) struct Service {

@@ -318,6 +318,15 @@ groups:
           summary: "A PgBouncer of cluster {{ $labels.scope }} has been paused for 2 minutes"
           description: "Resume it in its admin console."
           manual: docs/operations/pgbouncer.md#troubleshooting
+      - alert: PrimacyPoolerFailing
+        expr: primacy_proxy_pooler_failing == 1
+        for: 1m
+        labels:
+          severity: critical
+        annotations:
+          summary: "The pooler at {{ $labels.instance }} does not run, or does not follow the cluster"
+          description: "Run primacy doctor, and read the proxy's log."
+          manual: docs/operations/pooler.md#monitoring
       - alert: PrimacyProxyNoPrimary
         expr: primacy_proxy_route_available{port="read_write"} == 0
         for: 1m

@@ -17,6 +17,9 @@ use std::collections::BTreeSet;
 
 const MANUAL: &str = include_str!("../../../../../docs/reference/rest-api.md");
 
+/// The content of the `primacy.pooler_key_file` of [`test_api`].
+const POOLER_KEY: &str = include_str!("pooler.key");
+
 const PASSWORD: &str = "authentication: {username: u, password: p}";
 const CERTIFICATE: &str = "certfile: /c, verify_client: optional";
 const BODY: &str = r#"{"ttl": 30}"#;
@@ -60,10 +63,17 @@ enum Client {
     Password,
     Certificate,
     Permit,
+    PoolerKey,
 }
 
-const CLIENTS: [Client; 5] =
-    [Client::Anonymous, Client::WrongPassword, Client::Password, Client::Certificate, Client::Permit];
+const CLIENTS: [Client; 6] = [
+    Client::Anonymous,
+    Client::WrongPassword,
+    Client::Password,
+    Client::Certificate,
+    Client::Permit,
+    Client::PoolerKey,
+];
 
 async fn status(router: Router, request: Request) -> u16 {
     let Ok(response) = TowerToHyperService::new(router).call(request).await;
@@ -77,6 +87,7 @@ async fn is_admitted(api: &Api, method: &str, path: &str, client: Client) -> boo
         Client::Anonymous | Client::Certificate => request,
         Client::WrongPassword => request.header("authorization", "Basic dTp4"),
         Client::Password => request.header("authorization", "Basic dTpw"),
+        Client::PoolerKey => request.header("authorization", format!("Bearer {}", POOLER_KEY.trim())),
         Client::Permit => {
             let permit = Permit::issue(&api.store, path, BODY.as_bytes()).await.expect("a permit");
             request.header("authorization", permit.authorization())
@@ -98,6 +109,7 @@ fn is_expected(request: &Documented, required: Option<Client>, client: Client) -
         // The handler rejects the body before it looks for a signature.
         "Anyone" | "Signature" => true,
         "Credentials" => required == Some(client),
+        "A pooler's key" => client == Client::PoolerKey,
         "Permit" => client == Client::Permit,
         "Nobody" | "Anyone, only for `pause`" => false,
         other => panic!("unknown cell {other:?}"),
@@ -165,7 +177,9 @@ async fn data_needs_tls_if_replication_uses_it() {
         settings.postgres.parameters.insert("ssl".to_owned(), "on".to_owned());
         api.settings.replace(settings);
         for request in documented() {
-            let is_admitted = is_admitted(&api, request.method, request.path, Client::Password).await;
+            let needs_key = request.with_authentication == "A pooler's key";
+            let client = if needs_key { Client::PoolerKey } else { Client::Password };
+            let is_admitted = is_admitted(&api, request.method, request.path, client).await;
             assert_eq!(is_admitted, has_tls || request.tls != "As replication", "{request:?} with {restapi}");
         }
     }

@@ -16,7 +16,7 @@ const RENEW_KEY: &str = "run `primacy token --pooler` on a member, and its comma
 pub(super) fn pooler(facts: &Facts) -> Vec<Outcome> {
     let mut leaders =
         answering(facts).filter(|(_, it)| ["primary", "standby_leader"].contains(&it.role.as_str()));
-    let Some((_, leader)) = leaders.next() else { return vec![Outcome::skipped("no leader answered")] };
+    let Some((_, leader)) = leaders.next() else { return vec![Outcome::unknown("no leader answered")] };
     let poolers = Vec::<SeenPooler>::deserialize(leader.diagnostic(SeenPooler::FIELD)).unwrap_or_default();
     if poolers.is_empty() {
         return vec![Outcome::skipped("no proxy reports a pooler")];

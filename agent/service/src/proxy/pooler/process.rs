@@ -7,7 +7,7 @@ use crate::config::PoolerSettings;
 use crate::host::escape::printable;
 use crate::host::tasks::try_blocking;
 use crate::pgbouncer::{Console, Program, TIMEOUT, Task, open_socket};
-use crate::proxy::service::bind;
+use crate::proxy::sockets::bind;
 use crate::status::pgbouncer::Report;
 use anyhow::{Context as _, Result, bail};
 use rustix::process::{Pid, Signal, kill_process, set_parent_process_death_signal};
