@@ -7,6 +7,7 @@ mod hosts;
 mod lifecycle;
 mod mistakes;
 mod platforms;
+mod pooler;
 mod release;
 mod restore;
 mod updates;
@@ -27,13 +28,14 @@ use crate::tally::Tally;
 type Check = (&'static str, fn(&Release) -> Result<String>);
 
 /// The number of [`CHECKS`] that install a release of their own, in a namespace of their name. The others share one in `default`.
-const SEPARATE: usize = 3;
+const SEPARATE: usize = 4;
 
 /// The checks in their order. They end at the first failure, because each needs a healthy cluster.
-const CHECKS: [Check; 26] = [
+const CHECKS: [Check; 27] = [
     ("lifecycle", lifecycle::run),
     ("restricted-platform", platforms::restricted),
     ("released-chart", updates::released_chart),
+    ("pooler", pooler::run),
     ("commands", faults::commands),
     ("isolation", |release| faults::isolation(release).map(|report| report.to_string())),
     ("switchover", |release| comparison::switchovers(release).map(|times| times.to_string())),

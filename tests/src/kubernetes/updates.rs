@@ -34,6 +34,10 @@ pub(super) fn released_chart(release: &Release) -> Result<String> {
     release.sh(&format!("helm upgrade shop {CHART} --reuse-values"))?;
     release.wait_healthy(3)?;
     ensure!(release.get("secret shop-connection").is_err(), "a Secret names a database that does not exist");
+    let pooled = release.sh(&format!(
+        "helm upgrade shop {CHART} --reuse-values --set pooler.enabled=true --dry-run=server --hide-secret"
+    ))?;
+    ensure!(pooled.contains("kind: Deployment") && pooled.contains("replicas: 2"), "{pooled}");
     release.helm("upgrade", &format!("{STANDBYS_FIRST},podLabels.update=second"))?;
     release.wait_updated()?;
     let report = workload.finish()?;

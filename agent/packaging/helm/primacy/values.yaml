@@ -61,6 +61,31 @@ application:
   # The default is the name of the database.
   owner: ""
 
+# PgBouncer in transaction mode, behind the Service RELEASE-pooler. Its clients see no error in a switchover.
+pooler:
+  # A change of this value replaces the members' pods.
+  enabled: false
+  replicas: 2
+  image:
+    # The default is image.tag. With a tag here, an update of the members' image disconnects no client.
+    tag: ""
+  # PgBouncer's settings, such as default_pool_size.
+  settings: {}
+  # The proxy's configuration file, for keys such as proxy.pooler.drain_timeout.
+  configuration: {}
+  tls:
+    # A Secret with the keys tls.crt and tls.key. The default is tls.existingSecret, or else a generated one.
+    existingSecret: ""
+  service:
+    type: ClusterIP
+    annotations: {}
+  resources:
+    requests:
+      cpu: 100m
+      memory: 64Mi
+  podAnnotations: {}
+  podLabels: {}
+
 # Managed backups. All keys of primacy.backup are accepted, such as s3_region, encrypted, retention and check_every.
 backup:
   # s3://BUCKET/PATH, or a directory on a shared volume.
@@ -98,7 +123,7 @@ serviceAccount:
 
 passwords:
   # A Secret with the keys superuser, replication, rewind, restapi and optionally application.
-  # By default the chart generates one.
+  # The pooler also needs the key pooler. By default the chart generates the Secret.
   existingSecret: ""
 
 tls:

@@ -20,6 +20,24 @@ helm.sh/chart: {{ printf "%s-%s" .Chart.Name .Chart.Version | quote }}
 {{ .Values.tls.existingSecret | default (printf "%s-tls" .Release.Name) | quote }}
 {{- end }}
 
+{{/* The data of the Secret `secret`, which is generated once: a certificate for the `services`, and its CA. Also takes `root`. */}}
+{{- define "primacy.certificate" -}}
+{{- $namespace := .root.Release.Namespace }}
+{{- $tls := .root.Values.tls }}
+{{- $data := (lookup "v1" "Secret" $namespace .secret).data }}
+{{- if not $data }}
+{{- $names := append $tls.names "localhost" }}
+{{- range .services }}
+{{- $qualified := printf "%s.%s.svc" . $namespace }}
+{{- $names = concat $names (list . (printf "%s.%s" . $namespace) $qualified (printf "%s.%s" $qualified $tls.clusterDomain)) }}
+{{- end }}
+{{- $ca := genCA (printf "%s CA" (first .services)) 3650 }}
+{{- $own := genSignedCert (first .services) (list "127.0.0.1") $names 3650 $ca }}
+{{- $data = dict "ca.crt" (b64enc $ca.Cert) "tls.crt" (b64enc $own.Cert) "tls.key" (b64enc $own.Key) }}
+{{- end }}
+{{- toYaml $data }}
+{{- end }}
+
 {{/* The entries of the store. It is empty for a new cluster, and without access to Kubernetes. */}}
 {{- define "primacy.store" -}}
 {{ (lookup "v1" "ConfigMap" .Release.Namespace (printf "%s-primacy" .Release.Name)).data | default dict | toJson }}
@@ -84,6 +102,9 @@ primacy:
 {{- end }}
 {{- if (.Values.backup).existingSecret }}
 {{- $_ := set $defaults.primacy "backup_secrets" (dict "dir" "/etc/primacy-backup") }}
+{{- end }}
+{{- if (.Values.pooler).enabled }}
+{{- $_ := set $defaults.primacy "pooler_key_file" "/etc/primacy-pooler/key" }}
 {{- end }}
 {{- if (.Values.recovery).stanza }}
 {{- $method := dict "command" "primacy backup bootstrap" "no_params" true "keep_existing_recovery_conf" true }}

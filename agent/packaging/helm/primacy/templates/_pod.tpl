@@ -1,4 +1,4 @@
-{{/* The parts that the members' pods and the pod of the update Job have in common. */}}
+{{/* The parts that the pods of the members, the update Job and the pooler have in common. */}}
 
 {{- define "primacy.podSettings" -}}
 {{- $context := deepCopy (.Values.podSecurityContext | default dict) }}
@@ -16,11 +16,25 @@ nodeSelector: {{- toYaml .Values.nodeSelector | nindent 2 }}
 tolerations: {{- toYaml .Values.tolerations | nindent 2 }}
 {{- end }}
 
-{{- define "primacy.container" -}}
-{{- $repository := required "set image.repository to an image that you have built from agent/packaging/Containerfile" .Values.image.repository }}
-{{- $tag := .Values.image.tag | default .Chart.AppVersion -}}
+{{/* Takes `root`, and optionally a `tag` that replaces image.tag. */}}
+{{- define "primacy.image" -}}
+{{- $image := .root.Values.image }}
+{{- $repository := required "set image.repository to an image that you have built from agent/packaging/Containerfile" $image.repository }}
+{{- $tag := .tag | default $image.tag | default .root.Chart.AppVersion -}}
 image: {{ printf "%s:%s" $repository (kindIs "float64" $tag | ternary (int64 $tag) $tag | toString) | quote }}
-imagePullPolicy: {{ .Values.image.pullPolicy }}
+imagePullPolicy: {{ $image.pullPolicy }}
+{{- end }}
+
+{{- define "primacy.containerSecurity" -}}
+securityContext:
+  allowPrivilegeEscalation: false
+  readOnlyRootFilesystem: true
+  capabilities:
+    drop: [ALL]
+{{- end }}
+
+{{- define "primacy.container" -}}
+{{ include "primacy.image" (dict "root" .) }}
 env:
   - {name: PRIMACY_NAME, valueFrom: {fieldRef: {fieldPath: metadata.name}}}
   - {name: PRIMACY_KUBERNETES_POD_IP, valueFrom: {fieldRef: {fieldPath: status.podIP}}}
@@ -34,11 +48,7 @@ env:
   {{- with .Values.env }}
   {{- toYaml . | nindent 2 }}
   {{- end }}
-securityContext:
-  allowPrivilegeEscalation: false
-  readOnlyRootFilesystem: true
-  capabilities:
-    drop: [ALL]
+{{ include "primacy.containerSecurity" . }}
 {{- end }}
 
 {{- define "primacy.volumeMounts" -}}
@@ -131,6 +141,9 @@ spec:
         {{- if (.Values.backup).existingSecret }}
         - {name: primacy-backup, mountPath: /etc/primacy-backup}
         {{- end }}
+        {{- if (.Values.pooler).enabled }}
+        - {name: primacy-pooler, mountPath: /etc/primacy-pooler}
+        {{- end }}
         {{- include "primacy.volumeMounts" . | nindent 8 }}
   volumes:
     - {name: sockets, emptyDir: {}}
@@ -140,6 +153,11 @@ spec:
       secret: {secretName: {{ include "primacy.passwordSecret" . }}, optional: true, defaultMode: 288, items: [{key: application, path: password}]}
     {{- with (.Values.backup).existingSecret }}
     - {name: primacy-backup, secret: {secretName: {{ quote . }}, defaultMode: 288}}
+    {{- end }}
+    {{- if (.Values.pooler).enabled }}
+    # A missing key must not keep PostgreSQL from starting.
+    - name: primacy-pooler
+      secret: {secretName: {{ include "primacy.passwordSecret" . }}, optional: true, defaultMode: 288, items: [{key: pooler, path: key}]}
     {{- end }}
     {{- include "primacy.volumes" . | nindent 4 }}
 {{- end }}

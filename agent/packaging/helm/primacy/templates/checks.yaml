@@ -18,6 +18,12 @@
 {{- end }}
 {{- end }}
 
+{{- range $label, $_ := include "primacy.poolerSelector" . | fromYaml }}
+{{- if hasKey (($.Values.pooler).podLabels | default dict) $label }}
+{{- fail (printf "the pooler's Service selects by the label %s; remove it from pooler.podLabels" $label) }}
+{{- end }}
+{{- end }}
+
 {{- if and (not $application) (or (.Values.application).database (.Values.application).owner) }}
 {{- fail "application.database and application.owner have no effect with application.enabled=false, configuration.bootstrap.post_bootstrap or a standby cluster; remove them" }}
 {{- end }}
@@ -73,8 +79,13 @@
 {{- /* A parent chart may create the Secrets itself. Without access to Kubernetes, even a list is empty. */}}
 {{- $passwordKeys := list "superuser" "replication" "rewind" "restapi" }}
 {{- if or (.Values.application).database (.Values.application).owner }}{{ $passwordKeys = append $passwordKeys "application" }}{{ end }}
-{{- range $value, $keys := dict "passwords" $passwordKeys "tls" (list "ca.crt" "tls.crt" "tls.key") "backup" $backupKeys }}
-{{- with $secret := and $.Chart.IsRoot (get $.Values $value | default dict).existingSecret }}
+{{- $sections := dict "passwords" .Values.passwords "tls" .Values.tls "backup" .Values.backup }}
+{{- if (.Values.pooler).enabled }}
+{{- $passwordKeys = append $passwordKeys "pooler" }}
+{{- $_ := set $sections "pooler.tls" .Values.pooler.tls }}
+{{- end }}
+{{- range $value, $keys := dict "passwords" $passwordKeys "tls" (list "ca.crt" "tls.crt" "tls.key") "backup" $backupKeys "pooler.tls" (list "tls.crt" "tls.key") }}
+{{- with $secret := and $.Chart.IsRoot (get $sections $value | default dict).existingSecret }}
 {{- $found := lookup "v1" "Secret" $namespace $secret }}
 {{- if and (not $found) (lookup "v1" "ServiceAccount" $namespace "") }}
 {{- fail (printf "%s.existingSecret: there is no Secret %s in the namespace %s; create it first, or correct the name" $value $secret $namespace) }}

@@ -21,6 +21,24 @@ spec:
         - {action: replace, targetLabel: job, replacement: {{ $job }}}
         # A replaced pod has another address.
         - {action: replace, targetLabel: instance, sourceLabels: [__meta_kubernetes_pod_name]}
+{{- if (.Values.pooler).enabled }}
+---
+apiVersion: monitoring.coreos.com/v1
+kind: PodMonitor
+metadata:
+  name: {{ .Release.Name }}-pooler
+  labels: {{- toYaml $labels | nindent 4 }}
+spec:
+  selector:
+    matchLabels: {{- include "primacy.poolerSelector" . | nindent 6 }}
+  podMetricsEndpoints:
+    - port: http
+      interval: 15s
+      relabelings:
+        # The rules select this job.
+        - {action: replace, targetLabel: job, replacement: {{ $job }}}
+        - {action: replace, targetLabel: instance, sourceLabels: [__meta_kubernetes_pod_name]}
+{{- end }}
 ---
 {{- /* Each release has its own copy of the rules, so they must select only its pods. */}}
 {{- $rules := .Files.Get "files/alerts.yml" | fromYaml }}

@@ -4,6 +4,8 @@
 {{- $application := include "primacy.application" . | fromYaml }}
 {{- $password := "" }}
 {{- $authority := "" }}
+{{- $hasPooler := (.Values.pooler).enabled }}
+{{- $poolerAuthority := "" }}
 {{- if not .Values.passwords.existingSecret }}
 {{- $kept := (lookup "v1" "Secret" $namespace (printf "%s-passwords" $name)).data }}
 {{- if and (not $kept) $exists }}
@@ -25,22 +27,16 @@ data:
   {{- with $password }}
   application: {{ b64enc . | quote }}
   {{- end }}
+  {{- with get ($kept | default dict) "pooler" | default (and $hasPooler (randAlphaNum 32 | b64enc)) }}
+  pooler: {{ quote . }}
+  {{- end }}
 {{- else if $application }}
 {{- $own := (lookup "v1" "Secret" $namespace .Values.passwords.existingSecret).data }}
 {{- $application = and (or (not $own) (hasKey $own "application")) $application }}
 {{- end }}
 {{- if not .Values.tls.existingSecret }}
-{{- $data := (lookup "v1" "Secret" $namespace (printf "%s-tls" $name)).data }}
-{{- if not $data }}
-{{- $names := append .Values.tls.names "localhost" }}
-{{- range list $name (printf "%s-replicas" $name) (printf "*.%s-pods" $name) }}
-{{- $qualified := printf "%s.%s.svc" . $namespace }}
-{{- $names = concat $names (list . (printf "%s.%s" . $namespace) $qualified (printf "%s.%s" $qualified $.Values.tls.clusterDomain)) }}
-{{- end }}
-{{- $ca := genCA (printf "%s CA" $name) 3650 }}
-{{- $own := genSignedCert $name (list "127.0.0.1") $names 3650 $ca }}
-{{- $data = dict "ca.crt" (b64enc $ca.Cert) "tls.crt" (b64enc $own.Cert) "tls.key" (b64enc $own.Key) }}
-{{- end }}
+{{- $services := list $name (printf "%s-replicas" $name) (printf "*.%s-pods" $name) }}
+{{- $data := include "primacy.certificate" (dict "root" . "secret" (printf "%s-tls" $name) "services" $services) | fromYaml }}
 ---
 apiVersion: v1
 kind: Secret
@@ -53,6 +49,22 @@ metadata:
 data: {{- toYaml $data | nindent 2 }}
 {{- $authority = get $data "ca.crt" | b64dec }}
 {{- end }}
+{{- /* The key of the members' CA is not kept, so it cannot sign a certificate for a pooler that is added later. */}}
+{{- if and $hasPooler (not (include "primacy.poolerExistingTlsSecret" .)) }}
+{{- $services := list (printf "%s-pooler" $name) }}
+{{- $data := include "primacy.certificate" (dict "root" . "secret" (printf "%s-pooler-tls" $name) "services" $services) | fromYaml }}
+---
+apiVersion: v1
+kind: Secret
+type: kubernetes.io/tls
+metadata:
+  name: {{ $name }}-pooler-tls
+  labels: {{- include "primacy.labels" . | nindent 4 }}
+  annotations:
+    helm.sh/resource-policy: keep
+data: {{- toYaml $data | nindent 2 }}
+{{- $poolerAuthority = get $data "ca.crt" | b64dec }}
+{{- end }}
 {{- if and $application (or $password .Values.passwords.existingSecret) }}
 {{- $host := printf "%s.%s.svc" $name $namespace }}
 {{- $escaped := $password | default "" | urlquery | replace "+" "%20" }}
@@ -63,6 +75,15 @@ data: {{- toYaml $data | nindent 2 }}
 {{- $_ := set $entries "replicas-uri" (printf "postgresql://%s@%s-replicas.%s.svc:5432/%s?%s" $login $name $namespace $application.database $options) }}
 {{- $jdbc := printf "jdbc:postgresql://%s:5432/%s?targetServerType=primary&sslmode=require&connectTimeout=2&tcpKeepAlive=true&user=%s" $host $application.database $application.owner }}
 {{- $_ := set $entries "jdbc-uri" ($escaped | empty | ternary $jdbc (printf "%s&password=%s" $jdbc $escaped)) }}
+{{- if $hasPooler }}
+{{- /* A login can wait during a switchover, so these strings limit only the time for a TCP connection. */}}
+{{- $poolerHost := printf "%s-pooler.%s.svc" $name $namespace }}
+{{- $_ := set $entries "pooler-host" $poolerHost }}
+{{- $_ := set $entries "pooler-ca.crt" $poolerAuthority }}
+{{- $_ := set $entries "pooler-uri" (printf "postgresql://%s@%s:5432/%s?%s" $login $poolerHost $application.database (replace "&connect_timeout=2" "" $options)) }}
+{{- $poolerJdbc := printf "jdbc:postgresql://%s:5432/%s?sslmode=require&connectTimeout=2&tcpKeepAlive=true&user=%s" $poolerHost $application.database $application.owner }}
+{{- $_ := set $entries "pooler-jdbc-uri" ($escaped | empty | ternary $poolerJdbc (printf "%s&password=%s" $poolerJdbc $escaped)) }}
+{{- end }}
 ---
 apiVersion: v1
 kind: Secret
