@@ -77,7 +77,9 @@ async fn check(args: &ProxyArgs, ignore_ports: bool, strict: bool) -> Result<(),
     }
     problems.extend(proxy::check_source(&settings.proxy.ports).err().map(|error| format!("{error:#}")));
     let mut sockets = Vec::new();
-    problems.extend(pooler.iter().flat_map(proxy::check_pooler));
+    if let Some(pooler) = &pooler {
+        problems.extend(proxy::check_pooler(&settings, pooler).await);
+    }
     let pooled = pooler.iter().map(|pooler| ("pooler.listen", &pooler.listen));
     for (key, address) in settings.proxy.ports.addresses().chain(pooled).filter(|_| !ignore_ports) {
         match proxy::bind(key, address).await {

@@ -9,16 +9,22 @@ use crate::config::{Endpoint, Rest, Settings};
 use crate::control::unreplicated;
 use crate::doctor::collect::software::switchover_warnings;
 use crate::http::{self, Answer, Outcome};
+use crate::poolers::running_poolers;
 use crate::status::MemberStatus;
+use crate::status::poolers::KeyState;
 use crate::store::directory::Contents;
 use crate::store::switchover;
 use futures_util::future::join_all;
 use serde_json::json;
+use std::convert::Infallible;
 use std::time::Duration;
-use tokio::time::timeout;
+use tokio::time::{sleep, timeout};
 
 /// The longest that a member which does not answer delays the command.
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// A switchover that takes longer gets an explanation.
+const USUAL_DURATION: Duration = Duration::from_secs(8);
 
 /// The member may check PgBouncer for 17 s, and then wait 20 s for the outcome.
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(40);
@@ -46,9 +52,10 @@ pub async fn run(args: &SwitchoverArgs) -> Result<(), Failure> {
     })?;
     let to = args.candidate.as_deref().unwrap_or("the best standby");
     let when = args.scheduled.map(|at| format!(" at {at}")).unwrap_or_default();
-    let (is_cut_off, (), warnings) = tokio::join!(
+    let (is_cut_off, (), (), warnings) = tokio::join!(
         is_in_failsafe(&contents, &settings.rest, &leader),
         warn_of_losses(&contents, &settings.rest, &leader, args.candidate.as_deref()),
+        warn_of_poolers(&contents, &settings.rest),
         switchover_warnings(&contents, &settings.rest, &leader, args.candidate.as_deref())
     );
     for warning in warnings {
@@ -60,7 +67,29 @@ pub async fn run(args: &SwitchoverArgs) -> Result<(), Failure> {
     let mut addresses = members(&contents, &leader, is_cut_off);
     addresses.extend(settings.own_endpoint());
     let limit = if args.force { ANSWER_TIMEOUT } else { PATIENT_ANSWER_TIMEOUT };
-    post(&addresses, &settings.rest, &body.to_string(), limit).await
+    let body = body.to_string();
+    tokio::select! {
+        result = post(&addresses, &settings.rest, &body, limit) => result,
+        never = explain_wait(), if !args.force => match never {},
+    }
+}
+
+async fn explain_wait() -> Infallible {
+    sleep(USUAL_DURATION).await;
+    notify(
+        "still waiting; long transactions through PgBouncer can delay the switchover by 30 s. Ctrl-C cancels it only during that \
+         delay, so check `primacy list` afterwards",
+    );
+    std::future::pending().await
+}
+
+async fn warn_of_poolers(contents: &Contents, rest: &Rest) {
+    for seen in running_poolers(contents, rest).await.iter().filter(|seen| seen.key == KeyState::Refused) {
+        notify(&printable(&format!(
+            "warning: the pooler {} has no valid key, so its open transactions will fail; `primacy doctor` has the remedy",
+            seen.report.name
+        )));
+    }
 }
 
 async fn status_of(contents: &Contents, rest: &Rest, name: &str) -> Option<MemberStatus> {

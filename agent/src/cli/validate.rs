@@ -6,6 +6,7 @@ use super::terminal::{notify, print};
 use crate::config::{Settings, Source, TTL_SECONDS};
 use crate::daemon::checks;
 use crate::host::{directories, service_user};
+use crate::poolers;
 use crate::store::bootstrap_edits;
 use primacy_core::Span;
 use std::path::Path;
@@ -25,6 +26,7 @@ pub async fn run(path: Option<&Path>, ignore_ports: bool, strict: bool) -> Resul
     }
     problems
         .extend(checks::findings(&settings, ignore_ports).await.into_iter().map(|finding| finding.message));
+    problems.extend(poolers::configured_keys(&settings).err().map(|error| format!("{error:#}")));
     for warning in checks::ignored(&settings).await.iter().filter(|warning| !warning.is_mistake) {
         if strict {
             problems.push(warning.to_string());

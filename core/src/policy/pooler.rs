@@ -11,7 +11,8 @@
 //! A pause without a marker is an operator's, and is left alone. Each agent has one [`Controller`] for each pooler.
 //!
 //! A proxy that runs a pooler of its own has the only controller for it. It learns the state of the leader from an
-//! [`Announcement`].
+//! [`Announcement`]. It also pauses the pooler after a [`LoginFailure`], because PgBouncer would reject all clients until the next
+//! primary serves.
 
 mod announcement;
 #[cfg(test)]
@@ -44,6 +45,19 @@ const LOGIN_WAIT: Span = Span::millis(500);
 
 /// How long the pooler may take to deliver the last results of a server that has shut down cleanly.
 const CLOSE_WAIT: Span = Span::secs(1);
+
+/// How long the leader's agent may take to notice a crash of its server, and to close the route.
+pub const CRASH_NOTICE: Span = Span::millis(500);
+
+/// Why a pooler could not log in to the server.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[non_exhaustive]
+pub enum LoginFailure {
+    /// The reason is unknown, or concerns one role or database.
+    Other,
+    /// The server is starting, stopping or recovering.
+    ServerDown,
+}
 
 /// The settings of the policy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -118,6 +132,8 @@ pub struct Observation {
     pub transactions: u64,
     /// The logins to the server that are in progress. Needed only while [`Controller::is_draining`].
     pub logins: u64,
+    /// The established connections to the server. Needed only while [`Controller::needs_pools`].
+    pub servers: u64,
 }
 
 /// The commands for a pooler. Groups are named by their index in [`Observation::groups`].
@@ -166,6 +182,12 @@ pub struct Controller {
     next_repoint: Time,
     next_resume: Time,
     close_old_at: Option<Time>,
+    /// The failure that the next step must consider.
+    login_failure: Option<LoginFailure>,
+    /// The time of the last pause for such a failure. A route from before it may be outdated.
+    failed_at: Option<Time>,
+    /// A pause has expired, and no primary has served since.
+    has_expired: bool,
 }
 
 impl Controller {
@@ -195,6 +217,16 @@ impl Controller {
         self.drain.is_some()
     }
 
+    /// Whether the next [`Observation`] must describe the pools.
+    pub fn needs_pools(&self) -> bool {
+        self.is_draining() || self.login_failure.is_some()
+    }
+
+    /// Records that the pooler could not log in to the server.
+    pub fn login_failed(&mut self, failure: LoginFailure) {
+        self.login_failure = self.login_failure.max(Some(failure));
+    }
+
     /// Records that the connection to the pooler has failed, so the last commands may be lost.
     pub fn lost_connection(&mut self) {
         if let Some(drain) = &mut self.drain {
@@ -219,11 +251,16 @@ impl Controller {
         }
         let marked = groups(pooler, |group| group.is_marked);
         let expiry = self.expiry(now, member, !marked.is_empty());
+        let failure = self.login_failure.take();
         if let Some(drain) = self.drain {
             return self.continue_drain(now, drain, member, pooler);
         }
-        let serves_at =
-            member.primary_since.filter(|_| !member.is_stopping).map(|at| at + self.options.resume_delay);
+        let serves_at = self.serves_at(member);
+        self.has_expired &= serves_at.is_none();
+        if failure.is_some_and(|failure| self.must_hold_clients(failure, member, pooler)) {
+            self.failed_at = Some(now);
+            return Step::Pause(groups(pooler, |_| true));
+        }
         // A command that fails is repeated only at the usual interval.
         let may_resume = !marked.is_empty() && now >= self.next_resume;
         let resumes = may_resume && serves_at.is_some_and(|at| now >= at);
@@ -244,6 +281,7 @@ impl Controller {
         }
         if may_resume && expiry.is_some_and(|at| now >= at) {
             self.next_resume = now + POLL_INTERVAL;
+            self.has_expired = true;
             return Step::Expire(marked);
         }
         let is_in_use = member.primary_since.is_some() && pooler.target == Target::Here && marked.is_empty();
@@ -253,6 +291,20 @@ impl Controller {
         }
         let due = [expiry, serves_at, self.close_old_at].into_iter().flatten().filter(|at| *at > now);
         Step::Wait(due.map(|at| at.since(now)).fold(POLL_INTERVAL, Span::min))
+    }
+
+    /// The time from which the primary can have the pooler's clients.
+    fn serves_at(&self, member: &Member) -> Option<Time> {
+        let since = member.primary_since.filter(|_| !member.is_stopping)?;
+        let noticed = self.failed_at.filter(|at| *at >= since).map(|at| at + CRASH_NOTICE);
+        Some((since + self.options.resume_delay).max(noticed.unwrap_or(since)))
+    }
+
+    /// A pooler that still has a server connection serves some clients, and a pause would stall them.
+    fn must_hold_clients(&self, failure: LoginFailure, member: &Member, pooler: &Observation) -> bool {
+        let is_down = failure == LoginFailure::ServerDown || member.primary_since.is_none();
+        let is_running = pooler.groups.iter().all(|group| !group.is_paused && !group.is_marked);
+        is_down && is_running && pooler.servers == 0 && !self.has_expired
     }
 
     /// Records an observation of the markers, and returns when the present pause must end. A new epoch restarts the

@@ -2,12 +2,13 @@
 //! route to a leader that serves. A requested switchover can be postponed during its checkpoint.
 //!
 //! The faults are the world's own, and in addition leaders that announce a shutdown and then hang, a proxy that is cut off
-//! from all agents, and transactions that never end.
+//! from all agents, transactions that never end, and logins that fail.
 
 use crate::rng::Rng;
 use crate::world::World;
 use primacy_core::policy::pooler::{
-    Announcement, Controller, DrainRequest, Group, Member, Observation, Options, Route, Step,
+    Announcement, CRASH_NOTICE, Controller, DrainRequest, Group, LoginFailure, Member, Observation, Options,
+    Route, Step,
 };
 use primacy_core::{Message, Node, Span, Time};
 
@@ -28,6 +29,10 @@ pub(super) struct Check {
     /// The time from which the present pause counts.
     paused_since: Option<Time>,
     busy_until: Time,
+    /// When the server last rejected a login because it was down.
+    rejected_at: Option<Time>,
+    /// A pause has reached its limit, and no leader has had a route since.
+    has_expired: bool,
     last_round: Time,
     rng: Rng,
 }
@@ -42,6 +47,8 @@ impl Check {
             stale_until: Time(0),
             paused_since: None,
             busy_until: Time(0),
+            rejected_at: None,
+            has_expired: false,
             last_round: Time(0),
             rng: Rng::new(seed.rotate_left(40)),
         }
@@ -60,6 +67,8 @@ impl Check {
         }
         self.last_round = now;
         self.member = self.member.following_route(self.route, self.announcement.as_ref(), now);
+        self.has_expired &= !self.route.is_open;
+        self.fail_login(now);
         self.run_controller(now)?;
         self.check_pause(now)?;
         check_postponement(world)
@@ -106,6 +115,18 @@ impl Check {
         }
     }
 
+    fn fail_login(&mut self, now: Time) {
+        if self.paused_since.is_some() || !self.rng.permille(100) {
+            return;
+        }
+        if self.rng.permille(200) {
+            self.rejected_at = Some(now);
+            self.controller.login_failed(LoginFailure::ServerDown);
+        } else {
+            self.controller.login_failed(LoginFailure::Other);
+        }
+    }
+
     fn run_controller(&mut self, now: Time) -> Result<(), String> {
         for _ in 0..STEPS_MAX {
             let mut group = Group::default();
@@ -117,8 +138,15 @@ impl Check {
             seen.transactions = u64::from(now < self.busy_until);
             match self.controller.step(now, &self.member, &seen) {
                 Step::Wait(_) => return Ok(()),
+                Step::Pause(_) if self.has_expired => {
+                    return Err("the proxy repeats a pause that has expired".to_owned());
+                }
                 Step::Pause(_) => self.paused_since = Some(now),
-                Step::Serve { .. } | Step::Expire(_) => self.paused_since = None,
+                Step::Serve { .. } => self.paused_since = None,
+                Step::Expire(_) => {
+                    self.paused_since = None;
+                    self.has_expired = true;
+                }
                 _ => {}
             }
         }
@@ -132,7 +160,8 @@ impl Check {
             return Err(format!("the proxy has kept its pooler paused for {lasted}"));
         }
         let may_stop = self.announcement.is_some_and(|last| !last.serves && last.epoch == self.route.epoch);
-        if self.route.is_open && !may_stop {
+        let may_have_crashed = self.rejected_at.is_some_and(|at| now < at + CRASH_NOTICE);
+        if self.route.is_open && !may_stop && !may_have_crashed {
             return Err("the proxy keeps its pooler paused, although it has a route to a leader that serves"
                 .to_owned());
         }

@@ -30,15 +30,16 @@ pub struct OpenTransaction {
 }
 
 impl Postgres {
-    /// The SCRAM verifier of each role that may log in through a pooler. That excludes superusers, replication roles, the rewind
+    /// The SCRAM verifier of each role that may log in through a pooler. That excludes superusers and their members, replication roles, the rewind
     /// role, and expired passwords. An MD5 hash is left out too, because it suffices to log in.
     ///
     /// # Errors
     /// If the server does not answer.
     pub async fn pooled_roles(&self, deadline: Instant) -> Result<BTreeMap<String, String>, Error> {
         let query = format!(
-            "SELECT coalesce(json_object_agg(rolname, rolpassword), '{{}}') FROM pg_catalog.pg_authid \
+            "SELECT coalesce(json_object_agg(rolname, rolpassword), '{{}}') FROM pg_catalog.pg_authid AS role \
              WHERE rolcanlogin AND NOT rolsuper AND NOT rolreplication AND rolname <> {}::name \
+             AND NOT EXISTS (SELECT FROM pg_catalog.pg_authid WHERE rolsuper AND pg_has_role(role.oid, oid, 'MEMBER')) \
              AND starts_with(rolpassword, 'SCRAM-SHA-256$') AND (rolvaliduntil > now()) IS NOT FALSE",
             literal(&self.setup().rewind.name)
         );

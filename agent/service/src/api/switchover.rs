@@ -12,6 +12,7 @@ use crate::store::switchover;
 use axum::extract::State;
 use axum::http::StatusCode;
 use jiff::Timestamp;
+use tokio::sync::watch;
 
 /// The parsed request body.
 #[derive(Debug, PartialEq, Eq)]
@@ -51,7 +52,8 @@ pub(super) async fn run(api: &Api, body: &[u8]) -> ApiResult {
     let Some(at) = request.at else {
         let keeps_transactions = Fields::required(body)?.flag("keep_transactions")?;
         // A separate task continues even if the client disconnects while the candidate warms its cache.
-        let task = tokio::spawn(run_now(api.clone(), request, keeps_transactions));
+        let (client, _is_connected) = watch::channel(());
+        let task = tokio::spawn(run_now(api.clone(), request, keeps_transactions, client));
         return Ok(task.await.map_err(|_| ApiResponse::exiting())?.into());
     };
     if at < Timestamp::now() {
@@ -74,14 +76,21 @@ pub(super) async fn run(api: &Api, body: &[u8]) -> ApiResult {
 }
 
 /// Only the leader's agent can keep the transactions, because it is the one that drains the poolers.
-async fn run_now(api: Api, request: SwitchoverRequest, keeps_transactions: bool) -> Answer {
+async fn run_now(
+    api: Api,
+    request: SwitchoverRequest,
+    keeps_transactions: bool,
+    client: watch::Sender<()>,
+) -> Answer {
     let Api { status, directory, .. } = &api;
     let settings = &api.settings.get();
     let candidate = request.candidate.as_deref();
     let is_leader = request.leader == settings.name.as_str();
     match api.rotator.postgres().filter(|_| keeps_transactions && is_leader) {
         Some((postgres, runtime)) => {
-            PatientSwitchover { settings, status, directory, postgres, runtime, candidate }.run().await
+            PatientSwitchover { settings, status, directory, postgres, runtime, candidate, client }
+                .run()
+                .await
         }
         None => {
             execute(settings, status, directory, Some(&request.leader), candidate, Requested::Switchover)

@@ -13,6 +13,7 @@ use primacy_postgres::{Instant, OpenTransaction, Postgres};
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::runtime::Handle;
+use tokio::sync::watch;
 use tokio::time::sleep;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
@@ -30,6 +31,8 @@ pub(crate) struct PatientSwitchover<'a> {
     /// The runtime on which `postgres` must be queried.
     pub runtime: &'a Handle,
     pub candidate: Option<&'a str>,
+    /// Closed when the client has disconnected. No further attempt begins then.
+    pub client: watch::Sender<()>,
 }
 
 impl PatientSwitchover<'_> {
@@ -55,7 +58,7 @@ impl PatientSwitchover<'_> {
             }
             let until = patience.postpone(now());
             let open = self.wait_for_end(&pids, until.unwrap_or_default()).await;
-            if until.is_none() || !open.is_empty() {
+            if until.is_none() || !open.is_empty() || self.client.is_closed() {
                 return refusal(&open);
             }
         }
@@ -72,7 +75,7 @@ impl PatientSwitchover<'_> {
                 postgres.open_transactions(&pids, start.elapsed(), Instant::now() + QUERY_TIMEOUT).await
             };
             let open = self.runtime.spawn(query).await.ok().and_then(Result::ok).unwrap_or_default();
-            if open.is_empty() || now() >= until {
+            if open.is_empty() || now() >= until || self.client.is_closed() {
                 return open;
             }
             sleep(POLL_INTERVAL).await;

@@ -84,6 +84,7 @@ impl<'a> Databases<'a> {
         }
         for pool in pools.iter().filter(|pool| self.is_controlled(pool.text("database"))) {
             seen.logins += pool.number("sv_login");
+            seen.servers += established_servers(pool);
             // A session keeps its server connection until the client disconnects, so waiting for it is futile.
             if pool.text("pool_mode") != "session" {
                 seen.transactions += pool.number("sv_active");
@@ -191,6 +192,11 @@ impl<'a> Databases<'a> {
     fn is_controlled(&self, database: &str) -> bool {
         self.settings.databases.is_empty() || self.settings.databases.iter().any(|name| name == database)
     }
+}
+
+/// The server connections in a row of `SHOW POOLS` that have logged in.
+pub fn established_servers(pool: &Row) -> u64 {
+    ["sv_active", "sv_idle", "sv_used", "sv_tested"].iter().map(|state| pool.number(state)).sum()
 }
 
 /// A value of `SHOW CONFIG` or `SHOW STATE`; empty if there is none.

@@ -28,6 +28,7 @@ pub use inspection::Inspection;
 pub use supervisor::run;
 pub use trial::Trial;
 
+pub(crate) use commands::{established_servers, setting};
 pub(crate) use console::{Console, Row};
 pub(crate) use login::{ADMIN_DATABASE, TIMEOUT, open_socket};
 pub(crate) use program::Program;

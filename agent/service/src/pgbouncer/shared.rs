@@ -3,7 +3,7 @@
 use crate::config::PgBouncer;
 use crate::host::clock::now;
 use crate::status::StatusHandle;
-use primacy_core::policy::pooler::Member;
+use primacy_core::policy::pooler::{LoginFailure, Member};
 use std::path::PathBuf;
 use tokio::sync::watch;
 
@@ -19,12 +19,21 @@ pub(crate) struct Shared {
     pub member: watch::Sender<Member>,
     /// The Unix socket of a proxy's own PgBouncer.
     pub socket: Option<PathBuf>,
+    /// The latest failure in the log of that PgBouncer.
+    pub login_failure: watch::Sender<Option<LoginFailure>>,
 }
 
 impl Shared {
     /// Creates the state for a member that is not the primary.
     pub fn new(settings: PgBouncer, me: String, status: StatusHandle) -> Shared {
-        Shared { settings, me, status, member: watch::Sender::default(), socket: None }
+        Shared {
+            settings,
+            me,
+            status,
+            member: watch::Sender::default(),
+            socket: None,
+            login_failure: watch::Sender::default(),
+        }
     }
 
     /// Reads the member's state from the node, and wakes the tasks if it has changed.

@@ -8,7 +8,9 @@ use crate::config::Address;
 use crate::host::clock::now;
 use crate::status::pgbouncer::Report;
 use anyhow::{Context, Result, ensure};
-use primacy_core::policy::pooler::{Controller, DrainRequest, Member, Observation, Step, Target};
+use primacy_core::policy::pooler::{
+    Controller, DrainRequest, LoginFailure, Member, Observation, Step, Target,
+};
 use std::convert::Infallible;
 use std::time::Duration;
 use tokio::sync::watch;
@@ -29,6 +31,7 @@ pub struct Task<'a> {
     report: Report,
     member: watch::Receiver<Member>,
     requests: watch::Receiver<u64>,
+    login_failures: watch::Receiver<Option<LoginFailure>>,
     /// The last drain request that the controller was told about.
     request: u64,
     /// The content of that request.
@@ -51,6 +54,7 @@ impl<'a> Task<'a> {
             report: Report { drained: request, ..Report::default() },
             member: shared.member.subscribe(),
             requests,
+            login_failures: shared.login_failure.subscribe(),
             request,
             drain: DrainRequest::default(),
             repointed: None,
@@ -123,6 +127,11 @@ impl<'a> Task<'a> {
                     () = sleep(wait) => {}
                     _ = self.member.changed() => {}
                     _ = self.requests.changed() => {}
+                    _ = self.login_failures.changed() => {
+                        if let Some(failure) = *self.login_failures.borrow() {
+                            self.controller.login_failed(failure);
+                        }
+                    }
                     () = console.closed() => {}
                 }
             }
@@ -139,7 +148,7 @@ impl<'a> Task<'a> {
             self.controller.begin_requested_drain(at, self.drain);
         }
         let databases = Databases::new(&shared.settings, console.show("DATABASES").await?);
-        let pools = if self.controller.is_draining() { console.show("POOLS").await? } else { Vec::new() };
+        let pools = if self.controller.needs_pools() { console.show("POOLS").await? } else { Vec::new() };
         let mut seen = databases.observation(&shared.me, &pools);
         seen.at = at;
         self.review(&databases, &seen);
@@ -152,7 +161,10 @@ impl<'a> Task<'a> {
             Step::Pause(groups) => {
                 let pauses = groups.iter().map(|at| databases.groups[*at].pause()).collect();
                 match commands::run(console, pauses).await?.first() {
-                    None => self.announce("paused", "paused PgBouncer for a planned shutdown"),
+                    None if self.controller.is_draining() => {
+                        self.announce("paused", "paused PgBouncer for a planned shutdown")
+                    }
+                    None => self.announce("paused", "paused PgBouncer until the primary admits clients"),
                     Some(error) => {
                         tracing::warn!(pgbouncer = %self.address, %error, "did not pause PgBouncer")
                     }

@@ -7,6 +7,7 @@ use crate::host::{files, secret};
 use crate::pki::Authority;
 use crate::rotation::state::State;
 use crate::status::poolers::KeyState;
+use crate::telemetry::rate_limit;
 use anyhow::Context as _;
 use base64::Engine as _;
 use base64::prelude::BASE64_URL_SAFE_NO_PAD;
@@ -83,9 +84,11 @@ impl Keys {
 
     fn read(settings: &Settings) -> anyhow::Result<Keys> {
         let mut keys = Keys::default();
-        if let Some(path) = settings.pooler_key_file() {
-            let text = files::read(path).context("primacy.pooler_key_file")?;
-            keys.configured = lines(&text).map(str::to_owned).collect();
+        match configured_keys(settings) {
+            Ok(configured) => keys.configured = configured,
+            // The poolers with the CA's key are not affected.
+            Err(error) if rate_limit::is_due("pooler key file") => tracing::error!("{error:#}"),
+            Err(_) => {}
         }
         if let Some(pki) = &settings.pki {
             let incoming = State::load(&pki.dir)?.incoming_authority()?;
@@ -107,6 +110,22 @@ impl Keys {
             KeyState::Refused
         }
     }
+}
+
+/// Reads `primacy.pooler_key_file`, if it is set. This function blocks.
+///
+/// # Errors
+/// If the file is unreadable, or has no key.
+pub fn configured_keys(settings: &Settings) -> anyhow::Result<Vec<String>> {
+    let Some(path) = settings.pooler_key_file() else { return Ok(Vec::new()) };
+    let text = files::read(path).context("primacy.pooler_key_file")?;
+    let keys: Vec<String> = lines(&text).map(str::to_owned).collect();
+    anyhow::ensure!(
+        !keys.is_empty(),
+        "primacy.pooler_key_file: {} has no key of at least {KEY_BYTES_MIN} characters",
+        path.display()
+    );
+    Ok(keys)
 }
 
 fn derive(authority: &Authority) -> String {

@@ -19,6 +19,9 @@ use tokio::time::sleep_until;
 /// How long an agent is still asked after the store and the other agents have stopped listing it.
 const UNLISTED_LIMIT: Span = Span::secs(600);
 
+/// The most different errors that are logged while an agent does not answer.
+const ERRORS_MAX: usize = 16;
+
 /// A member's PostgreSQL.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Server {
@@ -121,8 +124,8 @@ struct Agent {
     listed_at: Time,
     reachable: Option<bool>,
     is_held: bool,
-    /// The last error that was logged.
-    error: String,
+    /// The errors that were logged since its last answer.
+    errors: BTreeSet<String>,
 }
 
 impl Discovery {
@@ -179,9 +182,13 @@ impl Discovery {
             Observation::Agent(endpoint, result) => {
                 let Some(agent) = self.agents.get_mut(&endpoint) else { return };
                 match (agent.reachable.replace(result.is_ok()), &result) {
-                    (Some(false), Ok(_)) => tracing::info!("routing: the agent at {endpoint} answers"),
-                    (before, Err(error)) if before != Some(false) || agent.error != *error => {
-                        agent.error.clone_from(error);
+                    (Some(false), Ok(_)) => {
+                        agent.errors.clear();
+                        tracing::info!("routing: the agent at {endpoint} answers");
+                    }
+                    (_, Err(error))
+                        if agent.errors.len() < ERRORS_MAX && agent.errors.insert(error.clone()) =>
+                    {
                         let hint = if endpoint.tls {
                             ""
                         } else {
@@ -251,7 +258,7 @@ impl Discovery {
                 listed_at: Time(0),
                 reachable: None,
                 is_held: false,
-                error: String::new(),
+                errors: BTreeSet::new(),
             }
         });
         agent.listed_at = now();

@@ -75,21 +75,17 @@ impl Pooled {
         Pooled { address, target, version: program.version.to_string(), prepares_statements, key_file }
     }
 
-    /// Lets the service `unit` read the key, keep PgBouncer's files in memory, and stop PgBouncer itself.
+    /// Lets the service `unit` read the key.
     ///
     /// # Errors
     /// If a command fails.
     pub fn prepare_service(&self, unit: &str) -> anyhow::Result<()> {
         run("groupadd", &["--system", "--force", GROUP])?;
-        run("chgrp", &[GROUP, &self.key_file.to_string_lossy()])?;
-        fs::set_permissions(&self.key_file, Permissions::from_mode(0o640))?;
+        share_key(&self.key_file)?;
         let directory = PathBuf::from(format!("/etc/systemd/system/{unit}.d"));
         create_all(&directory, 0o755).with_context(|| format!("could not create {}", directory.display()))?;
-        let name = unit.trim_end_matches(".service").replace('@', "-");
-        let text = format!(
-            "# Written by `primacy setup-proxy --pooler`.\n[Service]\nSupplementaryGroups={GROUP}\n\
-             RuntimeDirectory={name}\nRuntimeDirectoryMode=0700\nKillMode=mixed\n"
-        );
+        let text =
+            format!("# Written by `primacy setup-proxy --pooler`.\n[Service]\nSupplementaryGroups={GROUP}\n");
         files::replace(&directory.join("pooler.conf"), &text, PUBLIC)?;
         run("systemctl", &["daemon-reload"]).map(drop)
     }
@@ -138,8 +134,14 @@ pub(super) async fn fetch_key(members: &[Session], token: &Token, pin: Pin) -> a
     bail!("{errors}Nothing was changed.")
 }
 
-/// Writes the key. An existing file keeps its owner, its group and its mode.
-pub(super) fn write_key(path: &Path, key: &str) -> anyhow::Result<()> {
+fn share_key(path: &Path) -> anyhow::Result<()> {
+    run("chgrp", &[GROUP, &path.to_string_lossy()])?;
+    Ok(fs::set_permissions(path, Permissions::from_mode(0o640))?)
+}
+
+/// Writes the key. An existing file keeps its owner, its group and its mode. A new one is for the service, if there is one.
+pub(super) fn write_key(path: &Path, key: &str, is_for_service: bool) -> anyhow::Result<()> {
+    let is_new = !path.exists();
     let write = || {
         let mut file = NamedTempFile::new_in(path.parent().unwrap_or(Path::new("/")))?;
         writeln!(file, "{key}")?;
@@ -151,7 +153,11 @@ pub(super) fn write_key(path: &Path, key: &str) -> anyhow::Result<()> {
         file.persist(path)?;
         std::io::Result::Ok(())
     };
-    write().with_context(|| format!("could not write {}", path.display()))
+    write().with_context(|| format!("could not write {}", path.display()))?;
+    if is_new && is_for_service {
+        share_key(path)?;
+    }
+    Ok(())
 }
 
 /// Checks that the key in `key_file` outlasts the present rotation, and waits until the pooler at `listen` uses it.

@@ -4,7 +4,7 @@ use super::client::{CONNECT_TIMEOUT, Session};
 use super::connection_string::Target;
 use super::pooler::{self, NewPooler, Pooled};
 use super::protocol::{Hello, PATH};
-use super::{document, ports, render};
+use super::{document, ports, render, service};
 use crate::config::{self, Address, Endpoint, PoolerSettings, ProxySettings, Source};
 use crate::host::account::create_all;
 use crate::host::files::{self, PRIVATE, PUBLIC};
@@ -25,6 +25,9 @@ const HEADER: &str = "\
 # Check a change with `primacy validate --ignore-listen-port FILE`.
 # Connection strings for the generated settings:
 ";
+
+/// A restart keeps the pooled port closed while it waits for the unpooled sessions, which may never end.
+const POOLER_DRAIN_SECONDS: u64 = 5;
 
 /// The operator's choices for a new proxy.
 #[non_exhaustive]
@@ -131,7 +134,7 @@ impl ProxyFiles {
             self.config.symlink_metadata().is_err(),
             "{} exists, and was not changed. After a CA rotation, add --update-ca. For a second cluster, pass --config \
              /etc/primacy/proxy-NAME.yml and another --port. To begin again, as for adding a pooler, stop the proxy and \
-             delete the file",
+             rename the file to FILE.old",
             self.config.display()
         );
         self.check_ports(&new.addresses())?;
@@ -152,6 +155,7 @@ impl ProxyFiles {
         if let Some(NewPooler { program, port, token }) = &new.pooler {
             key = Some(pooler::fetch_key(&cluster.sessions, token, pin).await?);
             let found = pooled.insert(Pooled::new(local(*port), &program.0, self.key_file()));
+            section["drain_timeout"] = json!(POOLER_DRAIN_SECONDS);
             section["pooler"] = json!({"listen": found.address.to_string(), "key_file": found.key_file, "program": program.0.path});
             header += &format!("# Through the pooler:\n{}", comment(&found.target));
         }
@@ -251,7 +255,7 @@ impl ProxyFiles {
         };
         write(&self.ca, &cluster.ca)?;
         if let Some(key) = key {
-            pooler::write_key(&pooler.key_file, &key)?;
+            pooler::write_key(&pooler.key_file, &key, service::proxy_unit(&self.config).is_some())?;
         }
         pooler::check_key(&cluster.sessions, &pooler.key_file, &pooler.listen).await
     }

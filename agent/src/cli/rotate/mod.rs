@@ -3,16 +3,18 @@
 mod hosts;
 
 use super::args::{Cluster, Credential, RotateArgs};
-use super::cluster::{settings, source, store_client};
+use super::cluster::{read_cluster, settings, source, store_client};
 use super::connecting::Routes;
 use super::failure::{Code, Failure};
-use super::terminal::{confirm, confirmed, notify, print_line};
+use super::terminal::{confirm, confirmed, notify, print_line, printable};
 use crate::config::{Passwords, Settings};
 use crate::pki::CA_CERTIFICATE;
+use crate::poolers::running_poolers;
 use crate::procedure::command::begin;
 use crate::rotation::plan::{self, Progress, Stage};
 use crate::rotation::protocol::Step;
 use crate::rotation::state::{NewAuthority, Secrets, State, new_passwords};
+use crate::status::poolers::KeyState;
 use crate::store::procedure::update;
 use futures_util::future::join_all;
 use hosts::Survey;
@@ -20,6 +22,10 @@ use jiff::Timestamp;
 use primacy_core::policy::procedure::{self, Goal, Procedure};
 use primacy_tls::ServerVerification;
 use std::path::Path;
+use std::time::Duration;
+
+/// The time within which the leader reads the new keys, and then judges the next request of each pooler.
+const POOLER_KEY_DELAY: Duration = Duration::from_millis(2_500);
 
 struct Rotation<'a> {
     args: &'a RotateArgs,
@@ -57,6 +63,7 @@ pub async fn run(args: &RotateArgs) -> Result<(), Failure> {
             path.display()
         ))?;
         rotation.print_proxy_command().await;
+        warn_of_poolers(&args.cluster).await;
     }
     if args.credential != Credential::Ca {
         print_line(&format!(
@@ -69,6 +76,24 @@ pub async fn run(args: &RotateArgs) -> Result<(), Failure> {
             "{name} received the new credentials before it was excluded or removed; to lock it out, run `primacy rotate all` once more"
         ))),
         None => Ok(()),
+    }
+}
+
+/// Names the running poolers that still have the key of the old CA.
+async fn warn_of_poolers(cluster: &Cluster) {
+    let Ok(settings) = settings(cluster) else { return };
+    let Ok(snapshot) = read_cluster(&settings).await else { return };
+    if running_poolers(&snapshot.contents, &settings.rest).await.is_empty() {
+        return;
+    }
+    tokio::time::sleep(POOLER_KEY_DELAY).await;
+    let poolers = running_poolers(&snapshot.contents, &settings.rest).await;
+    for seen in poolers.iter().filter(|seen| seen.key != KeyState::Current) {
+        notify(&printable(&format!(
+            "warning: the pooler {} has the old key. After the rotation, it cannot follow a switchover or start again; see \
+             \"Rotation\" in docs/operations/pooler.md",
+            seen.report.name
+        )));
     }
 }
 
@@ -218,6 +243,7 @@ impl Rotation<'_> {
             "A host with a pooler needs a new key too. There, run the command of `sudo primacy token --pooler` with --update-ca \
              instead.",
         );
+        warn_of_poolers(&self.args.cluster).await;
         let is_ready = confirmed("Do all such clients use the new file?");
         is_ready.then_some(()).ok_or_else(|| {
             Failure::not_done("waiting for the clients; pass --clients-ready when they have the file")

@@ -158,3 +158,49 @@ fn a_switchover_is_postponed_twice_with_longer_drains_and_for_a_limited_time() {
     assert_eq!(patience.postpone(at(9_000)), Some(at(31_000)));
     assert_eq!(patience.postpone(at(15_000)), None);
 }
+
+fn failed(failure: LoginFailure) -> Controller {
+    let mut controller = Controller::default();
+    controller.login_failed(failure);
+    controller
+}
+
+#[test]
+fn a_failed_login_causes_a_pause_only_if_the_server_is_down() {
+    for (failure, member, servers, pauses) in [
+        (LoginFailure::ServerDown, PRIMARY, 0, true),
+        (LoginFailure::Other, STANDBY, 0, true),
+        (LoginFailure::Other, PRIMARY, 0, false),
+        (LoginFailure::Other, STANDBY, 1, false),
+    ] {
+        let pooler = Observation { servers, ..seen(10, Target::Fixed, &[RUNNING]) };
+        let next = step(&mut failed(failure), member, pooler);
+        assert_eq!(next == Step::Pause(vec![0]), pauses, "{failure:?}, {member:?}, {servers}");
+    }
+}
+
+#[test]
+fn that_pause_ends_with_a_new_route_or_after_the_time_to_notice_a_crash() {
+    let resume = Step::Serve { repoint: false, resume: vec![0] };
+    let mut paused = failed(LoginFailure::ServerDown);
+    step(&mut paused, PRIMARY, seen(10, Target::Fixed, &[RUNNING]));
+    let restarted = Member { primary_since: Some(at(90)), ..PRIMARY };
+    assert_eq!(step(&mut paused.clone(), restarted, seen(90, Target::Fixed, &[OURS])), resume);
+    assert_eq!(step(&mut paused, PRIMARY, seen(10, Target::Fixed, &[OURS])), Step::Wait(CRASH_NOTICE));
+    assert_eq!(step(&mut paused, PRIMARY, seen(510, Target::Fixed, &[OURS])), resume);
+}
+
+#[test]
+fn failed_logins_do_not_repeat_an_expired_pause() {
+    let mut controller = Controller::default();
+    let steps =
+        (0..=30).map(|second| step(&mut controller, STANDBY, seen(second * 1_000, Target::Fixed, &[OURS])));
+    assert_eq!(steps.last(), Some(Step::Expire(vec![0])));
+    controller.login_failed(LoginFailure::Other);
+    assert_eq!(
+        step(&mut controller, STANDBY, seen(30_001, Target::Fixed, &[RUNNING])),
+        Step::Wait(POLL_INTERVAL)
+    );
+    controller.login_failed(LoginFailure::ServerDown);
+    assert_eq!(step(&mut controller, PRIMARY, seen(30_002, Target::Fixed, &[RUNNING])), Step::Pause(vec![0]));
+}

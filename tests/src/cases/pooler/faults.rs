@@ -36,10 +36,21 @@ pub fn long_transactions(cluster: &Cluster) -> Result<()> {
     short.wait(TIMEOUT)?.checked()?;
     ensure!(wait_synchronous(cluster)? == second && first.log().contains("postponed the switchover"));
 
+    println!("  the operator interrupts a switchover that waits");
+    let short = open_transaction(&host, &second, "SELECT pg_sleep(6)")?;
+    let interrupted = spawn_confirmed_switchover(&first)?;
+    second.wait_log("postponed the switchover")?;
+    first.sh("pkill -INT -f '^[^ ]*primacy switchover'")?;
+    interrupted.wait(TIMEOUT)?;
+    short.wait(TIMEOUT)?.checked()?;
+    sleep(Duration::from_secs(2));
+    ensure!(cluster.wait_primary()? == second, "the interrupted switchover has continued");
+
     println!("  an idle transaction does not end");
+    let postponements = || second.log().matches("postponed the switchover").count();
     let mut endless = open_transaction(&host, &second, r"\! sleep 600")?;
     let switchover = spawn_confirmed_switchover(&first)?;
-    second.wait_log("postponed the switchover")?;
+    wait_until("the switchover is postponed", TIMEOUT, || Ok(postponements() == 2))?;
     ensure!(
         host.sql("", "SELECT pg_is_in_recovery()")? == "f",
         "the pooler serves while the switchover waits"
@@ -48,7 +59,7 @@ pub fn long_transactions(cluster: &Cluster) -> Result<()> {
     println!("{}", refused.text);
     let expected = ["application \"report\"", "idle in transaction", "--force"];
     ensure!(!refused.success && expected.iter().all(|text| refused.text.contains(text)), "{}", refused.text);
-    ensure!(second.log().matches("postponed the switchover").count() == 1, "the clients were stalled again");
+    ensure!(postponements() == 2, "the clients were stalled again");
     ensure!(cluster.wait_primary()? == second && endless.is_running());
 
     println!("  --force aborts it");
@@ -139,4 +150,30 @@ pub fn failover(cluster: &Cluster) -> Result<()> {
         ensure!(report.lost == 0, "{}: {report}", application.name);
     }
     Ok(())
+}
+
+/// PgBouncer's login reaches a server that has crashed, because the agent is late.
+pub fn login_after_crash(cluster: &Cluster) -> Result<()> {
+    let [primary, _] = start::<2>(cluster, None)?;
+    let host = PoolerHost::start(cluster, cluster.client(), &primary, None)?;
+    let after = |file: &str| {
+        let wait = format!(r"\! until [ -e {file} ]; do sleep 0.01; done");
+        let client = host.spawn_sql("", &["SELECT 1", &wait, "SELECT txid_current()"])?;
+        wait_until("the client has connected", TIMEOUT, || Ok(!client.text().is_empty()))?;
+        anyhow::Ok(client)
+    };
+    let first = after("first")?;
+    let second = after("second")?;
+    primary.signal(&[Target::Agent], Signal::Stop)?;
+    // The postmaster waits for the stopped process before it recovers.
+    primary.sh("pkill -STOP -f '^postgres: .*walwriter'")?;
+    primary.signal(&[Target::Checkpointer], Signal::Kill)?;
+    sleep(Duration::from_millis(100));
+    host.shell.sh("touch first")?;
+    wait_until("the login fails", TIMEOUT, || Ok(host.proxy.job.text().contains("login failed")))?;
+    host.shell.sh("touch second")?;
+    sleep(Duration::from_millis(200));
+    primary.signal(&[Target::Agent], Signal::Continue)?;
+    first.wait(TIMEOUT)?.checked()?;
+    second.wait(TIMEOUT)?.checked().map(drop)
 }

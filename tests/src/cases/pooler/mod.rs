@@ -17,11 +17,14 @@ use crate::application;
 pub const CASES: &[Case] = &[
     Case::quick("pooler-setup", setup::from_setup_to_switchover),
     Case::full("pooler-operation", setup::keys_settings_and_restarts),
+    Case::full("pooler-password", setup::changed_verifier),
+    Case::full("pooler-tls", setup::client_tls),
     Case::full("pooler-planned", planned::with_newest_pgbouncer).with_spares(),
     Case::full("pooler-planned-installed", planned::with_installed_pgbouncer).with_spares(),
     Case::full("pooler-long-transaction", faults::long_transactions),
     Case::full("pooler-silence", faults::silent_proxy_and_leader),
     Case::full("pooler-failover", faults::failover),
+    Case::full("pooler-crash", faults::login_after_crash),
     Case::full("pooler-speed", speed::beside_pgbouncer_alone),
 ];
 

@@ -4,6 +4,7 @@ use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
 
 use anyhow::{Result, ensure};
+use serde_json::json;
 
 use super::{check_writer, start, switch_over, wait_for_diagnosis};
 use crate::application::PoolerHost;
@@ -70,11 +71,11 @@ fn check_logins(host: &PoolerHost, primary: &Node) -> Result<()> {
     becomes("password=wrong", false)?;
     primary.sql(
         r#"CREATE ROLE boss LOGIN SUPERUSER PASSWORD 'app'; CREATE ROLE "a ""later"" rôle" LOGIN PASSWORD 'app';
-           CREATE ROLE expired LOGIN PASSWORD 'app' VALID UNTIL '2000-01-01'"#,
+           CREATE ROLE deputy LOGIN PASSWORD 'app' IN ROLE boss; CREATE ROLE expired LOGIN PASSWORD 'app' VALID UNTIL '2000-01-01'"#,
     )?;
     becomes(LATER, true)?;
     let verifiers = host.shell.sh("cat primacy-pooler-*/roles.txt")?;
-    for role in ["boss", "expired", "postgres", "replicator", "rewinder"] {
+    for role in ["boss", "deputy", "expired", "postgres", "replicator", "rewinder"] {
         ensure!(verifiers.contains("\"app\"") && !verifiers.contains(&format!("\"{role}\"")), "{role}");
     }
     primary.sql(r#"ALTER ROLE "a ""later"" rôle" PASSWORD 'changed'"#)?;
@@ -91,8 +92,11 @@ pub fn keys_settings_and_restarts(cluster: &Cluster) -> Result<()> {
 
     println!("  a setting that PgBouncer rejects");
     host.add_settings("settings: {default_pool_size: many}")?;
+    let validation =
+        host.shell.try_run(&[&first.program(), "validate", "--ignore-listen-port", "pooler/proxy.yml"])?;
+    ensure!(!validation.success && validation.text.contains("default_pool_size"), "{}", validation.text);
     host.proxy.signal("HUP")?;
-    wait_for_diagnosis(&first, "rejects proxy.pooler.settings.default_pool_size")?;
+    wait_for_diagnosis(&first, "proxy.pooler.settings were not applied")?;
     first.sql("CREATE ROLE later LOGIN PASSWORD 'app'")?;
     wait_until("a new role logs in", TIMEOUT, || host.sql("user=later", "SELECT 1").map(|_| true))?;
     host.shell.sh("sed -i s/many/7/ pooler/proxy.yml")?;
@@ -102,7 +106,7 @@ pub fn keys_settings_and_restarts(cluster: &Cluster) -> Result<()> {
 
     println!("  a rotation");
     let waiting = first.cli(&["rotate", "ca", "--force"])?;
-    ensure!(!waiting.success && waiting.text.contains("token --pooler"), "{}", waiting.text);
+    ensure!(!waiting.success && waiting.text.contains("127.0.0.1:5003 has the old key"), "{}", waiting.text);
     wait_for_diagnosis(&first, "about to replace the pooler's key")?;
     let update = waiting.text.lines().find_map(|line| line.split_once("sudo primacy"));
     let update = format!("{} {} -c pooler/proxy.yml", first.program(), update.unwrap_or_default().1);
@@ -122,9 +126,20 @@ pub fn keys_settings_and_restarts(cluster: &Cluster) -> Result<()> {
     fs::write(host.shell.home().join("pooler/proxy-pooler.key"), old_key)?;
     wait_for_diagnosis(&first, "key is not valid")?;
     ensure!(host.metric("pooler_failing")? == 1);
+    let declined = first.cli(&["switchover"])?.text;
+    ensure!(declined.contains("has no valid key"), "{declined}");
     host.renew(&first)?;
     wait_for_diagnosis(&first, "app in postgres")?;
     check_writer(&mut writer)?;
+
+    println!("  the members cannot read their key file");
+    for node in cluster.nodes::<2>() {
+        node.configure(json!({"primacy": {"pooler_key_file": "/nowhere"}}));
+        node.cli(&["reload"])?.checked()?;
+    }
+    cluster.wait_primary()?.wait_log("primacy.pooler_key_file")?;
+    cluster.wait_primary()?.sql("CREATE ROLE last LOGIN PASSWORD 'app'")?;
+    wait_until("a new role logs in", TIMEOUT, || host.sql("user=last", "SELECT 1").map(|_| true))?;
 
     println!("  PgBouncer is killed, and another program takes its port");
     host.shell.sh("pkill -KILL -x pgbouncer")?;
@@ -140,4 +155,39 @@ pub fn keys_settings_and_restarts(cluster: &Cluster) -> Result<()> {
     open.wait(TIMEOUT)?.checked()?;
     ensure!(host.shell.sh("ls -d primacy-pooler-* | wc -l")? == "1", "the first proxy has left its files");
     Ok(())
+}
+
+/// A connected client cannot get a server connection after its role has a new verifier, and must learn that soon.
+pub fn changed_verifier(cluster: &Cluster) -> Result<()> {
+    let [first, _] = start::<2>(cluster, None)?;
+    let host = PoolerHost::start(cluster, cluster.client(), &first, None)?;
+    let mut writer = host.spawn_writer()?;
+    wait_until("the client connects", TIMEOUT, || Ok(host.metric("pool_clients")? == 1))?;
+    first.sql("ALTER ROLE app PASSWORD 'app'; SELECT pg_terminate_backend(pid) FROM pg_stat_activity WHERE usename = 'app' AND state = 'idle'")?;
+    wait_until("the client is disconnected", TIMEOUT, || Ok(!writer.is_running()))?;
+    let mut writer = host.spawn_writer()?;
+    wait_until("the new client has a server", TIMEOUT, || Ok(host.metric("pool_servers")? == 1))?;
+    switch_over(cluster)?;
+    host.sql("", "SELECT 1")?;
+    check_writer(&mut writer)
+}
+
+pub fn client_tls(cluster: &Cluster) -> Result<()> {
+    let [first, _] = start::<2>(cluster, None)?;
+    let host = PoolerHost::start(cluster, cluster.client(), &first, None)?;
+    let home = host.shell.home().display().to_string();
+    host.add_settings(&format!(
+        "settings: {{client_tls_sslmode: require, client_tls_cert_file: {home}/own.crt, client_tls_key_file: {home}/own.key}}"
+    ))?;
+    host.proxy.signal("HUP")?;
+    wait_for_diagnosis(&first, "proxy.pooler.settings were not applied")?;
+    ensure!(host.metric("pooler_failing")? == 1);
+    for step in ["the missing certificate is used", "the renewed certificate is used"] {
+        host.shell
+            .sh("openssl req -x509 -newkey rsa:2048 -nodes -subj /CN=pooler -keyout own.key -out own.crt")?;
+        wait_until(step, TIMEOUT, || {
+            host.sql("sslmode=verify-ca sslrootcert=own.crt", "SELECT 1").map(|_| true)
+        })?;
+    }
+    wait_until("the pooler is healthy", TIMEOUT, || Ok(host.metric("pooler_failing")? == 0))
 }

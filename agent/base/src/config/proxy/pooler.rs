@@ -13,12 +13,13 @@ use std::path::PathBuf;
 const KEYS: [&str; 6] = ["listen", "key_file", "program", "drain_timeout", "pause_timeout", "settings"];
 
 /// The beginnings of the names of PgBouncer's settings on which the proxy depends.
-const MANAGED: [&str; 10] = [
+const MANAGED: [&str; 11] = [
     "admin_users",
     "auth_",
     "conffile",
     "listen_addr",
     "listen_port",
+    "logfile",
     "pidfile",
     "pool_mode",
     "so_reuseport",

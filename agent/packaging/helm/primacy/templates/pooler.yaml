@@ -83,8 +83,7 @@ spec:
         - name: pooler
           {{- include "primacy.image" (dict "root" . "tag" ($pooler.image).tag) | nindent 10 }}
           {{- include "primacy.containerSecurity" . | nindent 10 }}
-          # Kubernetes reduces two dollar signs in a command to one.
-          command: [sh, -c, {{ .Files.Get "files/pooler.sh" | replace "$$" "$$$$" | quote }}]
+          command: [primacy, proxy, /etc/primacy/proxy.yml]
           env:
             - {name: RUNTIME_DIRECTORY, value: /run/primacy-pooler}
           ports:

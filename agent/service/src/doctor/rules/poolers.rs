@@ -28,8 +28,14 @@ fn judge(SeenPooler { report, key, .. }: &SeenPooler) -> Outcome {
     let pools: Vec<String> = report.pools.iter().map(describe).collect();
     let pools = if pools.is_empty() { "no client has connected".to_owned() } else { pools.join("; ") };
     if *key == KeyState::Refused {
-        let message = "the pooler's key is not valid, so it gets no changes of roles, and its clients fail in a switchover";
-        return Outcome::critical(message, RENEW_KEY);
+        let effect = if report.is_running {
+            "it gets no changes of roles, its clients fail in a switchover, and PgBouncer cannot start again"
+        } else {
+            "PgBouncer does not start"
+        };
+        let problem = report.problem.as_ref().map(|problem| format!(" ({problem})")).unwrap_or_default();
+        // Any client can send such a report.
+        return Outcome::warning(format!("the pooler's key is not valid{problem}, so {effect}"), RENEW_KEY);
     }
     if let Some(problem) = &report.problem {
         let outcome = Outcome::warning(problem.clone(), "see the proxy's log on that host");

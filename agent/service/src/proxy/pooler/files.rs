@@ -45,6 +45,17 @@ pub(super) fn read_key(path: &Path) -> anyhow::Result<String> {
     })
 }
 
+/// Reads `ctl.cacert`, if it is set.
+pub(super) fn read_ca(proxy: &Settings) -> anyhow::Result<String> {
+    let text = proxy.rest.client_tls.trusted.as_deref().map(files::read).transpose()?;
+    Ok(text.unwrap_or_default())
+}
+
+/// Whether this is the name of one of PgBouncer's settings for TLS.
+pub(super) fn is_tls(name: &str) -> bool {
+    name.contains("_tls_")
+}
+
 /// The contents of the files. They have no `Debug`, so that they cannot be logged by accident.
 #[derive(Clone, PartialEq, Eq)]
 pub(super) struct Contents {

@@ -79,6 +79,7 @@ async fn follow_agent(state: &State, endpoint: &Endpoint) -> Infallible {
             logged.clear();
             continue;
         }
+        state.health.send_modify(|health| health.is_ignored = true);
         state.announcement.send_replace(None);
         update_leader(state);
         if error != logged {
@@ -118,6 +119,7 @@ async fn follow_connection(
 }
 
 fn apply(state: &State, answer: PoolerAnswer) {
+    state.health.send_modify(|health| health.is_ignored = false);
     if let Some(roles) = answer.roles {
         state.roles.send_replace(Some(Arc::new(roles)));
     }
@@ -135,14 +137,15 @@ async fn ask(state: &State, connection: &mut Connection, seen: &str) -> Result<P
     let report = serde_json::json!(report(state)).to_string();
     let path = format!("{PATH}?seen={seen}&pooler={}", utf8_percent_encode(&report, NON_ALPHANUMERIC));
     let key = state.key.borrow().clone();
-    let request =
-        Request::get(path).header(header::AUTHORIZATION, format!("Bearer {}", key.unwrap_or_default()));
+    let request = Request::get(path)
+        .header(header::AUTHORIZATION, format!("Bearer {}", key.as_deref().unwrap_or_default()));
     let response =
         timeout(duration(LONGEST_WAIT) + ANSWER_MARGIN, connection.exchange(request, String::new())).await;
     let response = response.map_err(|_| "no response".to_owned())?.map_err(|error| error.to_string())?;
-    let is_refused = response.status() == StatusCode::FORBIDDEN;
-    state.health.send_modify(|health| health.is_key_refused = is_refused);
-    if is_refused {
+    if key.is_none() {
+        return Err("proxy.pooler.key_file has not been read".to_owned());
+    }
+    if response.status() == StatusCode::FORBIDDEN {
         return Err(format!("{}; see \"Rotation\" in docs/operations/pooler.md", response.body()));
     }
     // An earlier release takes the request for a health check. The parser's message could quote a verifier.

@@ -4,15 +4,21 @@
 //! | Module | Responsibility |
 //! |---|---|
 //! | `leader` | reports to the leader, and passes its announcements to the [task](crate::pgbouncer::Task) that pauses PgBouncer |
-//! | `process` | starts PgBouncer, reloads it, and starts it again after a failure |
+//! | `process` | starts PgBouncer, and starts it again after a failure |
+//! | `keeper` | reloads PgBouncer when its roles, settings or certificates change |
+//! | `refused` | ends the wait of a client whose role the server refuses |
+//! | `child` | runs the executable, and reads its log |
 //! | `files` | PgBouncer's configuration |
 //! | `state` | what these parts share |
 //! | `pools` | the pools, and their metrics |
 
+mod child;
 mod files;
+mod keeper;
 mod leader;
 mod pools;
 mod process;
+mod refused;
 mod state;
 
 pub(super) use self::pools::add_metrics;
@@ -22,7 +28,7 @@ use self::files::Directory;
 use self::state::State;
 use super::discovery::Destinations;
 use crate::config::live::LiveSettings;
-use crate::config::{Address, PoolerSettings};
+use crate::config::{Address, PoolerSettings, Settings};
 use crate::pgbouncer::Program;
 use anyhow::Context as _;
 use std::sync::Arc;
@@ -93,8 +99,19 @@ impl Pooler {
 }
 
 /// The reasons why a pooler with these `settings` could not run on this host, apart from its port.
-pub fn check_pooler(settings: &PoolerSettings) -> Vec<String> {
-    let program = Program::find(settings.program.as_deref()).context("proxy.pooler.program");
-    let errors = [program.err(), files::read_key(&settings.key_file).err()];
+pub async fn check_pooler(proxy: &Settings, settings: &PoolerSettings) -> Vec<String> {
+    let errors =
+        [files::read_key(&settings.key_file).err(), check_program(proxy, settings.clone()).await.err()];
     errors.into_iter().flatten().map(|error| format!("{error:#}")).collect()
+}
+
+async fn check_program(proxy: &Settings, mut pooler: PoolerSettings) -> anyhow::Result<()> {
+    let program = Program::find(pooler.program.as_deref()).context("proxy.pooler.program")?;
+    // Root runs PgBouncer as another user than the service does, who cannot read the private keys.
+    if primacy_process::command_user().is_some() {
+        pooler.settings.retain(|name, _| !files::is_tls(name));
+    }
+    child::try_settings(&program, proxy, &pooler, files::read_ca(proxy)?)
+        .await
+        .context("proxy.pooler.settings")
 }

@@ -2,7 +2,7 @@
 
 use super::state::Health;
 use crate::patroni::Page;
-use crate::pgbouncer::{ADMIN_DATABASE, Row};
+use crate::pgbouncer::{ADMIN_DATABASE, Row, established_servers};
 use crate::status::poolers::Pool;
 
 /// A value for each pool.
@@ -50,16 +50,15 @@ fn pool(row: &Row) -> Pool {
     pool.clients = row.number("cl_active") + pool.waiting;
     pool.wait_seconds = row.number("maxwait");
     pool.busy_servers = row.number("sv_active");
-    pool.servers =
-        ["sv_active", "sv_idle", "sv_used", "sv_tested"].iter().map(|state| row.number(state)).sum();
+    pool.servers = established_servers(row);
     pool
 }
 
 pub(in crate::proxy) fn add_metrics(page: &mut Page, health: &Health) {
     page.put("pooler_running", "1 if the proxy's PgBouncer accepts clients", u8::from(health.is_running));
     page.put("pooler_paused", "1 if it is paused for a planned change", u8::from(health.is_paused));
-    let is_failing = health.problem.is_some() || health.is_key_refused;
-    let help = "1 if it does not start or reload, or the leader refuses its key; see the proxy's log";
+    let is_failing = health.problem.is_some() || health.is_ignored;
+    let help = "1 if it does not start or reload, or the leader does not answer it; see the proxy's log";
     page.put("pooler_failing", help, u8::from(is_failing));
     for PoolMetric { name, help, value } in POOL_METRICS {
         page.begin(name, help);

@@ -21,8 +21,8 @@ pub struct Health {
     pub is_paused: bool,
     /// Why it does not run, or has outdated files.
     pub problem: Option<String>,
-    /// The leader has refused the key at the last request that it answered.
-    pub is_key_refused: bool,
+    /// The last request to the leader got no usable answer.
+    pub is_ignored: bool,
     /// The pools, that with the most clients first.
     pub pools: Vec<Pool>,
 }
@@ -56,17 +56,7 @@ impl State {
         destinations: watch::Receiver<Destinations>,
         directory: Directory,
     ) -> anyhow::Result<State> {
-        let console = PgBouncer {
-            hosts: vec![settings.listen.clone()],
-            // No role has this name.
-            username: format!("primacy_{}", secret::generate()?),
-            password: Some(Secret(secret::generate()?)),
-            tls: None,
-            config_dir: None,
-            databases: Vec::new(),
-            options: settings.options,
-        };
-        let mut control = Shared::new(console, String::new(), StatusHandle::new().0);
+        let mut control = Shared::new(admin_login(&settings)?, String::new(), StatusHandle::new().0);
         control.socket = Some(directory.socket(settings.listen.port));
         Ok(State {
             id: random::nonzero_u64()?,
@@ -93,4 +83,18 @@ impl State {
             health.problem = problem;
         });
     }
+}
+
+/// A new login for the admin console.
+pub(super) fn admin_login(settings: &PoolerSettings) -> anyhow::Result<PgBouncer> {
+    Ok(PgBouncer {
+        hosts: vec![settings.listen.clone()],
+        // No role has this name.
+        username: format!("primacy_{}", secret::generate()?),
+        password: Some(Secret(secret::generate()?)),
+        tls: None,
+        config_dir: None,
+        databases: Vec::new(),
+        options: settings.options,
+    })
 }
