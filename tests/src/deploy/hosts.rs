@@ -20,7 +20,7 @@ const SUITE: &str = "trixie";
 const IMAGE: &str = "/var/cache/primacy/debian-trixie";
 /// The recommendations of Primacy's package, then the needs of the checks and of Ansible.
 const IMAGE_PACKAGES: &str =
-    "postgresql etcd-server curl iproute2 procps rpm sudo openssh-server python3 python3-apt";
+    "postgresql etcd-server pgbouncer curl iproute2 procps rpm sudo openssh-server python3 python3-apt";
 
 /// The address of the bridge, from which clients connect. It is the hosts' gateway, and forwards nothing.
 const GATEWAY: &str = "10.0.0.254";

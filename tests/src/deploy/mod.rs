@@ -56,6 +56,7 @@ const GROUPS: &[(&str, &[Check])] = &[
         &[
             ("the quick start gives a streaming cluster", quick_start::run),
             ("the printed command starts a proxy", quick_start::proxy),
+            ("the printed command starts a pooler", quick_start::pooler),
             ("each guard has its cgroup", units::guard_has_cgroup),
             ("doctor finds nothing critical", units::doctor),
             ("etcd outlives the agent", units::etcd_outlives_agent),

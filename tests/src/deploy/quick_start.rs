@@ -86,6 +86,27 @@ pub(super) fn proxy(hosts: &Hosts) -> Result<String> {
     Ok("with verify-full, also through the template unit".to_owned())
 }
 
+/// Sets up a pooler in the unit's sandbox, replaces its lost key, and restarts it during a transaction.
+pub(super) fn pooler(hosts: &Hosts) -> Result<String> {
+    const UNIT: &str = "primacy-proxy@pool";
+    let [first, _, host] = &hosts.all;
+    let printed = first.sh_as_user("sudo primacy token --pooler")?;
+    let command = printed.lines().find(|line| line.contains("setup-proxy")).context("no command")?;
+    let token = printed.split_whitespace().next_back().context("no token")?;
+    let command = format!("umask 077; echo {token} | {command} -c /etc/primacy/proxy-pool.yml --port 6010");
+    let output = host.sh_as_user(&command)?;
+    let string = output.lines().find(|line| line.contains("host=")).with_context(|| output.clone())?;
+    let psql = format!("psql -XAtw '{string} user=app password={PASSWORD}'");
+    host.sh("ls /run/primacy-proxy-pool/*/roles.txt; rm /etc/primacy/proxy-pool-pooler.key")?;
+    host.sh_as_user(&format!("{command} --update-ca"))?;
+    host.sh(&format!("{psql} -c 'SELECT pg_sleep(3)' & sleep 1; systemctl restart {UNIT}; wait $!"))?;
+    wait_until("the pooler serves again", TIMEOUT, || {
+        Ok(host.sh_as_user(&format!("{psql} -c 'SELECT pg_is_in_recovery()'"))? == "f")
+    })?;
+    host.sh(&format!("systemctl disable --now {UNIT}"))?;
+    Ok("a restart has let the open transaction finish".to_owned())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

@@ -99,7 +99,8 @@ pub fn silent_proxy_and_leader(cluster: &Cluster) -> Result<()> {
     wait_until("the pooler serves", TIMEOUT, || host.sql("", "SELECT txid_current()").map(|_| true))
 }
 
-/// Each worker has at most one open transaction, so it may see one error.
+/// Each connection to the lost server can fail one transaction. A worker can meet two of them, because the server's processes
+/// do not all die at once.
 pub fn failover(cluster: &Cluster) -> Result<()> {
     const WORKERS: usize = 4;
     application::install(cluster)?;
@@ -117,6 +118,9 @@ pub fn failover(cluster: &Cluster) -> Result<()> {
             &["SELECT 1", r"\! until [ -e go-on ]; do sleep 0.1; done", "SELECT txid_current()"],
         )?;
         wait_until("the idle client has connected", TIMEOUT, || Ok(!idle.text().is_empty()))?;
+        // The pool is still growing until each worker has had a connection of its own.
+        let connections = (host.metric("pool_servers")? as usize).max(DRIVERS.len() * WORKERS);
+        let mut failures = Vec::new();
         if is_power_loss {
             println!("  the primary's host loses power");
             cluster.lab().set_rules(Rule::isolate(old.host))?;
@@ -135,8 +139,10 @@ pub fn failover(cluster: &Cluster) -> Result<()> {
                 period.failures.len(),
                 period.outage
             );
-            ensure!(period.failures.len() <= WORKERS, "{}: {:#?}", application.name, period.failures);
+            failures.extend(period.failures);
         }
+        let is_rejection = |failure: &String| failure.contains("login");
+        ensure!(failures.len() <= connections && !failures.iter().any(is_rejection), "{failures:#?}");
         host.shell.sh("touch go-on")?;
         idle.wait(TIMEOUT)?.checked()?;
         if is_power_loss {
