@@ -21,6 +21,8 @@ pub struct PoolerReport {
     /// The proxy can pause PgBouncer.
     pub is_running: bool,
     pub is_paused: bool,
+    /// The proxy has been told to stop.
+    pub is_stopping: bool,
     pub drain_timeout_seconds: u64,
     /// The ID of the last drain request that it has completed.
     pub drained: u64,

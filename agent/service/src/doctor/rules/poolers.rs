@@ -47,6 +47,9 @@ fn judge(SeenPooler { report, key, .. }: &SeenPooler) -> Outcome {
             RENEW_KEY,
         );
     }
+    if report.is_stopping {
+        return Outcome::skipped("the proxy is stopping");
+    }
     if !report.is_running {
         return Outcome::unknown("PgBouncer is starting");
     }

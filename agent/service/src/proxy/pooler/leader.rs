@@ -168,7 +168,8 @@ fn report(state: &State) -> PoolerReport {
     report.id = state.id;
     report.name = ProxyPorts { read_write: Some(settings.listen.clone()), ..ProxyPorts::default() }.name();
     report.problem.clone_from(&health.problem);
-    report.is_running = task.is_reachable && !*state.is_stopping.borrow();
+    report.is_stopping = *state.is_stopping.borrow();
+    report.is_running = task.is_reachable && !report.is_stopping;
     report.is_paused = task.is_paused;
     report.drain_timeout_seconds = duration(settings.options.drain_timeout).as_secs();
     report.drained = task.drained;
