@@ -90,6 +90,7 @@ pub(super) fn proxy(hosts: &Hosts) -> Result<String> {
 pub(super) fn pooler(hosts: &Hosts) -> Result<String> {
     const UNIT: &str = "primacy-proxy@pool";
     let [first, _, host] = &hosts.all;
+    hosts.each(|host| host.sh_as_user("sudo systemctl disable --now pgbouncer"))?;
     let printed = first.sh_as_user("sudo primacy token --pooler")?;
     let command = printed.lines().find(|line| line.contains("setup-proxy")).context("no command")?;
     let token = printed.split_whitespace().next_back().context("no token")?;

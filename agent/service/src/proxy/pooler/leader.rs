@@ -21,8 +21,8 @@ const ANSWER_MARGIN: Duration = Duration::from_secs(4);
 /// The delay after a failed request.
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 
-/// While the leader waits for a drain, the time after which it is asked whether it still does.
-const DRAIN_INTERVAL: Duration = Duration::from_millis(50);
+/// The time between two requests during a drain, and while PgBouncer starts.
+const SHORT_INTERVAL: Duration = Duration::from_millis(50);
 
 /// The least time between two requests.
 const REQUEST_INTERVAL: Duration = Duration::from_millis(1);
@@ -110,12 +110,22 @@ async fn follow_connection(
             Some(request) => {
                 let mut reports = state.control.status.pgbouncer.reports.subscribe();
                 let done = reports.wait_for(|all| all.instances.values().any(|it| it.drained == request.id));
-                drop(timeout(DRAIN_INTERVAL, done).await);
+                drop(timeout(SHORT_INTERVAL, done).await);
+                seen.clear();
+            }
+            // A drain waits only for a pooler that has reported its start.
+            None if is_starting(state) => {
+                sleep(SHORT_INTERVAL).await;
                 seen.clear();
             }
             None => sleep(REQUEST_INTERVAL).await,
         }
     }
+}
+
+fn is_starting(state: &State) -> bool {
+    let report = report(state);
+    !report.roles.is_empty() && !report.is_running && !report.is_stopping
 }
 
 fn apply(state: &State, answer: PoolerAnswer) {
