@@ -104,7 +104,11 @@ pub(super) fn pooler(hosts: &Hosts) -> Result<String> {
     wait_until("the pooler serves again", TIMEOUT, || {
         Ok(host.sh_as_user(&format!("{psql} -c 'SELECT pg_is_in_recovery()'"))? == "f")
     })?;
-    host.sh(&format!("systemctl disable --now {UNIT}"))?;
+    wait_until("doctor shows the proxy and its pool", TIMEOUT, || {
+        let report = first.sh("primacy doctor --verbose || :")?;
+        Ok(report.contains(":6010: the proxy reaches the primary") && report.contains(":6013: app in "))
+    })?;
+    host.sh(&format!("systemctl disable --now {UNIT}; rm -r /etc/systemd/system/{UNIT}.service.d"))?;
     Ok("a restart has let the open transaction finish".to_owned())
 }
 
