@@ -17,7 +17,7 @@ use crate::protocol::view::View;
 use crate::protocol::visitor::StateVisitor;
 use crate::query::{
     cut_off, early_failover, election, failsafe, lease, maintenance, operator, procedure, rejoin, rollback,
-    routing, status, successor,
+    routing, sites, status, successor,
 };
 use crate::rules::address::Verdict;
 use crate::rules::offer::Offer;
@@ -333,6 +333,11 @@ impl Node {
     /// The result of the last [`Message::Address`].
     pub fn address_verdict(&self) -> Verdict {
         self.state.host.address_verdict()
+    }
+
+    /// Whether each commit reaches another site; `None` unless this member is the primary and `synchronous_cross_site` asks for that.
+    pub fn commits_reach_other_site(&self) -> Option<bool> {
+        sites::commits_reach_other_site(&self.state)
     }
 
     /// Whether this leader stays primary on failsafe grants rather than on heartbeats.

@@ -3,7 +3,7 @@
 //! The input is what members report about themselves, which may be stale. A wrong choice costs time but not
 //! correctness, because a clone passes the same lineage check as any other data directory before it follows a leader.
 
-use crate::types::{Epoch, Lsn};
+use crate::types::{Epoch, Lsn, Sites};
 use alloc::vec::Vec;
 
 /// The most WAL, in bytes, that a source may have received but not replayed. A base backup ends at the source's replay
@@ -44,6 +44,19 @@ pub fn choose<'a>(me: &str, epoch: Epoch, standbys: &[Standby<'a>]) -> Option<&'
     Some(suitable[hash.checked_rem(suitable.len())?].name)
 }
 
+/// Like [`choose`], but a source in the site of `me` comes first: a standby, or else the `leader`.
+pub fn choose_by_site<'a>(
+    me: &str,
+    epoch: Epoch,
+    standbys: &[Standby<'a>],
+    sites: &Sites,
+    leader: &str,
+) -> Option<&'a str> {
+    let is_local = |name: &str| sites.of(&me.into()).is_some_and(|site| sites.of(&name.into()) == Some(site));
+    let local: Vec<_> = standbys.iter().copied().filter(|standby| is_local(standby.name)).collect();
+    choose(me, epoch, &local).or_else(|| choose(me, epoch, standbys).filter(|_| !is_local(leader)))
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -64,6 +77,15 @@ mod tests {
         ];
         assert_eq!(choose("me", Epoch(3), &unsuitable), None);
         assert_eq!(choose("me", Epoch(3), &[&unsuitable[..], &[standby("e")]].concat()), Some("e"));
+    }
+
+    #[test]
+    fn prefers_a_local_standby_and_then_a_local_leader() {
+        let members = ["a1", "a2", "b1", "b2", "b3", "c1"].map(|name| (name.into(), name[..1].into()));
+        let sites = Sites::new(Default::default(), members.into());
+        let source = |me| choose_by_site(me, Epoch(3), &[standby("b1"), standby("x")], &sites, "a1");
+        assert_eq!(["b2", "b3", "a2"].map(source), [Some("b1"), Some("b1"), None]);
+        assert!(source("c1").is_some());
     }
 
     #[test]

@@ -7,6 +7,7 @@ pub mod damage;
 mod hosts_model;
 pub mod maintenance;
 pub mod membership;
+pub mod placement;
 pub mod recovery;
 pub mod timing;
 pub mod version;

@@ -22,6 +22,6 @@ pub mod supervision;
 pub mod topology;
 
 pub use crate::rules::{
-    address, copied, crash, disk_space, lineage, quorum, rebuild, rejoin, restore, retry, signals,
+    address, copied, crash, disk_space, lineage, quorum, rebuild, rejoin, restore, retry, signals, sites,
     standby_cluster,
 };

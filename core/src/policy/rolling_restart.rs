@@ -9,6 +9,7 @@
 #[cfg(test)]
 mod model;
 
+use super::sites::{CrossSite, Home};
 use core::cmp::Reverse;
 
 /// The state of one member.
@@ -95,6 +96,11 @@ pub enum Obstacle<'a> {
 
 /// Chooses the next step.
 pub fn next<'a>(cluster: &Cluster<'a>) -> Step<'a> {
+    next_in_site(cluster, None)
+}
+
+/// Like [`next`], for a primary in the site `home`. The primary stays in that site if it can.
+pub fn next_in_site<'a>(cluster: &Cluster<'a>, home: Option<Home<'_>>) -> Step<'a> {
     if cluster.on_hold {
         return Step::Wait(Obstacle::OnHold);
     }
@@ -112,7 +118,7 @@ pub fn next<'a>(cluster: &Cluster<'a>) -> Step<'a> {
     if member.attempted {
         return Step::Stuck(member.name);
     }
-    if let Some(unlisted) = missing_from_list(cluster) {
+    if let Some(unlisted) = missing_from_list(cluster, home) {
         return Step::Wait(Obstacle::NotListed(unlisted.name));
     }
     match standby {
@@ -120,7 +126,7 @@ pub fn next<'a>(cluster: &Cluster<'a>) -> Step<'a> {
             Step::Wait(Obstacle::Replaying(standby.name))
         }
         Some(standby) => Step::Restart(standby.name),
-        None => match successor(cluster).filter(|_| cluster.switchover_helps && !primary_first) {
+        None => match successor(cluster, home).filter(|_| cluster.switchover_helps && !primary_first) {
             Some(successor) => Step::Switchover(successor.name),
             None => Step::Restart(primary.name),
         },
@@ -128,18 +134,28 @@ pub fn next<'a>(cluster: &Cluster<'a>) -> Step<'a> {
 }
 
 /// A standby that the leader is about to list.
-fn missing_from_list<'a>(cluster: &Cluster<'a>) -> Option<&'a Member<'a>> {
+fn missing_from_list<'a>(cluster: &Cluster<'a>, home: Option<Home<'_>>) -> Option<&'a Member<'a>> {
     let listed = cluster.standbys.iter().filter(|standby| standby.listed).count();
+    let may_be_listed = |standby: &Member| {
+        standby.may_acknowledge && home.is_none_or(|home| home.allows(&standby.name.into()))
+    };
+    let is_reserve =
+        |standby: &Member| listed > 0 && home.is_some_and(|home| home.may_leave_out(&standby.name.into()));
     cluster.standbys.iter().filter(|standby| !standby.listed).find(|standby| match cluster.mode {
         Mode::Asynchronous => standby.priority > 0,
-        Mode::Fixed(count) => standby.may_acknowledge && listed < count,
-        Mode::Quorum => standby.may_acknowledge,
+        Mode::Fixed(count) => may_be_listed(standby) && listed < count,
+        Mode::Quorum => may_be_listed(standby) && !is_reserve(standby),
     })
 }
 
-fn successor<'a>(cluster: &Cluster<'a>) -> Option<&'a Member<'a>> {
-    let eligible = cluster.standbys.iter().filter(|standby| standby.listed && standby.priority > 0);
-    eligible.min_by_key(|standby| (Reverse(standby.priority), standby.name))
+fn successor<'a>(cluster: &Cluster<'a>, home: Option<Home<'_>>) -> Option<&'a Member<'a>> {
+    let is_local = |standby: &Member| home.is_some_and(|home| home.is_local(&standby.name.into()));
+    let selects =
+        cluster.mode != Mode::Asynchronous && home.is_some_and(|home| home.mode() != CrossSite::Any);
+    let is_target =
+        |standby: &&Member| standby.listed || selects && standby.may_acknowledge && is_local(standby);
+    let eligible = cluster.standbys.iter().filter(is_target).filter(|standby| standby.priority > 0);
+    eligible.min_by_key(|standby| (!is_local(standby), Reverse(standby.priority), standby.name))
 }
 
 #[cfg(test)]
@@ -183,6 +199,23 @@ mod tests {
             Step::Switchover("c")
         );
         assert_eq!(next(&cluster(done("c"), &[done("a"), done("b")])), Step::Done);
+    }
+
+    #[test]
+    fn an_unlisted_standby_in_the_primarys_site_is_not_awaited_and_takes_over() {
+        let members =
+            [("a", "east"), ("b", "east"), ("c", "west")].map(|(name, site)| (name.into(), site.into()));
+        let sites = crate::policy::sites::Sites::new(CrossSite::PreferRemote, members.into());
+        let home = Home::of(&sites, &"a".into());
+        let unlisted = |name| Member { listed: false, ..done(name) };
+        assert_eq!(
+            next_in_site(&cluster(due("a"), &[unlisted("b"), done("c")]), home),
+            Step::Switchover("b")
+        );
+        assert_eq!(
+            next_in_site(&cluster(due("a"), &[done("b"), unlisted("c")]), home),
+            Step::Wait(Obstacle::NotListed("c"))
+        );
     }
 
     #[test]

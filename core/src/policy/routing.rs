@@ -65,6 +65,17 @@ pub struct Routes {
     pub read_only: Route,
 }
 
+impl Routes {
+    /// Sends new read-only sessions only to the standbys in the proxy's site, if one of them qualifies. Other sessions continue.
+    #[must_use]
+    pub fn preferring(mut self, is_local: impl Fn(&Name) -> bool) -> Routes {
+        if self.read_only.open.iter().any(&is_local) {
+            self.read_only.open.retain(is_local);
+        }
+        self
+    }
+}
+
 /// The routing state of one proxy. All times are on the proxy's clock.
 #[derive(Clone, Debug, Default)]
 pub struct Router {

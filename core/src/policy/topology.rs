@@ -17,9 +17,10 @@ pub use fallback::Fallback;
 pub use followers::Commits;
 
 use crate::protocol::view::View;
+use crate::rules::sites::{Home, Sites};
 use crate::rules::standby_cluster::is_standby_cluster;
 use crate::types::{DataDirId, Epoch, Lsn, Name};
-use alloc::collections::BTreeMap;
+use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 use core::fmt;
 
@@ -100,19 +101,35 @@ pub struct Topology {
     members: BTreeMap<Name, Report>,
     /// The number of standbys without which commits block.
     required: usize,
+    /// The members that `synchronous_cross_site` keeps from acknowledging commits.
+    excluded: BTreeSet<Name>,
 }
 
 impl Topology {
     /// The tree below `leader`, given the reports of the running members. The leader's own tags have no effect.
     pub fn new(leader: Name, epoch: Epoch, mut members: BTreeMap<Name, Report>) -> Topology {
         members.remove(&leader);
-        Topology { leader, epoch, members, required: 0 }
+        Topology { leader, epoch, members, required: 0, excluded: BTreeSet::new() }
     }
 
     /// Lets [`route`](Self::route) send cascaded standbys to the leader while strict mode would otherwise block `commits`.
     #[must_use]
     pub fn with_commits(self, commits: Commits) -> Topology {
         Topology { required: if commits.strict { commits.standbys } else { 0 }, ..self }
+    }
+
+    /// Stops counting on the standbys that may not acknowledge commits because of their site.
+    #[must_use]
+    pub fn with_sites(self, sites: Option<&Sites>) -> Topology {
+        let Some(home) = sites.and_then(|sites| Home::of(sites, &self.leader)) else { return self };
+        Topology {
+            excluded: self.members.keys().filter(|name| !home.allows(name)).cloned().collect(),
+            ..self
+        }
+    }
+
+    fn may_acknowledge(&self, name: &Name, view: &View) -> bool {
+        view.members.get(name).is_some_and(|member| member.may_acknowledge()) && !self.excluded.contains(name)
     }
 
     /// The upstream that `name` should use now. It is the leader while there is a [`problem`](Self::problem), and for
@@ -172,7 +189,7 @@ impl Topology {
     /// Whether commits block unless the cascaded standby `me` streams from the leader. Other cascaded standbys that do so for the same
     /// reason do not count, because they would each rely on the other.
     pub fn is_needed_by_leader(&self, me: &Name, view: &View) -> bool {
-        let may_acknowledge = |name: &Name| view.members.get(name).is_some_and(|it| it.may_acknowledge());
+        let may_acknowledge = |name: &Name| self.may_acknowledge(name, view);
         let is_direct = |name: &&Name| {
             *name != me
                 && may_acknowledge(name)

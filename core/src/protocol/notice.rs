@@ -43,6 +43,10 @@ pub enum Notice {
     PrimaryResumed,
     /// The leader keeps its role, because the switchover would abort transactions through a pooler.
     SwitchoverPostponed,
+    /// Commits no longer wait for a standby outside the primary's `site`, although `synchronous_cross_site` asks for that.
+    CommitsStayInSite { site: String },
+    /// Each commit reaches another site again.
+    CommitsReachOtherSite,
 }
 
 /// The reason why a failover cannot replace crash recovery.
@@ -88,6 +92,8 @@ impl Notice {
             Notice::PrimarySuspended { .. } => "primary_suspended",
             Notice::PrimaryResumed => "primary_resumed",
             Notice::SwitchoverPostponed => "switchover_postponed",
+            Notice::CommitsStayInSite { .. } => "commits_stay_in_site",
+            Notice::CommitsReachOtherSite => "commits_reach_other_site",
         }
     }
 }
@@ -114,6 +120,12 @@ impl fmt::Display for Notice {
             Notice::SwitchoverPostponed => {
                 f.write_str("postponed the switchover, because it would abort transactions through PgBouncer")
             }
+            Notice::CommitsStayInSite { site } => write!(
+                f,
+                "commits do not reach another site, because no standby outside {site} is streaming and has caught up; the \
+                 loss of {site} would need an operator. `primacy doctor` shows the state of each site"
+            ),
+            Notice::CommitsReachOtherSite => f.write_str("each commit reaches another site again"),
             Notice::LimitsRestart => f.write_str(
                 "WAL replay is paused because a limit such as max_connections is lower than on the primary; restarting \
                  PostgreSQL with the primary's values",

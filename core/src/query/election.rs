@@ -79,7 +79,12 @@ pub(crate) fn base_eligibility(state: &State) -> Option<(Eligibility, Time)> {
         let seals = synchronous && listed && is_in_active_history(state, data);
         return seals.then(|| (Eligibility::Pledged, seal_time(state, record)));
     }
-    if listed && let Some(from) = handover_time(state, record, data.position) {
+    // A leader names an unlisted successor only if it has left that member out because of its site.
+    let is_named = record.released.as_ref().is_some_and(|released| released.to.as_ref() == Some(state.me()));
+    let is_left_out = is_named && active.leader != *state.me() && state.options().sites.is_some();
+    if (listed || is_left_out)
+        && let Some(from) = handover_time(state, record, data.position)
+    {
         return Some((Eligibility::HandedOver, from));
     }
     let led = active.leader == *state.me() && active.leader_copy == state.local.data_dir();

@@ -18,6 +18,7 @@ pub(crate) mod rejoin;
 pub(crate) mod replication;
 pub(crate) mod rollback;
 pub(crate) mod routing;
+pub(crate) mod sites;
 pub(crate) mod standby_cluster;
 pub(crate) mod startup;
 pub(crate) mod status;

@@ -1,6 +1,6 @@
 //! Compares the WAL seals of the candidates in one election.
 
-use super::lease;
+use super::{lease, sites};
 use crate::protocol::peer::ANSWER_LIFETIME;
 use crate::protocol::records::{Key, WalSeal};
 use crate::protocol::view::Versioned;
@@ -11,10 +11,23 @@ use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 use core::cmp::Reverse;
 
-/// The sort key of a candidate; the greatest wins. WAL position comes first, then priority, then name.
-fn rank<'a>(state: &State, seal: &'a WalSeal) -> (Position, u32, Reverse<&'a Name>) {
+/// How much a member is preferred among those with the same WAL.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+struct Preference {
+    is_beside_leader: bool,
+    priority: u32,
+}
+
+impl Preference {
+    fn new(state: &State, name: &Name, priority: u32) -> Preference {
+        Preference { is_beside_leader: priority > 0 && sites::is_beside_leader(state, name), priority }
+    }
+}
+
+/// The sort key of a candidate; the greatest wins. WAL position comes first, then the site and the priority, then the name.
+fn rank<'a>(state: &State, seal: &'a WalSeal) -> (Position, Preference, Reverse<&'a Name>) {
     let priority = state.store.member(&seal.member).map_or(0, |member| member.priority);
-    (seal.position, priority, Reverse(&seal.member))
+    (seal.position, Preference::new(state, &seal.member, priority), Reverse(&seal.member))
 }
 
 /// A member's seal, if it was given for this election and this data directory.
@@ -76,7 +89,7 @@ pub(crate) fn better_rival<'a>(state: &'a State, ours: &WalSeal) -> Option<&'a V
 }
 
 /// The time at which this candidate may claim the lease. It waits one turn for each better candidate, and also for the election
-/// window if an electable member has not published its position.
+/// window if an electable member has not published its position. With enough seals, it waits only for a member in the leader's site.
 pub(crate) fn turn(state: &State, candidate: &Candidate) -> Time {
     let own = state.store.seal(state.me()).map(|seal| rank(state, seal));
     let better = rivals(state).filter(|rival| Some(rank(state, rival)) > own).count() as u64;
@@ -86,20 +99,25 @@ pub(crate) fn turn(state: &State, candidate: &Candidate) -> Time {
     let is_awaited = |(name, data_dir): (&Name, &DataDirId)| {
         Some(name) != failed && seal_of(state, name, *data_dir).is_none() && state.store.is_promotable(name)
     };
-    if electors(state).is_some() || !other_electable(state).any(is_awaited) {
-        candidate.since() + delay
-    } else {
+    let has_electors = electors(state).is_some();
+    let is_closer =
+        |name: &Name| sites::is_beside_leader(state, name) && !sites::is_beside_leader(state, state.me());
+    if other_electable(state).filter(|(name, _)| !has_electors || is_closer(name)).any(is_awaited) {
         candidate.since() + state.config().election_window + delay
+    } else {
+        candidate.since() + delay
     }
 }
 
 /// How long after a clean release a standby that has all WAL waits before it claims the lease. The named `successor` goes first,
-/// and the other members follow in order of priority. The wait ends before any member that lacks WAL may start an election.
+/// and the other members follow in order of site and priority. The wait ends before any member that lacks WAL may start an election.
 pub(crate) fn handover_delay(state: &State, successor: Option<&Name>) -> Span {
-    let (turn, own) = (state.config().handover_patience, state.config().priority);
+    let turn = state.config().handover_patience;
+    let own = Preference::new(state, state.me(), state.config().priority);
     let others = other_electable(state)
         .filter(|(name, data_dir)| Some(*name) != successor && !state.store.was_recloned(name, **data_dir));
-    let priorities = others.filter_map(|(name, _)| Some(state.store.member(name)?.priority));
+    let priorities =
+        others.filter_map(|(name, _)| Some(Preference::new(state, name, state.store.member(name)?.priority)));
     let higher = priorities.filter(|priority| *priority > own).collect::<BTreeSet<_>>().len().min(2) as u64;
     match successor {
         None => turn.times(higher),

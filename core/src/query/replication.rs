@@ -3,6 +3,7 @@
 //! In synchronous mode a new primary acknowledges no commit until its epoch is activated, by which time enough standbys
 //! have all of the WAL that it started with. In strict mode the former leader can count as one of them. Later changes follow [`crate::policy::quorum`].
 
+use super::sites;
 use crate::protocol::instance::Instance;
 use crate::protocol::quorum::{Quorum, SyncStandbys};
 use crate::protocol::records::{Member, QuorumRecord};
@@ -112,20 +113,39 @@ fn wanted_quorum(state: &State, now: Time) -> Quorum {
             || expected.is_some_and(|quorum| quorum.lists(&member.name, member.copy))
     };
     let others = state.store.view().members.values().filter(|member| member.name != config.me);
+    let others = others.map(|member| &**member);
     let mut usable: Vec<_> = others.filter(|member| member.may_acknowledge() && is_present(member)).collect();
+    let home = sites::own_home(state);
+    if config.chosen && active || home.is_some() {
+        usable.sort_by_key(|member| selection_order(state, member));
+    }
+    let mut local = None;
+    if let Some(home) = home {
+        let lags =
+            |member: &Member| config.chosen && followers.contains_key(&member.name) && lags(state, member);
+        let chosen = sites::choose(state, home, &usable, lags);
+        local = sites::local_successor(state, home, &usable, &chosen).filter(|_| active);
+        usable = chosen;
+    }
     // Before activation any standby counts, so that the first one to connect ends the outage.
     if config.chosen && active {
-        usable.sort_by_key(|member| selection_order(state, member));
         usable.truncate(config.acks);
     }
-    let mut members = with_data_dirs(usable.into_iter().map(|member| &**member));
+    let mut members = with_data_dirs(usable.into_iter().chain(local));
     // Commits block in any case. If they wait for the former leader, clients can at least read.
     if members.len() < config.acks && now >= grace_period_end(state) {
-        let former = former_leader(state).filter(|member| member.may_acknowledge());
+        let is_allowed = |member: &&Member| home.is_none_or(|home| home.allows(&member.name));
+        let former = former_leader(state).filter(|member| member.may_acknowledge()).filter(is_allowed);
         members.extend(former.map(|member| (member.name.clone(), member.copy)));
     }
     let available = if config.strict { usize::MAX } else { members.len() };
-    Quorum { acks: config.acks.min(available), members }
+    Quorum { acks: config.acks.min(available) + usize::from(local.is_some()), members }
+}
+
+/// Whether commits stay in the leader's site against the mode, and no change that is in progress will end that.
+pub(crate) fn lacks_remote_standby(state: &State, now: Time) -> bool {
+    let is_failing = sites::commits_reach_other_site(state) == Some(false) && now >= grace_period_end(state);
+    is_failing && sites::own_home(state).is_some_and(|home| !home.survives_loss(&wanted_quorum(state, now)))
 }
 
 /// This runs after every input of a leader, and inserting is faster than `collect` for so few entries.
@@ -137,18 +157,24 @@ fn with_data_dirs<'a>(members: impl Iterator<Item = &'a Member>) -> BTreeMap<Nam
 
 /// The sort key for choosing fixed synchronous standbys. Lagging standbys come last, and current ones win ties.
 fn selection_order(state: &State, member: &Member) -> (bool, Reverse<u32>, bool, bool) {
-    let Instance::Primary { acks, followers, .. } = state.instance() else { return Default::default() };
+    let Instance::Primary { acks, .. } = state.instance() else { return Default::default() };
+    let current = acks.members.contains(&member.name);
+    let listed = state.store.quorum().is_some_and(|quorum| quorum.lists(&member.name, member.copy));
+    (lags(state, member), Reverse(member.sync_priority), !current, !listed)
+}
+
+/// Whether a standby exceeds `maximum_lag_on_syncnode`, or is neither connected nor synchronous.
+fn lags(state: &State, member: &Member) -> bool {
+    let Instance::Primary { acks, followers, .. } = state.instance() else { return false };
     let (current, lag_max) = (acks.members.contains(&member.name), state.config().sync_lag_max);
     // A standby that is not synchronous yet must be within half the lag limit, so that one near the limit is
     // not repeatedly added and removed.
     let limit = if current { lag_max } else { lag_max / 2 };
     let furthest = followers.values().max().map_or(0, |flushed| flushed.0);
-    let listed = state.store.quorum().is_some_and(|quorum| quorum.lists(&member.name, member.copy));
-    let lags = match followers.get(&member.name) {
+    match followers.get(&member.name) {
         Some(flushed) => lag_max > 0 && furthest - flushed.0 > limit,
         None => !current,
-    };
-    (lags, Reverse(member.sync_priority), !current, !listed)
+    }
 }
 
 /// The electable members in asynchronous mode.
@@ -211,7 +237,8 @@ fn due_synchronous_quorum(state: &State, epoch: Epoch, now: Time) -> Option<Quor
     }
     let (config, wanted) = (state.config(), wanted_quorum(state, now));
     let late = now >= grace_period_end(state);
-    let enough = wanted.acks > 0 && (wanted.acks == config.acks || late);
+    let is_complete = wanted.acks == config.acks && !sites::awaits_remote_standby(state, &wanted);
+    let enough = wanted.acks > 0 && (is_complete || late);
     let backed = enough && wanted.is_backed(&|name| has_caught_up(state, name));
     let needs_standbys = config.strict && config.acks > 0;
     let alone = !needs_standbys && (late || state.store.quorum_record().is_none());
@@ -261,10 +288,17 @@ fn step_from(state: &State, current: &SyncStandbys, stored: &Quorum, now: Time) 
             return None;
         }
     }
-    match quorum::next(current, stored, &wanted, &caught_up) {
+    let next = match sites::own_home(state) {
+        Some(home) => home.next_step(current, stored, &wanted, &caught_up),
+        None => quorum::next(current, stored, &wanted, &caught_up),
+    };
+    match next {
         // With no other standby available, commits keep waiting for the last ones.
         Some(Step::Server(next))
-            if is_verified && current.needed > 0 && next == SyncStandbys::block_commits() =>
+            if is_verified
+                && current.needed > 0
+                && next == SyncStandbys::block_commits()
+                && !sites::forbids_any(state, current) =>
         {
             None
         }
@@ -293,9 +327,20 @@ pub(crate) fn commits_need_me(state: &State) -> bool {
 }
 
 /// Whether the leader could choose another synchronous standby. In quorum mode it lists every standby that streams, so an unlisted
-/// one is down.
+/// one is down, unless it is left out because of its site.
 pub(crate) fn has_substitute(state: &State) -> bool {
-    let Some(record) = state.store.quorum_record().filter(|_| state.config().chosen) else { return false };
-    let mut others = state.store.view().members.values().filter(|member| member.name != record.leader);
+    let Some(record) = state.store.quorum_record() else { return false };
+    let home = sites::home_of(state, &record.leader);
+    let is_spare = |name: &Name| match home {
+        Some(home) if state.config().chosen => home.allows(name),
+        Some(home) => home.may_leave_out(name),
+        None => state.config().chosen,
+    };
+    let mut others = state
+        .store
+        .view()
+        .members
+        .values()
+        .filter(|member| member.name != record.leader && is_spare(&member.name));
     others.any(|member| member.may_acknowledge() && !record.quorum.members.contains_key(&member.name))
 }

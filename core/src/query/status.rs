@@ -1,6 +1,6 @@
 //! Computes a member's [`Status`].
 
-use super::{early_failover, failsafe, lease, maintenance, operator, procedure, rejoin};
+use super::{early_failover, failsafe, lease, maintenance, operator, procedure, rejoin, sites};
 use crate::protocol::instance::Instance;
 use crate::protocol::records::{LeaseRecord, QuorumRecord};
 use crate::protocol::status::{Blocked, MemberRole, PostgresState, ServiceRole, Status};
@@ -122,7 +122,8 @@ fn blocked(state: &State, now: Time) -> Option<Blocked> {
         Instance::Primary { followers, acks, .. }
             if followers.keys().filter(|name| acks.members.contains(*name)).count() < acks.needed =>
         {
-            let members = followers.keys().filter_map(|name| state.store.member(name));
+            let is_allowed = |name: &&Name| sites::own_home(state).is_none_or(|home| home.allows(name));
+            let members = followers.keys().filter(is_allowed).filter_map(|name| state.store.member(name));
             let (required, streaming) =
                 (state.config().acks, members.filter(|member| member.may_acknowledge()).count());
             (state.config().strict && streaming < required)

@@ -1,6 +1,6 @@
 //! Chooses and checks the target of a switchover.
 
-use super::lease;
+use super::{lease, sites};
 use crate::protocol::instance::Instance;
 use crate::protocol::records::{Refusal, Switchover};
 use crate::state::State;
@@ -21,8 +21,8 @@ pub(crate) fn is_under_way(state: &State) -> bool {
         || request(state).is_some_and(|request| target(state, request.to.as_ref()).is_ok())
 }
 
-/// The named member if it is a valid target, or else the best standby if none is named. Priority ranks above the WAL position,
-/// because the shutdown sends every valid target the rest of the WAL.
+/// The named member if it is a valid target, or else the best standby if none is named. The site and the priority rank above the
+/// WAL position, because the shutdown sends every valid target the rest of the WAL.
 pub(crate) fn target(state: &State, wanted: Option<&Name>) -> Result<Name, Refusal> {
     let Instance::Primary { data, followers, .. } = state.instance() else {
         return Err(Refusal::NoCandidate);
@@ -54,7 +54,7 @@ fn best_target(
         .filter(|(name, flushed)| **flushed >= needed && check_target(state, name, **flushed, end).is_ok());
     let best = valid.min_by_key(|(name, flushed)| {
         let priority = state.store.member(name).map_or(0, |member| member.priority);
-        (Reverse(priority), Reverse(**flushed), (*name).clone())
+        (!sites::is_beside_leader(state, name), Reverse(priority), Reverse(**flushed), (*name).clone())
     });
     best.map(|(name, _)| name.clone()).ok_or(Refusal::NoCandidate)
 }
@@ -69,7 +69,9 @@ pub(crate) fn has_streaming_target(state: &State, wanted: Option<&Name>) -> bool
 fn check_target(state: &State, name: &Name, flushed: Lsn, end: Lsn) -> Result<(), Refusal> {
     let member = state.store.member(name).ok_or(Refusal::NotEligible)?;
     let quorum = state.store.quorum().ok_or(Refusal::NotEligible)?;
-    if member.priority == 0 || !quorum.lists(name, member.copy) {
+    // A standby that the quorum omits because of its site takes over only with all of this leader's WAL.
+    let is_left_out = sites::own_home(state).is_some() && member.may_acknowledge();
+    if member.priority == 0 || !(quorum.lists(name, member.copy) || is_left_out) {
         return Err(Refusal::NotEligible);
     }
     if end.0.saturating_sub(flushed.0) > state.config().lag_bytes_max {

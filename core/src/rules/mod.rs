@@ -14,5 +14,6 @@ pub mod reservation;
 pub mod restore;
 pub mod retry;
 pub mod signals;
+pub mod sites;
 pub mod standby_cluster;
 mod startup;

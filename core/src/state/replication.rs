@@ -24,6 +24,9 @@ pub(crate) struct SyncReplication {
     /// The progress of the standbys in asynchronous mode.
     #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "Option::is_none"))]
     progress: Option<Progress>,
+    /// The last notice has said that commits stay in this member's site.
+    #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "core::ops::Not::not"))]
+    reported_local_commits: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -85,6 +88,11 @@ impl SyncReplication {
             progress.flushed_after = progress.last_probe;
         }
         progress.last_probe = now;
+    }
+
+    /// Records whether commits stay in this member's site, and returns whether that is a change.
+    pub fn note_local_commits(&mut self, are_local: bool) -> bool {
+        core::mem::replace(&mut self.reported_local_commits, are_local) != are_local
     }
 
     pub fn invalidate(&mut self) {

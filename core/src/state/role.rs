@@ -437,7 +437,8 @@ impl RoleState {
                 candidate.base.visit(visitor);
                 visitor
                     .past(&mut candidate.since, config.election_window + config.handover_patience.times(4));
-                candidate.wait_reported = false;
+                // If the report stayed due, a model's clock could not advance while the candidate waits.
+                candidate.wait_reported = true;
             }
             Role::Claiming(claim) => {
                 visitor.nonce(&mut claim.nonce);

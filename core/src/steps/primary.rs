@@ -5,9 +5,10 @@ use crate::action::output::Output;
 use crate::action::{crash, cut_off, demote, exit, fencing, operation, restart, switchover};
 use crate::protocol::event::Event;
 use crate::protocol::instance::Instance;
+use crate::protocol::notice::Notice;
 use crate::protocol::operation::Op;
 use crate::protocol::timer::{Timer, Timers};
-use crate::query::{self, health, heartbeat, maintenance, procedure, replication, standby_cluster};
+use crate::query::{self, health, heartbeat, maintenance, procedure, replication, sites, standby_cluster};
 use crate::state::State;
 use crate::state::health::PROBE_GRACE;
 use crate::state::requests::RestartStep;
@@ -116,6 +117,7 @@ fn serve(state: &mut State, out: &mut Output) {
     if out.now.since(state.replication.grace_start()) >= CRASH_WINDOW {
         state.role.set_crash_restarts(0);
     }
+    report_reach_of_commits(state, out);
     if switchover::wait_for_successor(state, out) {
         // The exit may have interrupted a change to strict synchronous mode. No member is electable until that is complete.
         let has_no_successor = state.store.quorum().is_some_and(|quorum| quorum.members.is_empty());
@@ -151,6 +153,20 @@ fn serve(state: &mut State, out: &mut Output) {
         operation::start(state, out, Op::Settle);
     }
     cut_off::hand_over_if_due(state, out);
+}
+
+fn report_reach_of_commits(state: &mut State, out: &mut Output) {
+    let Some(home) = sites::own_home(state) else { return };
+    if replication::lacks_remote_standby(state, out.now) {
+        let site = home.site().into();
+        if state.replication.note_local_commits(true) {
+            out.report(Notice::CommitsStayInSite { site });
+        }
+    } else if sites::commits_reach_other_site(state) == Some(true)
+        && state.replication.note_local_commits(false)
+    {
+        out.report(Notice::CommitsReachOtherSite);
+    }
 }
 
 /// The watch can report the activation before its response arrives. Clients are admitted only after that response, and must not

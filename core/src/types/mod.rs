@@ -3,6 +3,7 @@
 mod config;
 mod ids;
 mod options;
+mod sites;
 mod time;
 
 #[cfg(feature = "serde")]
@@ -14,4 +15,5 @@ pub use ids::{
     DataDirId, Epoch, Incarnation, Lsn, MachineId, Name, Nonce, OpId, Position, RequestId, Revision, SystemId,
 };
 pub use options::{LastSeen, Options};
+pub use sites::{CrossSite, Sites};
 pub use time::{FOREVER, NEVER, Span, Time};

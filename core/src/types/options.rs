@@ -1,7 +1,9 @@
 //! The settings of a node that are not part of [`Config`](super::Config).
 
 use super::ids::{DataDirId, Epoch, Nonce, Position, Revision};
+use super::sites::Sites;
 use super::time::Span;
+use alloc::sync::Arc;
 
 /// Further settings of one node. Unlike [`Config`](super::Config), this type can gain fields without breaking its users: start from
 /// [`Options::default`], which turns every feature off, and change fields.
@@ -75,6 +77,10 @@ pub struct Options {
     /// [`Action::Suspend`](crate::Action::Suspend).
     #[cfg_attr(feature = "serde", serde(skip_serializing_if = "Option::is_none"))]
     pub suspend_timeout: Option<Span>,
+
+    /// The members' [sites](crate::policy::sites); `None` if no member has one.
+    #[cfg_attr(feature = "serde", serde(skip_serializing_if = "Option::is_none"))]
+    pub sites: Option<Arc<Sites>>,
 
     /// For a model in which time advances in steps of this length. It replaces the fixed delays, pauses and timeouts of leader probes
     /// and failsafe requests, as the model replaces the durations in [`Config`](super::Config).

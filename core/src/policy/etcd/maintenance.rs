@@ -9,7 +9,7 @@ mod model;
 
 use super::timing::Timeouts;
 use super::view::{Member, MemberId, View};
-use crate::types::{Span, Time};
+use crate::types::{Sites, Span, Time};
 use alloc::collections::BTreeSet;
 use alloc::vec::Vec;
 
@@ -108,7 +108,9 @@ pub struct Maintenance {
     /// The current leader and term, and when they were first seen.
     leader: Option<((MemberId, u64), Time)>,
     unstable_since: Option<Time>,
-    /// Since when the local member has been the leader on the primary's host.
+    /// The hosts' sites.
+    sites: Sites,
+    /// Since when the local member has been the leader on the primary's host or in its site.
     colocated_since: Option<Time>,
     /// Since when the local member has been the leader with outdated timeouts.
     outdated_since: Option<Time>,
@@ -126,6 +128,11 @@ impl Maintenance {
     /// Continues with an earlier agent's [`Self::checkpoint`], so that restarts do not postpone compaction.
     pub fn resume(revision: u64, at: Time) -> Maintenance {
         Maintenance { checkpoint: Some((revision, at)), ..Maintenance::default() }
+    }
+
+    /// Sets the hosts' sites, so that the leader is kept outside the primary's.
+    pub fn set_sites(&mut self, sites: Sites) {
+        self.sites = sites;
     }
 
     /// The revision up to which the next compaction goes, and when it was current.
@@ -192,8 +199,10 @@ impl Maintenance {
         let is_stable = self.leader.is_some_and(|(_, since)| now.since(since) >= STABLE_AFTER);
         self.unstable_since = (!is_stable).then(|| self.unstable_since.unwrap_or(now));
         let is_leader = view.leader == Some(seen.me);
-        let is_colocated =
-            is_leader && view.member(seen.me).is_some_and(|me| Some(&*me.name) == seen.primary);
+        let can_leave_site =
+            |me: &Member| self.is_beside_primary(me, seen) && self.remote_successor(seen).is_some();
+        let is_colocated = is_leader
+            && view.member(seen.me).is_some_and(|me| Some(&*me.name) == seen.primary || can_leave_site(me));
         self.colocated_since = is_colocated.then(|| self.colocated_since.unwrap_or(now));
         let is_outdated = is_leader && seen.wanted != seen.running;
         self.outdated_since = is_outdated.then(|| self.outdated_since.unwrap_or(now));
@@ -241,7 +250,7 @@ impl Maintenance {
         }
     }
 
-    /// If the primary's host fails while it has the etcd leader, the failover has to wait for an etcd election.
+    /// If the primary's host or site fails while it has the etcd leader, the failover has to wait for an etcd election.
     fn leave_primary_host(&self, now: Time, seen: &Observation<'_>) -> Option<Task> {
         let is_due =
             now.since(self.colocated_since?) >= STABLE_AFTER && seen.view.has_quorum_without(seen.me);
@@ -250,7 +259,27 @@ impl Maintenance {
 
     fn hand_over(&self, now: Time, seen: &Observation<'_>) -> Option<Task> {
         let is_paused = self.handover.is_some_and(|(at, pause)| now.since(at) < pause);
-        seen.view.successor(seen.primary).filter(|_| !is_paused).map(Task::MoveLeader)
+        let successor = self.remote_successor(seen).or(seen.view.successor(seen.primary));
+        successor.filter(|_| !is_paused).map(Task::MoveLeader)
+    }
+
+    fn is_beside_primary(&self, member: &Member, seen: &Observation<'_>) -> bool {
+        let site = seen.primary.and_then(|primary| self.sites.of(&primary.into()));
+        site.is_some() && self.sites.of(&member.name.as_str().into()) == site
+    }
+
+    /// A healthy voter outside the primary's site. It is the one whose site has the fewest hosts, because the primary needs
+    /// etcd to stop waiting for the standbys of a lost site.
+    fn remote_successor(&self, seen: &Observation<'_>) -> Option<MemberId> {
+        let view = seen.view;
+        let home = self.sites.of(&seen.primary?.into())?;
+        let size = |voter: &Member| {
+            let site = self.sites.of(&voter.name.as_str().into()).filter(|site| *site != home)?;
+            Some(self.sites.members.values().filter(|other| *other == site).count())
+        };
+        let candidates =
+            view.voters().filter(|voter| Some(voter.id) != view.leader && view.is_healthy(voter));
+        candidates.filter_map(|voter| Some((size(voter)?, voter.id))).min().map(|(_, id)| id)
     }
 
     /// Only the leader's agent acts, which keeps the steps in sequence without the lock.

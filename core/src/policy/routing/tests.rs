@@ -181,3 +181,16 @@ fn a_leader_that_has_become_a_standby_loses_its_sessions() {
     answer(&mut router, "a", standby(None, 100), 500);
     assert_eq!(read_write(&router, 500), "/");
 }
+
+#[test]
+fn new_readers_prefer_the_standbys_of_the_proxys_site() {
+    let standbys: Vec<Name> = Vec::from(["b".into(), "c".into()]);
+    let read_only = Route { open: standbys.clone(), until: NEVER, keep: standbys.clone() };
+    let near = |local: &str| {
+        Routes { read_only: read_only.clone(), ..Routes::default() }
+            .preferring(|name| name.as_str() == local)
+            .read_only
+    };
+    assert_eq!((near("c").open, near("c").keep), (Vec::from(["c".into()]), standbys.clone()));
+    assert_eq!(near("a").open, standbys);
+}

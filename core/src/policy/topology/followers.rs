@@ -5,7 +5,6 @@
 //! with a position that it has reported for its present data directory and this epoch.
 
 use super::{Topology, Upstream};
-use crate::protocol::records::Member;
 use crate::protocol::view::View;
 use crate::types::{Config, Lsn, Name};
 use alloc::collections::BTreeMap;
@@ -82,8 +81,7 @@ impl Topology {
         view: &View,
         commits: Commits,
     ) -> BTreeMap<Name, Lsn> {
-        let may_acknowledge =
-            |name: &Name| view.members.get(name).is_some_and(|it| Member::may_acknowledge(it));
+        let may_acknowledge = |name: &Name| self.may_acknowledge(name, view);
         let stays = |name: &Name| self.upstream(name) == Upstream::Leader;
         let is_preferred = |name: &Name| stays(name) && !self.is_delayed(name);
         let preferred = connected.keys().filter(|name| may_acknowledge(name) && is_preferred(name)).count();

@@ -117,6 +117,20 @@ fn handovers_become_rarer_while_leadership_returns_to_the_primary() {
 }
 
 #[test]
+fn leadership_moves_from_the_primarys_site_to_the_smallest_one() {
+    let first_task = |letters| {
+        let hosts = [("db1", "a"), ("db9", "a"), ("db2", "b"), ("db8", "b"), ("db3", "witness")];
+        let mut agent = Agent { primary: Some("db9"), ..Agent::new(letters, 1) };
+        agent.maintenance.set_sites(Sites::new(
+            Default::default(),
+            hosts.map(|(name, site)| (name.into(), site.into())).into(),
+        ));
+        agent.within(20)
+    };
+    assert_eq!(["VVV", "VVv", "V"].map(first_task), [Some(Task::MoveLeader(3)), None, None]);
+}
+
+#[test]
 fn only_a_healthy_voter_saves_a_snapshot() {
     let first_task = |letters| Agent { snapshot_age: None, ..Agent::new(letters, 3) }.within(20);
     assert_eq!(["VVV", "VVv", "VVL"].map(first_task), [Some(Task::Snapshot), None, None]);
