@@ -92,6 +92,8 @@ impl Connection {
         stream: TcpStream,
     ) -> Result<Connection, Error> {
         let peer = stream.peer_addr().map_err(not_sent)?;
+        // Otherwise a request that follows the TLS handshake, or has two segments, can wait 40 ms for a delayed ACK.
+        stream.set_nodelay(true).map_err(not_sent)?;
         let sender = match tls {
             Some(tls) => start(tls.connect(&endpoint.address.host, stream).await.map_err(not_sent)?).await?,
             None => start(stream).await?,

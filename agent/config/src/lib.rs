@@ -12,6 +12,7 @@ pub mod parsed;
 pub mod raw;
 pub mod section;
 mod shape;
+pub mod sites;
 pub mod tags;
 pub mod time;
 pub mod timing;

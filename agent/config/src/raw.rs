@@ -81,6 +81,7 @@ sections! {
         pub Bootstrap.reload(Agent): bootstrap;
         pub Postgresql: postgresql;
     } without fields {
+        Text.env().reload(Agent): site;
         Lenient.reload(Agent): proxy;
         Ignored: thread_pool_size, thread_stack_size;
         Ignored.unsupported("Citus clusters are not supported; keep this cluster on Patroni"): citus;
@@ -129,6 +130,7 @@ sections! {
         pub Flag.env(): use_endpoints = false;
         pub Lenient.env(): ports;
     } without fields {
+        Text: site_label;
         Ignored: bypass_api_service, retriable_http_codes;
     }
 
@@ -256,7 +258,7 @@ sections! {
         pub DynamicPrimacy: primacy;
         pub DcsPostgresql: postgresql;
     } without fields {
-        Text: pause_reason;
+        Text: pause_reason, synchronous_cross_site = "any";
         Count: max_timelines_history = 0;
         AnyMap.with(Lenient::kind(), STANDBY_CLUSTER): standby_cluster;
         Ignored: check_timeline, primary_race_backoff;

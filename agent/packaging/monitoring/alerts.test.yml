@@ -439,6 +439,21 @@ tests:
               description: "Start the missing hosts, or recover etcd."
               manual: docs/operations/managed-etcd.md#recovering-from-a-lost-quorum
   - input_series:
+      - series: 'primacy_commits_reach_other_site{job="primacy",instance="db1:8008",scope="main",name="db1"}'
+        values: 1x9 0x1 1x7 0x40
+    interval: 1m
+    alert_rule_test:
+      - alertname: PrimacyCommitsStayInSite
+        eval_time: 12m
+      - alertname: PrimacyCommitsStayInSite
+        eval_time: 22m
+        exp_alerts:
+          - exp_labels: {job: primacy, instance: "db1:8008", scope: main, name: db1, severity: warning}
+            exp_annotations:
+              summary: "The commits of cluster main do not reach another site"
+              description: "The loss of the primary's site would need an operator. Run primacy doctor."
+              manual: docs/operations/sites.md#when-the-other-sites-are-down
+  - input_series:
       - series: 'primacy_etcd_healthy{job="primacy",instance="db1:8008",scope="main",name="db1"}'
         values: 1x19 0x40
     interval: 1m

@@ -342,6 +342,9 @@ pub struct ListArgs {
     /// Also show empty columns
     #[arg(short = 'e', long)]
     pub extended: bool,
+    /// Show only the members of this site
+    #[arg(long)]
+    pub site: Option<String>,
     /// Print the current time before the list
     #[arg(short = 't', long)]
     pub timestamp: bool,
@@ -492,9 +495,12 @@ pub struct SwitchoverArgs {
     /// The current primary; the switchover is refused if another member is the primary
     #[arg(long, visible_alias = "primary")]
     pub leader: Option<String>,
-    /// The standby to promote [default: the best available standby]
+    /// The standby to promote [default: the best available standby, in the primary's site if possible]
     #[arg(long)]
     pub candidate: Option<String>,
+    /// Promote the best standby of this site
+    #[arg(long, conflicts_with = "candidate")]
+    pub site: Option<String>,
     /// Schedule it for this time, such as 2026-12-24T03:00+01:00; local time if it has no offset
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     pub scheduled: Option<Timestamp>,

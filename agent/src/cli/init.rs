@@ -23,6 +23,9 @@ pub struct InitArgs {
     /// The cluster's name
     #[arg(long, default_value = "main")]
     scope: String,
+    /// The zone or data center of this host; commits then wait for a standby in another site
+    #[arg(long, value_parser = super::provision::site)]
+    site: Option<String>,
     /// The locale of the databases; every member must have it
     #[arg(long, default_value = "C.UTF-8")]
     locale: String,
@@ -71,6 +74,10 @@ pub async fn run(args: &InitArgs) -> Result<(), Failure> {
         }
         shared.insert("etcd3".to_owned(), etcd);
     }
+    if let Some(site) = &args.site {
+        shared.insert("site".to_owned(), json!(site));
+        shared.insert("bootstrap".to_owned(), json!({"dcs": {"synchronous_cross_site": "prefer_remote"}}));
+    }
     let cluster = NewCluster { scope: args.scope.clone(), locale: args.locale.clone(), shared };
     let sizing = if args.no_sizing { Sizing::Off } else { Sizing::ForHost };
     let repository = args.access.section(args.from_backup.as_deref());
@@ -91,7 +98,11 @@ pub async fn run(args: &InitArgs) -> Result<(), Failure> {
     }
     // No token of a new cluster has been revoked, so etcd need not be running.
     let token = Token::issue(&installed.authority()?, 0, Timestamp::now(), args.token_ttl)?;
-    let invitation = Invitation { token, members: vec![installed.settings.rest.connect.clone()] };
+    let invitation = Invitation {
+        token,
+        needs_site: installed.settings.site().is_some(),
+        members: vec![installed.settings.rest.connect.clone()],
+    };
     print(&match args.start.output {
         Format::Pretty => {
             let dsn = provisioned.command("dsn --for libpq");

@@ -25,6 +25,9 @@ pub struct JoinArgs {
     /// A file with the token, or - for stdin [default: ask for it, or read it from a pipe]
     #[arg(long, value_name = "FILE", group = "credential")]
     token_file: Option<PathBuf>,
+    /// The zone or data center of this host; required if the cluster has sites
+    #[arg(long, value_parser = super::provision::site)]
+    site: Option<String>,
     /// Run only etcd on this host, as the third vote for two database members
     #[arg(long, conflicts_with_all = ["port", "data_dir", "bin_dir"])]
     witness: bool,
@@ -46,7 +49,9 @@ pub async fn run(args: &JoinArgs) -> Result<(), Failure> {
     let application =
         Application { members: args.members.clone(), token, witness: args.witness, replace: args.replace };
     let sizing = if args.no_sizing { Sizing::Off } else { Sizing::ForHost };
-    let installed = join::prepare_sized(&Account::service()?, &args.member, &application, sizing).await?;
+    let installed =
+        join::prepare_in_site(&Account::service()?, &args.member, &application, sizing, args.site.as_deref())
+            .await?;
     installed.finish()?;
     let provisioned = Provisioned::start(&installed, &args.start).await?;
     if args.start.output == Format::Json {

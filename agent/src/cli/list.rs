@@ -54,9 +54,14 @@ async fn render(args: &ListArgs, order: Order) -> Result<String, Failure> {
         rows.iter_mut().for_each(|row| use_own_answer(row, &snapshot));
     }
     for row in rows.iter_mut().filter(|_| args.extended).filter_map(Value::as_object_mut) {
-        for column in COLUMNS.into_iter().filter(|column| *column != "Upstream") {
+        for column in COLUMNS.into_iter().filter(|column| !["Site", "Upstream"].contains(column)) {
             row.entry(column).or_insert(json!(""));
         }
+    }
+    // A leader or a member that needs an operator concerns every site.
+    let problems = problems(&rows);
+    if let Some(site) = &args.site {
+        rows.retain(|row| row["Site"] == site.as_str());
     }
     let time =
         if args.timestamp { format!("{}\n", jiff::Zoned::now().strftime("%F %T")) } else { String::new() };
@@ -77,7 +82,7 @@ async fn render(args: &ListArgs, order: Order) -> Result<String, Failure> {
             };
             let split =
                 split_footer(&settings, Some(&snapshot)) + &super::procedure::footer(&snapshot.contents);
-            table(&settings.scope, &rows, order) + &source + &split + &problems(&rows) + &paused + &scheduled
+            table(&settings.scope, &rows, order) + &source + &split + &problems + &paused + &scheduled
         }
         Output::Json => Value::Array(rows).to_string(),
         Output::Yaml => yaml(&rows)?,
@@ -113,7 +118,8 @@ fn use_own_answer(row: &mut Value, snapshot: &Snapshot) {
 /// The archive lag, in seconds, from which the list shows it. A smaller lag is normal.
 const ARCHIVE_LAG_SHOWN_SECONDS: u64 = 10;
 
-const COLUMNS: [&str; 17] = [
+const COLUMNS: [&str; 18] = [
+    "Site",
     "Member",
     "Host",
     "Role",
@@ -134,7 +140,8 @@ const COLUMNS: [&str; 17] = [
 ];
 
 /// The fields of a member in `GET /cluster` that are copied to a column if they are set.
-const OPTIONAL_FIELDS: [(&str, &str); 6] = [
+const OPTIONAL_FIELDS: [(&str, &str); 7] = [
+    ("site", "Site"),
     ("topology_error", "Topology error"),
     ("progress", "Progress"),
     ("tags", "Tags"),
@@ -196,8 +203,9 @@ fn rows(scope: &str, snapshot: &Snapshot, order: Order) -> Vec<Value> {
         }
         row
     };
-    let rows: Vec<_> = members.iter().map(row).collect();
+    let mut rows: Vec<_> = members.iter().map(row).collect();
     if order == Order::ByName {
+        rows.sort_by_key(|row| (row["Site"].is_null(), cell(&row["Site"])));
         rows
     } else {
         tree::order(&rows).into_iter().map(|(_, row)| row.clone()).collect()
@@ -207,8 +215,8 @@ fn rows(scope: &str, snapshot: &Snapshot, order: Order) -> Vec<Value> {
 /// The columns to show. Optional columns are omitted if no member has a value for them.
 fn columns(rows: &[Value]) -> Vec<&'static str> {
     let is_shown = |column: &&str| match *column {
-        "Upstream" | "Progress" | "Pending restart" | "Scheduled restart" | "Tags" | "Guard" | "Archive"
-        | "Needs operator" => rows.iter().any(|row| !row[*column].is_null()),
+        "Site" | "Upstream" | "Progress" | "Pending restart" | "Scheduled restart" | "Tags" | "Guard"
+        | "Archive" | "Needs operator" => rows.iter().any(|row| !row[*column].is_null()),
         _ => true,
     };
     COLUMNS.into_iter().filter(is_shown).collect()
@@ -236,13 +244,14 @@ fn tsv_table(rows: &[Value]) -> String {
 
 fn table(scope: &str, rows: &[Value], order: Order) -> String {
     let columns = columns(rows);
+    let position = |title: &str| columns.iter().position(|column| *column == title).unwrap_or_default();
     let with_unit = |column: &&str| {
         if column.ends_with(" Lag") { format!("{column} (MB)") } else { (*column).to_owned() }
     };
     let indented = |(depth, row): (usize, &Value)| {
         let mut cells = cells(row, &columns);
         if let Some(indent) = depth.checked_sub(1) {
-            cells[0].insert_str(0, &format!("{}+ ", "  ".repeat(indent)));
+            cells[position("Member")].insert_str(0, &format!("{}+ ", "  ".repeat(indent)));
         }
         cells
     };
@@ -250,7 +259,7 @@ fn table(scope: &str, rows: &[Value], order: Order) -> String {
     let ordered = if order == Order::LeaderFirst { tree::order(rows) } else { flat() };
     let header: Vec<_> = columns.iter().map(with_unit).collect();
     let mut table = terminal::table(&header, ordered.into_iter().map(indented));
-    for column in [4, 6, 8] {
+    for column in ["TL", "Receive Lag", "Replay Lag"].map(position) {
         if let Some(column) = table.column_mut(column) {
             column.set_cell_alignment(CellAlignment::Right);
         }
@@ -331,6 +340,19 @@ mod tests {
         let drawn = table("x", &rows, Order::LeaderFirst);
         assert!(drawn.contains("| b ") && drawn.contains("| + a "), "{drawn}");
         assert!(table("x", &rows, Order::ByName).contains("| a "));
+    }
+
+    #[test]
+    fn members_are_grouped_by_site() {
+        let mut snapshot = Snapshot::default();
+        for (name, site) in
+            [("a", json!(null)), ("b", json!("west")), ("c", json!("east")), ("d", json!("west"))]
+        {
+            snapshot.contents.update_member(name, json!({"site": site}).to_string().as_bytes());
+        }
+        let rows = rows("x", &snapshot, Order::ByName);
+        assert_eq!(rows.iter().map(|row| &row["Member"]).collect::<Vec<_>>(), ["c", "b", "d", "a"]);
+        assert!(table("x", &rows, Order::ByName).contains("| east | c "));
     }
 
     #[test]

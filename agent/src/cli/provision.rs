@@ -36,6 +36,11 @@ pub struct StartArgs {
     pub output: Format,
 }
 
+/// Parses the name of a site.
+pub fn site(text: &str) -> Result<String, String> {
+    primacy_config::sites::check_name(text).map(|()| text.to_owned())
+}
+
 /// Parses a member's REST address. The port is optional.
 pub fn endpoint(text: &str) -> Result<Endpoint, &'static str> {
     let host = text.trim().trim_start_matches("https://").trim_end_matches('/');
@@ -139,6 +144,8 @@ impl Provisioned<'_> {
 
 /// A token with the members that accept it.
 pub struct Invitation {
+    /// The cluster has sites.
+    pub needs_site: bool,
     pub token: Token,
     pub members: Vec<Address>,
 }
@@ -158,8 +165,10 @@ impl Invitation {
 
     pub fn text(&self) -> String {
         format!(
-            "To add a host, run this command on it:\n\n  {}\n\nIt asks for this token. Keep it secret; it expires at {}.\n\n  {}",
+            "To add a host, run this command on it{}:\n\n  {}{}\n\nIt asks for this token. Keep it secret; it expires at {}.\n\n  {}",
+            if self.needs_site { ", with the name of its site" } else { "" },
             self.command(),
+            if self.needs_site { " --site SITE" } else { "" },
             self.token.expires(),
             self.token.encode()
         )

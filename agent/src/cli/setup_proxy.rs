@@ -36,6 +36,9 @@ pub struct SetupProxyArgs {
     /// The file to write; /etc/primacy/proxy-NAME.yml belongs to the service primacy-proxy@NAME
     #[arg(short = 'c', long, value_name = "FILE", default_value = "/etc/primacy/proxy.yml")]
     config: PathBuf,
+    /// The site of this host, whose standbys are preferred for reads
+    #[arg(long, value_parser = super::provision::site)]
+    site: Option<String>,
     /// The port on 127.0.0.1 for sessions on the primary; the next one leads to the standbys
     #[arg(long, default_value_t = 5000, value_parser = clap::value_parser!(u16).range(1024..65535))]
     port: u16,
@@ -114,6 +117,7 @@ impl SetupProxyArgs {
     fn new_proxy(&self) -> Result<NewProxy, Failure> {
         let mut new = NewProxy::on(self.port);
         new.http.clone_from(&self.http);
+        new.site.clone_from(&self.site);
         if self.pooler {
             let program = PoolerProgram::find(self.pgbouncer.as_deref())?;
             let port = self.pooler_port.or(self.port.checked_add(3));

@@ -13,7 +13,9 @@ use crate::poolers::running_poolers;
 use crate::status::MemberStatus;
 use crate::status::poolers::KeyState;
 use crate::store::directory::Contents;
-use crate::store::switchover;
+use crate::store::member_key::field;
+use crate::store::snapshot::Snapshot;
+use crate::store::{sites, switchover};
 use futures_util::future::join_all;
 use serde_json::json;
 use std::convert::Infallible;
@@ -34,15 +36,17 @@ const PATIENT_ANSWER_TIMEOUT: Duration = Duration::from_secs(110);
 
 pub async fn run(args: &SwitchoverArgs) -> Result<(), Failure> {
     let settings = settings(&args.cluster)?;
-    let contents = match read_cluster(&settings).await {
+    let Snapshot { contents, view, .. } = match read_cluster(&settings).await {
         Ok(mut snapshot) => {
             survey::add_cut_off_leader(&settings, &mut snapshot).await;
-            snapshot.contents
+            snapshot
         }
-        Err(failure) if args.leader.is_none() || settings.client_only => return Err(failure),
+        Err(failure) if args.leader.is_none() || args.site.is_some() || settings.client_only => {
+            return Err(failure);
+        }
         // The store is unreachable from here, but `--leader` was given. Send the request to the member of the
         // configuration file, whose agent may still reach the store.
-        Err(_) => Contents::default(),
+        Err(_) => Snapshot::default(),
     };
     let leader = args.leader.clone().or_else(|| contents.leader.as_ref().map(|(name, _)| name.clone()));
     let leader = leader.ok_or_else(|| {
@@ -50,20 +54,29 @@ pub async fn run(args: &SwitchoverArgs) -> Result<(), Failure> {
             "this cluster has no leader; wait for the automatic failover, or run `primacy doctor` for the reason",
         )
     })?;
-    let to = args.candidate.as_deref().unwrap_or("the best standby");
+    let in_site = args.site.as_deref().map(|site| sites::switchover_target(&contents, &view, &leader, site));
+    let in_site = in_site.transpose().map_err(Failure::not_done)?;
+    let candidate = in_site.as_deref().or(args.candidate.as_deref());
+    // A scheduled switchover chooses when it is due. The agent of an earlier release would ignore the site.
+    let knows_sites = contents.members.values().all(|member| !member.get(field::SITE).is_absent());
+    let later_site = args.site.as_deref().filter(|_| args.scheduled.is_some() && knows_sites);
+    let to = later_site.map_or(candidate.unwrap_or("the best standby").to_owned(), |site| {
+        format!("the best standby in {site}")
+    });
     let when = args.scheduled.map(|at| format!(" at {at}")).unwrap_or_default();
     let (is_cut_off, (), (), warnings) = tokio::join!(
         is_in_failsafe(&contents, &settings.rest, &leader),
-        warn_of_losses(&contents, &settings.rest, &leader, args.candidate.as_deref()),
+        warn_of_losses(&contents, &settings.rest, &leader, candidate),
         warn_of_poolers(&contents, &settings.rest),
-        switchover_warnings(&contents, &settings.rest, &leader, args.candidate.as_deref())
+        switchover_warnings(&contents, &settings.rest, &leader, candidate)
     );
     for warning in warnings {
         notify(&printable(&format!("warning: {warning}")));
     }
     confirm(args.force, &format!("Switch the primary from {leader} to {to}{when}?"))?;
     let at = args.scheduled.map(|at| at.to_string());
-    let body = json!({"leader": leader, "candidate": args.candidate, "scheduled_at": at, "keep_transactions": !args.force});
+    let body = json!({"leader": leader, "candidate": candidate.filter(|_| later_site.is_none()), "site": later_site,
+        "scheduled_at": at, "keep_transactions": !args.force});
     let mut addresses = members(&contents, &leader, is_cut_off);
     addresses.extend(settings.own_endpoint());
     let limit = if args.force { ANSWER_TIMEOUT } else { PATIENT_ANSWER_TIMEOUT };

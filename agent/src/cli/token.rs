@@ -45,8 +45,11 @@ pub async fn run(args: &TokenArgs) -> Result<(), Failure> {
         let command = format!("{} --pooler", Routes::new(&settings, &snapshot).proxy_command()?);
         return print(&describe_for_pooler(&token, &command, args.output));
     }
-    let invitation =
-        Invitation { token: Token::issue(&authority, generation, Timestamp::now(), args.ttl)?, members };
+    let invitation = Invitation {
+        token: Token::issue(&authority, generation, Timestamp::now(), args.ttl)?,
+        members,
+        needs_site: settings.site().is_some(),
+    };
     print(&if args.output == Format::Json { format!("{:#}", invitation.json()) } else { invitation.text() })
 }
 

@@ -1,12 +1,14 @@
-//! Tells the node whether the dynamic configuration asks for a standby cluster.
+//! Tells the node whether the dynamic configuration asks for a standby cluster, and the members' sites.
 //!
 //! The answer comes from the `config` key itself rather than from the settings, which stay behind if a reload
 //! fails on this member. A member with outdated settings would otherwise reverse a promotion or a demotion.
 
 use crate::config::Settings;
 use crate::store::directory::Directory;
+use crate::store::sites;
 use primacy_core::store::Key;
 use primacy_core::{Node, Options, Revision};
+use std::sync::Arc;
 
 /// The options for `node`. The directory receives each change of the store before the node, so it is at least
 /// as current.
@@ -21,6 +23,7 @@ pub(super) fn options(settings: &Settings, directory: &Directory, node: Option<&
     options.standby_cluster = stored.unwrap_or(options.standby_cluster);
     let revision = node.filter(|_| stored.is_some()).map(|node| node.view().revision(&Key::Initialize));
     options.standby_cluster_as_of = revision.unwrap_or(Revision(0));
+    options.sites = sites::known(settings, &contents).map(Arc::new);
     // The directory has the configuration once the node has a lease record.
     options.awaits_configuration = node.is_none_or(|node| node.view().reign.is_none());
     options

@@ -16,6 +16,7 @@ use crate::status::{CloneOptions, Commands, StatusHandle, Writer};
 use crate::store::Published;
 use crate::store::directory::Directory;
 use crate::store::member_key::field;
+use crate::store::sites;
 use crate::telemetry;
 use crate::telemetry::journal::Journal;
 use crate::telemetry::rate_limit::LogRateLimiter;
@@ -213,13 +214,22 @@ impl AgentIo {
         cluster_mode::options(&self.settings.get(), &self.directory, node)
     }
 
+    /// The note with this member's site, unless it has never had one.
+    fn site_note(&self) -> Option<(String, serde_json::Value)> {
+        let settings = self.settings.get();
+        let name = sites::note_name(settings.name.as_str());
+        let is_due = settings.site().is_some() || self.directory.get().notes.contains_key(&name);
+        is_due.then(|| (name, sites::note(settings.site())))
+    }
+
     /// Publishes the node's new state to REST, the event feed, callbacks and the member key.
     fn publish(&self, now: Time, node: &Node) {
         let previous = self.store_node(now, node);
         let snapshot = self.status.overview();
         let mut member = member_key(&snapshot, &self.settings.get(), now);
         member.set(field::PGBOUNCERS, Some(self.status.pgbouncer.controlled()));
-        let notes = Arc::unwrap_or_clone(self.status.notes.get());
+        let mut notes = Arc::unwrap_or_clone(self.status.notes.get());
+        notes.extend(self.site_note());
         let backlog = Some(snapshot.replay_backlog()).filter(|bytes| *bytes > BACKLOG_MARGIN).unwrap_or(0);
         if self.backlog.replace(backlog) != backlog {
             self.backlog_changed.notify_one();

@@ -6,6 +6,7 @@ mod cluster_mode;
 pub mod formats;
 mod io;
 pub mod live_upgrade;
+mod node_site;
 mod reload;
 mod rename;
 mod run;

@@ -4,6 +4,7 @@
 use super::io::{AgentIo, Channels};
 use super::live_upgrade::{Held, Member, Upgrader};
 use super::member_key;
+use super::node_site::NodeSite;
 use super::reload::{AgentReloader, Loaded, PostgresReloader, ReloadTargets};
 use super::signals::{Signals, shut_down_on};
 use super::startup::{self, HostResources, Initial};
@@ -74,17 +75,29 @@ pub async fn main(config: Option<&Path>) -> ExitCode {
     if result.is_ok() { ExitCode::SUCCESS } else { ExitCode::FAILURE }
 }
 
-async fn run(file: Loaded, source: Source, signals: Signals) -> anyhow::Result<()> {
+async fn run(mut file: Loaded, source: Source, signals: Signals) -> anyhow::Result<()> {
     pki::renew_at_start(&file.settings).await;
     if file.settings.witness {
         spawn_permanent(pki::keep_renewed(LiveSettings::new(file.settings.clone()), None));
         return super::witness::run(file.settings, source, signals).await;
     }
-    run_member(file, source, signals).await
+    let mut node_site = NodeSite::wanted_by(&file, &source);
+    if let Some(wanted) = &node_site
+        && wanted.read().await
+    {
+        node_site = None;
+        file = Loaded::read(&source, None).map_err(anyhow::Error::msg)?;
+    }
+    run_member(file, source, signals, node_site).await
 }
 
 /// Runs the agent of a member that has a database.
-async fn run_member(file: Loaded, source: Source, signals: Signals) -> anyhow::Result<()> {
+async fn run_member(
+    file: Loaded,
+    source: Source,
+    signals: Signals,
+    node_site: Option<NodeSite>,
+) -> anyhow::Result<()> {
     let HostResources { held, listener, tls } = HostResources::acquire(&file.settings).await?;
     let run_dir = held.run_dir.clone();
     let watchdog = startup::probe_watchdog(&file.settings, &held.data_dir, &run_dir);
@@ -105,6 +118,9 @@ async fn run_member(file: Loaded, source: Source, signals: Signals) -> anyhow::R
     status.tell(primacy_core::Message::Absence(absence));
     let settings = live.get();
     etcd.connect(&client, &status);
+    if let Some(node_site) = node_site {
+        node_site.keep_trying(&status);
+    }
     let handles = Handles::new(&client, &live, &status, &directory);
     spawn_schedulers(&handles, &run_dir, dynamic.as_ref())?;
     let backups = Backups::configure(handles.clone(), source.clone()).await;

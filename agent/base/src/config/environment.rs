@@ -25,6 +25,8 @@ pub(super) struct Applied {
     pub used: Vec<String>,
     /// Variables with a known prefix that have no effect.
     pub ignored: Vec<String>,
+    /// The value for the key `site`, which has no field.
+    pub site: Option<String>,
 }
 
 /// Overrides keys of `file` and `stores` with the variables. Empty variables are ignored.
@@ -48,7 +50,9 @@ pub(super) fn apply(
             let Some(key) = name.strip_prefix(prefix).filter(|key| !SOURCE_VARIABLES.contains(key)) else {
                 continue;
             };
-            if let Some(declared) = key_of(key) {
+            if key == "SITE" {
+                applied.site = Some(value.clone());
+            } else if let Some(declared) = key_of(key) {
                 // Earlier releases ignored this name, so an invalid value must not stop the agent.
                 if key != "LOGLEVEL"
                     || ["DEBUG", "INFO", "WARNING", "ERROR", "CRITICAL"].contains(&value.as_str())
@@ -250,12 +254,12 @@ postgresql: {listen: '127.0.0.1:5432', data_dir: /data}
         for key in known::all() {
             let Some(variable) = key.variable() else { continue };
             assert_eq!(key_of(&variable).map(Key::path), Some(key.path()));
-            assert!(
-                ["1", "a: b"]
-                    .iter()
-                    .any(|text| set(&mut File::default(), &mut Stores::default(), key, text).is_ok()),
-                "{variable}"
-            );
+            let is_used = |text: &&str| {
+                let given = [(format!("PATRONI_{variable}").into(), (*text).into())].into_iter();
+                apply(&mut File::default(), &mut Stores::default(), given)
+                    .is_ok_and(|applied| applied.used.len() == 1)
+            };
+            assert!(["1", "a: b"].iter().any(is_used), "{variable}");
         }
     }
 
@@ -272,6 +276,8 @@ postgresql: {listen: '127.0.0.1:5432', data_dir: /data}
             ("PATRONI_POSTGRESQL_DATA_DIR", "/data"),
         ];
         assert_eq!(read("", &variables).expect("all required keys").prefix, "/service/x/");
+        let with_site = [&variables[..], &[("PATRONI_SITE", "west")]].concat();
+        assert_eq!(read("site: east", &with_site).expect("all required keys").site(), Some("west"));
     }
 
     #[test]

@@ -31,6 +31,8 @@ pub struct Methods {
     pub(super) suspend_timeout: Option<primacy_core::Span>,
     /// `primacy.pooler_key_file`, for the same reason.
     pub(super) pooler_key_file: Option<std::path::PathBuf>,
+    /// `site`, for the same reason.
+    pub(super) site: Option<String>,
 }
 
 /// A named command, and the keys of its section.
@@ -266,6 +268,7 @@ pub(super) fn config(document: &Value, errors: &mut Errors) -> Methods {
         sections,
         forwards_log: false,
         pooler_key_file: None,
+        site: None,
         suspend_timeout: None,
     };
     methods.replica = methods.named(&names.unwrap_or_default());

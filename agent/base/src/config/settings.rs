@@ -23,6 +23,8 @@ use super::unknown::KeyWarning;
 use super::unsupported::{self, Prevents, Unsupported};
 use super::watchdog::{self, WatchdogPolicy};
 use super::{core_config, environment, etcd, literals, managed_etcd, passwords, raw, storage, store_choice};
+use primacy_config::sites;
+use primacy_core::policy::sites::CrossSite;
 use primacy_core::{Config, Name, Options, Span};
 use primacy_guard::watchdog::WatchdogConfig;
 use primacy_postgres::RetentionPolicy;
@@ -123,6 +125,19 @@ impl Settings {
     /// The file with the keys of the proxies' poolers, besides those that the cluster CA provides.
     pub fn pooler_key_file(&self) -> Option<&std::path::Path> {
         self.methods.pooler_key_file.as_deref()
+    }
+
+    /// The zone or data center in which this host runs.
+    pub fn site(&self) -> Option<&str> {
+        self.methods.site.as_deref()
+    }
+
+    /// The value of `synchronous_cross_site`.
+    pub fn cross_site(&self) -> CrossSite {
+        sites::cross_site(
+            self.dynamic.get("synchronous_cross_site").unwrap_or(&Value::Null),
+            &mut Errors::default(),
+        )
     }
 
     /// How long routes may lead writers to a former primary, which then ends its client sessions. Zero disables that.
@@ -226,6 +241,10 @@ impl Settings {
         }
         ignored.extend(applied.ignored);
         let mut errors = Errors::default();
+        let site = sites::site(
+            &applied.site.clone().map_or_else(|| document["site"].clone(), Value::from),
+            &mut errors,
+        );
         // An address from the command line replaces the file's sections.
         let sections =
             if command.is_some_and(|it| it.names_store(client_only)) { &Value::Null } else { &document };
@@ -246,6 +265,7 @@ impl Settings {
             })?;
         settings.rest.complete(&document, alternative);
         settings.unknown = unknown;
+        settings.methods.site = site;
         settings.proxy.require_source(&document, &settings.postgres.connect);
         settings.warnings.extend_from_slice(&settings.proxy.errors);
         settings.warnings.extend(settings.methods.problems());
@@ -293,7 +313,7 @@ fn build(
     backup::apply(document, &scope, (&mut postgres, &mut methods), &mut warnings, &mut errors);
     let slots = slots::config(&file.bootstrap.dcs, core.acks > 0, &mut postgres, &mut ignored, &mut errors);
     let standby_cluster = super::standby_cluster::config(document, &mut postgres, &mut errors);
-    check_dynamic_keys(&document["bootstrap"]["dcs"]["primacy"], &mut errors);
+    check_dynamic_keys(&document["bootstrap"]["dcs"], &mut errors);
     methods.suspend_timeout = core_config::suspend_timeout(document, &mut errors);
     literals::check_names(&postgres, &mut errors);
     if let Some(managed) = &store.managed {
@@ -339,10 +359,11 @@ fn build(
     })
 }
 
-/// Checks the keys of the dynamic `primacy` section that are read where they are used.
-fn check_dynamic_keys(section: &Value, errors: &mut Errors) {
-    stale_route_timeout(section, errors);
-    warming_rate(section, errors);
+/// Checks the keys of the dynamic configuration that are read where they are used.
+fn check_dynamic_keys(dynamic: &Value, errors: &mut Errors) {
+    stale_route_timeout(&dynamic["primacy"], errors);
+    warming_rate(&dynamic["primacy"], errors);
+    sites::cross_site(&dynamic["synchronous_cross_site"], errors);
 }
 
 fn scope_and_name(file: &raw::File, errors: &mut Errors) -> (String, String) {

@@ -9,6 +9,7 @@ use super::yaml::read;
 use super::{masking, unsupported};
 use serde_json::Value;
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, OnceLock};
 use std::{env, fs};
 
 /// Variables that hold the whole configuration if no file is given. The first one that is set is used, and
@@ -26,6 +27,8 @@ pub struct Source {
     text: Option<String>,
     /// Set for a command that accepts a client configuration.
     command: Option<ClientOptions>,
+    /// The site of a member whose configuration names none. Clones share it.
+    default_site: Arc<OnceLock<String>>,
 }
 
 impl Source {
@@ -36,7 +39,12 @@ impl Source {
             Some(Path::new(DEFAULT_PATH))
                 .filter(|path| !is_in_environment() && path.try_exists().unwrap_or(true))
         };
-        Source { path: path.or_else(default).map(Path::to_owned), text: None, command: None }
+        Source {
+            path: path.or_else(default).map(Path::to_owned),
+            text: None,
+            command: None,
+            default_site: Arc::default(),
+        }
     }
 
     /// Like [`Source::of`], for a command. `fallback` replaces a default file that is absent or unreadable.
@@ -57,6 +65,11 @@ impl Source {
         Source { text: self.path.as_deref().and_then(|path| text_at(path).ok()), ..self.clone() }
     }
 
+    /// Gives this site to the settings that this source and its clones read from now on, unless they have one.
+    pub fn set_default_site(&self, site: String) {
+        self.default_site.get_or_init(|| site);
+    }
+
     /// The file's contents without any validation; `None` if there is no file or it is not YAML.
     pub fn document(&self) -> Option<Value> {
         read(&text_at(self.path.as_deref()?).ok()?).ok()
@@ -69,7 +82,11 @@ impl Source {
     pub fn read(&self, dynamic: Option<&Section>) -> Result<(Settings, Value), String> {
         let parse = |text: &str, variables: Vec<_>| {
             let read = Settings::read_for(text, dynamic, variables.into_iter(), self.command.as_ref());
-            read.inspect(|(settings, _)| super::STORE.set(settings.store.name()))
+            read.map(|(mut settings, document)| {
+                super::STORE.set(settings.store.name());
+                settings.methods.site = settings.methods.site.or_else(|| self.default_site.get().cloned());
+                (settings, document)
+            })
         };
         if let Some(path) = &self.path {
             let text = self.text.clone().map_or_else(|| text_at(path), Ok)?;

@@ -32,11 +32,14 @@ pub struct RoutingDocument {
     /// A restore or a major upgrade keeps the cluster without a primary.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub held: bool,
+    /// The member's site.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub site: Option<String>,
 }
 
 impl From<RoutingReport> for RoutingDocument {
     fn from(report: RoutingReport) -> RoutingDocument {
-        RoutingDocument { report, held: false }
+        RoutingDocument { report, held: false, site: None }
     }
 }
 

@@ -27,6 +27,7 @@ pub fn log_notice(notice: &Notice) {
         Notice::CrashRecovery { .. }
         | Notice::AwaitsStandby { .. }
         | Notice::LeftSync
+        | Notice::CommitsReachOtherSite
         | Notice::PrimaryResumed
         | Notice::SlotRestart { postponed: false } => tracing::info!(event = name, "{notice}"),
         Notice::NoSuccessor { live_standbys } => {

@@ -8,7 +8,7 @@ use crate::control::patient_switchover::PatientSwitchover;
 use crate::control::switchover::{Requested, current_leader, execute};
 use crate::http::{Answer, Outcome};
 use crate::store::directory::Directory;
-use crate::store::switchover;
+use crate::store::{sites, switchover};
 use axum::extract::State;
 use axum::http::StatusCode;
 use jiff::Timestamp;
@@ -19,6 +19,8 @@ use tokio::sync::watch;
 pub(super) struct SwitchoverRequest {
     leader: String,
     candidate: Option<String>,
+    /// The site of the new primary. As in Patroni, a candidate overrides it.
+    site: Option<String>,
     at: Option<Timestamp>,
 }
 
@@ -42,8 +44,14 @@ pub(super) async fn post(State(api): State<Api>, RequiredBody(body): RequiredBod
 
 /// Schedules the switchover, or runs it and responds with its outcome.
 pub(super) async fn run(api: &Api, body: &[u8]) -> ApiResult {
-    let request = parse(body)?;
+    let mut request = parse(body)?;
     check_members(&request, current_leader(&api.status, &api.directory).as_deref(), &api.directory)?;
+    if let Some(site) = &request.site {
+        let target =
+            sites::switchover_target(&api.directory.get(), &api.status.view(), &request.leader, site);
+        request.candidate =
+            Some(target.map_err(|why| ApiResponse::text(StatusCode::PRECONDITION_FAILED, why))?);
+    }
     if let Some(text) =
         request.rejection_while_paused().filter(|_| api.status.node_is(primacy_core::Node::is_paused))
     {
@@ -62,8 +70,12 @@ pub(super) async fn run(api: &Api, body: &[u8]) -> ApiResult {
             "Cannot schedule switchover in the past",
         ));
     }
-    let candidate = request.candidate.as_deref();
-    match switchover::schedule(&api.connect_to_store()?, &request.leader, candidate, at).await {
+    let store = api.connect_to_store()?;
+    let scheduled = match &request.site {
+        Some(site) => switchover::schedule_to_site(&store, &request.leader, site, at).await,
+        None => switchover::schedule(&store, &request.leader, request.candidate.as_deref(), at).await,
+    };
+    match scheduled {
         Ok(()) => Ok(ApiResponse::text(StatusCode::ACCEPTED, "Switchover scheduled")),
         Err(error) if error.may_be_applied() => {
             let text = "Switchover status unknown: it may have been scheduled; check GET /cluster";
@@ -129,7 +141,8 @@ pub(super) fn parse(body: &[u8]) -> Result<SwitchoverRequest, ApiResponse> {
     if candidate.as_ref() == Some(&leader) {
         return Err(ApiResponse::bad_request("Switchover target and source are the same"));
     }
-    Ok(SwitchoverRequest { leader, candidate, at })
+    let site = body.text("site").filter(|_| candidate.is_none());
+    Ok(SwitchoverRequest { leader, candidate, site, at })
 }
 
 /// Rejects a request that the cached member keys already show to be impossible. The messages are Patroni's.
@@ -171,6 +184,7 @@ mod tests {
     #[test]
     fn request_must_name_the_leader() {
         let request = |leader: &str, candidate: Option<&str>| SwitchoverRequest {
+            site: None,
             leader: leader.to_owned(),
             candidate: candidate.map(str::to_owned),
             at: None,

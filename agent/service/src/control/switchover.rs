@@ -11,6 +11,7 @@ use crate::http::{Answer, Outcome};
 use crate::status::StatusHandle;
 use crate::store::directory::Directory;
 use crate::store::directory::Member;
+use crate::store::sites;
 use crate::store::switchover::{self, ScheduledSwitchover};
 use hyper::StatusCode;
 use jiff::Timestamp;
@@ -213,6 +214,13 @@ impl SwitchoverScheduler {
         if decide(&request, &self.me, is_active_primary(), Timestamp::now(), age) == Decision::Wait {
             return;
         }
+        // If the key changes after this read, its deletion fails.
+        let site = match switchover::read_site(client).await {
+            Ok(site) => site.filter(|_| request.candidate.is_none()),
+            Err(error) => {
+                return tracing::warn!(%error, "{request}: could not read its key from {STORE}; retrying");
+            }
+        };
         match switchover::remove(client, &request).await {
             Ok(true) => state.maybe_deleted = None,
             // The key was changed or deleted, which the watch will deliver shortly.
@@ -234,11 +242,25 @@ impl SwitchoverScheduler {
             }
             // `Wait` here means that the wall clock was stepped back after the request had become due.
             Decision::Run | Decision::Wait => {
-                let leader = Some(self.me.as_str());
-                let candidate = request.candidate.as_deref();
-                execute(&settings.get(), status, directory, leader, candidate, Requested::Switchover)
-                    .await
-                    .text
+                let leader = self.me.as_str();
+                let target = site
+                    .map(|site| sites::switchover_target(&directory.get(), &status.view(), leader, &site));
+                match target.transpose() {
+                    Ok(target) => {
+                        let candidate = target.as_deref().or(request.candidate.as_deref());
+                        execute(
+                            &settings.get(),
+                            status,
+                            directory,
+                            Some(leader),
+                            candidate,
+                            Requested::Switchover,
+                        )
+                        .await
+                        .text
+                    }
+                    Err(reason) => reason,
+                }
             }
         };
         report(status, &format!("{request}: {outcome}"));

@@ -9,4 +9,5 @@ pub mod facts;
 pub mod outcome;
 pub mod routes;
 pub mod rules;
+mod sites;
 mod software;

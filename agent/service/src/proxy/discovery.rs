@@ -124,6 +124,8 @@ struct Agent {
     listed_at: Time,
     reachable: Option<bool>,
     is_held: bool,
+    /// The site in its last answer.
+    site: Option<String>,
     /// The errors that were logged since its last answer.
     errors: BTreeSet<String>,
 }
@@ -200,6 +202,7 @@ impl Discovery {
                 }
                 agent.is_held = result.as_ref().is_ok_and(|(document, _)| document.held);
                 if let Ok((document, asked)) = result {
+                    agent.site.clone_from(&document.site);
                     self.observe_report(endpoint, &document.report, asked);
                 }
             }
@@ -258,6 +261,7 @@ impl Discovery {
                 listed_at: Time(0),
                 reachable: None,
                 is_held: false,
+                site: None,
                 errors: BTreeSet::new(),
             }
         });
@@ -266,7 +270,12 @@ impl Discovery {
     }
 
     fn destinations(&self, now: Time) -> Destinations {
-        let routes = self.router.routes(self.settings.get().proxy.read_only, now);
+        let settings = self.settings.get();
+        let is_local = |name: &Name| {
+            let mut agents = self.agents.values().filter(|agent| agent.name.as_ref() == Some(name));
+            settings.site().is_some() && agents.any(|agent| agent.site.as_deref() == settings.site())
+        };
+        let routes = self.router.routes(settings.proxy.read_only, now).preferring(is_local);
         let mut agents_reachable = BTreeMap::new();
         for agent in self.agents.values() {
             if let Some(name) = &agent.name {

@@ -40,7 +40,7 @@ const TEST_INTERVAL: Duration = Duration::from_secs(15);
 pub(super) enum Observation {
     Store(Result<Vec<Sighting>, String>),
     /// The answer of the agent at this endpoint, with the time at which the request was sent.
-    Agent(Endpoint, Result<(RoutingDocument, Time), String>),
+    Agent(Endpoint, Result<(Box<RoutingDocument>, Time), String>),
 }
 
 /// Reads and watches the store. Never ends.
@@ -97,7 +97,7 @@ pub(super) async fn follow_agent(
                     Ok(answer) => {
                         seen.clone_from(&answer.report.version);
                         answers += 1;
-                        report(Ok((answer, asked)));
+                        report(Ok((Box::new(answer), asked)));
                     }
                     Err(error) => break error,
                 }

@@ -57,6 +57,11 @@ pub(super) fn shared(mut document: Value, settings: &Settings, for_witness: bool
             section.retain(|key, _| !keys.contains(&key.as_str()));
         }
     }
+    // The empty key tells the new member that it needs a site of its own.
+    if let Some(document) = document.as_object_mut() {
+        document.shift_remove("site");
+        document.extend(settings.site().map(|_| ("site".to_owned(), Value::Null)));
+    }
     // The empty section tells the new member to size PostgreSQL for its own host.
     if let Some(Value::Object(sizes)) = document.pointer_mut("/postgresql/default_parameters") {
         sizes.clear();
@@ -106,6 +111,7 @@ pub(super) fn complete(shared: &Section, member: &Member, ip: IpAddr) -> Section
     let mut own = json!({
         "scope": shared.get("scope"),
         "name": member.name,
+        "site": shared.get("site"),
         "restapi": {"listen": member.at(member.ports.rest), "certfile": certificate, "keyfile": key, "cafile": ca},
         "etcd3": {},
     });
@@ -152,6 +158,7 @@ pub(super) fn complete(shared: &Section, member: &Member, ip: IpAddr) -> Section
     names.extend(more);
     own["primacy"]["tls"] = json!({"dir": member.tls_dir(), "names": names});
     let mut own = section(own);
+    own.retain(|key, value| key != "site" || !value.is_null());
     fill(&mut own, shared);
     own
 }

@@ -58,6 +58,7 @@ pub async fn prepare_from(
     let config = options.config_path(account)?;
     if let Some(installed) = Installed::read(account, &config)? {
         backups.iter().try_for_each(|backups| backups.check_repeated(&config))?;
+        installed.check_site(new.shared.get("site").and_then(|site| site.as_str()))?;
         return resume(installed, options, &new.scope);
     }
     ensure!(

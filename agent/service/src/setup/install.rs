@@ -85,6 +85,18 @@ impl Installed {
         self.marker().map_or(Ok(()), |marker| self.account.run(|| remove(&marker)))
     }
 
+    /// Fails if `--site` contradicts the configuration.
+    pub(super) fn check_site(&self, site: Option<&str>) -> anyhow::Result<()> {
+        ensure!(
+            site.is_none() || site == self.settings.site(),
+            "{} already configures {} with {}, and is left unchanged; to change that, set `site` there and restart the agent",
+            self.config.display(),
+            self.settings.name,
+            self.settings.site().map_or("no site".to_owned(), |site| format!("the site {site}"))
+        );
+        Ok(())
+    }
+
     /// Fails if `--name` or `--address` contradicts the configuration.
     pub(super) fn check_identity(&self, name: Option<&str>, address: Option<&str>) -> anyhow::Result<()> {
         let Settings { name: own, scope, rest, .. } = &self.settings;

@@ -51,11 +51,27 @@ pub async fn prepare_sized(
     application: &Application,
     sizing: Sizing,
 ) -> anyhow::Result<Installed> {
+    prepare_in_site(account, options, application, sizing, None).await
+}
+
+/// Like [`prepare_sized`], for a host in `site`.
+///
+/// # Errors
+/// As for [`prepare`], and if the admitting member has a site, but this host has none.
+pub async fn prepare_in_site(
+    account: &Account,
+    options: &Options,
+    application: &Application,
+    sizing: Sizing,
+    site: Option<&str>,
+) -> anyhow::Result<Installed> {
     let config = options.config_path(account)?;
     if let Some(installed) = Installed::read(account, &config)? {
+        installed.check_site(site)?;
         return resume(installed, options, application);
     }
-    let (session, mut request, (address, ip), offer) = first_offer(options, application).await?;
+    let (session, mut request, (address, ip), mut offer) = first_offer(options, application).await?;
+    set_site(&mut offer.shared, site)?;
     let scope =
         offer.shared.get("scope").and_then(|scope| scope.as_str()).context("the offer names no cluster")?;
     note!("joining cluster {scope} through {} as {} at {address}", session.endpoint.address, request.name);
@@ -88,6 +104,27 @@ pub async fn prepare_sized(
     }
     sizing::apply(&mut plan, if sizing::is_offered(&offer.shared) { sizing } else { Sizing::Off });
     plan.write(&authority, Origin::Join)
+}
+
+/// An offer has the key `site` if the member that made it has a site.
+fn set_site(shared: &mut Section, site: Option<&str>) -> anyhow::Result<()> {
+    let has_sites = shared.contains_key("site");
+    let Some(site) = site else {
+        ensure!(
+            !has_sites,
+            "this cluster has sites; pass --site with the zone or data center of this host. `primacy list` on a member shows \
+             the others. Nothing was changed"
+        );
+        return Ok(());
+    };
+    if !has_sites {
+        note!(
+            "warning: the member that admits this host has no site. Set `site` on every host, and synchronous_cross_site; see \
+             docs/operations/sites.md"
+        );
+    }
+    shared.insert("site".to_owned(), json!(site));
+    Ok(())
 }
 
 /// Makes the roles trust the file at `path`, as on the member, if this host has it with the cluster's `ca`. Otherwise they keep

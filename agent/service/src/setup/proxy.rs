@@ -37,6 +37,8 @@ pub struct NewProxy {
     /// The address for metrics and health checks.
     pub http: Option<Address>,
     pub pooler: Option<NewPooler>,
+    /// The site whose standbys are preferred for reads.
+    pub site: Option<String>,
 }
 
 /// An address that a new proxy needs, and the option that chooses it.
@@ -48,7 +50,7 @@ struct Listener {
 impl NewProxy {
     /// A proxy with only the ports for sessions.
     pub fn on(port: u16) -> NewProxy {
-        NewProxy { port, http: None, pooler: None }
+        NewProxy { port, http: None, pooler: None, site: None }
     }
 
     fn addresses(&self) -> Vec<Listener> {
@@ -159,8 +161,10 @@ impl ProxyFiles {
             section["pooler"] = json!({"listen": found.address.to_string(), "key_file": found.key_file, "program": program.0.path});
             header += &format!("# Through the pooler:\n{}", comment(&found.target));
         }
-        let document =
-            document::section(json!({"scope": cluster.scope, "ctl": {"cacert": self.ca}, "proxy": section}));
+        let mut document = document::section(
+            json!({"scope": cluster.scope, "site": new.site, "ctl": {"cacert": self.ca}, "proxy": section}),
+        );
+        document.retain(|_, value| !value.is_null());
         write(&self.ca, &cluster.ca)?;
         if let Some(key) = key {
             files::replace(&self.key_file(), &format!("{key}\n"), PRIVATE)?;

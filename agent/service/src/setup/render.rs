@@ -10,6 +10,7 @@ const HEADER: &str = "\
 
 /// The comment above each key.
 const COMMENTS: &[(&str, &str)] = &[
+    ("site", "The zone or data center of this host."),
     ("restapi", "Health checks are public. Requests that change something need the password."),
     ("restapi.mask_config", "Without the password, GET /config hides the values that may contain a secret."),
     ("etcd3.hosts", "The agent discovers further etcd members."),
@@ -34,6 +35,7 @@ const COMMENTS: &[(&str, &str)] = &[
     ("proxy.pooler", "Add PgBouncer's own settings below it, such as `settings: {default_pool_size: 20}`."),
     ("bootstrap", "Used only to create the cluster. Afterwards, change `dcs` with `primacy edit-config`."),
     ("bootstrap.dcs.synchronous_mode", "A commit waits for one standby, while there is one."),
+    ("bootstrap.dcs.synchronous_cross_site", "That standby is in another site, while there is one."),
 ];
 
 pub(super) fn yaml(document: &Section) -> String {

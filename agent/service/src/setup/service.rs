@@ -6,8 +6,11 @@ use super::protocol::EtcdPeer;
 use crate::config::{DEFAULT_PATH, Settings};
 use crate::http;
 use crate::status::wait_reason::LACKS_STANDBYS;
-use crate::store::etcd::etcd_health;
+use crate::store::etcd::{EtcdMember, etcd_health};
+use crate::store::snapshot::Snapshot;
+use crate::store::{StoreClient, sites};
 use anyhow::{Context as _, anyhow, bail, ensure};
+use primacy_core::policy::etcd::placement;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
@@ -166,6 +169,10 @@ async fn state(settings: &Settings) -> Result<&'static str, Unready> {
         let votes = |is_learner: bool| !is_learner || running != 3;
         let mut own = health.members.iter().filter(|member| member.name == settings.name.as_str());
         if !own.any(|member| member.status.is_ok() && votes(member.is_learner)) {
+            if is_spare(settings, &health.members).await {
+                const USELESS: &str = "another host in this site runs etcd, so the witness has no vote; a witness belongs in a site of its own";
+                return if settings.witness { Err(Unready::Blocked(USELESS.to_owned())) } else { Ok(role) };
+            }
             let obstacle = EtcdPeer::obstacle(&EtcdPeer::list(&health.members, settings.name.as_str()));
             return Err(obstacle.map_or_else(
                 || Unready::State("its etcd member has not joined".to_owned()),
@@ -174,6 +181,19 @@ async fn state(settings: &Settings) -> Result<&'static str, Unready> {
         }
     }
     Ok(role)
+}
+
+/// Whether this host runs no etcd, because another one in its site does.
+async fn is_spare(settings: &Settings, members: &[EtcdMember]) -> bool {
+    let names: Vec<&str> =
+        members.iter().filter(|member| member.id.is_some()).map(|member| member.name.as_str()).collect();
+    let own = settings.name.as_str();
+    let Some(store) = settings.site().and_then(|_| StoreClient::for_command(settings).ok()) else {
+        return false;
+    };
+    let Ok(snapshot) = Snapshot::read(&store).await else { return false };
+    let sites = sites::known(settings, &snapshot.contents).unwrap_or_default();
+    !names.contains(&own) && !placement::is_wanted(&sites, &names, own)
 }
 
 fn property(unit: &str, name: &str) -> String {

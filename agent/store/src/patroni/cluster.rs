@@ -86,6 +86,7 @@ fn cluster_member(name: &str, member: &Member, role: &str, end: Option<Lsn>) -> 
     document.optional("timeline", member.get(field::TIMELINE).known());
     // These are shown as they were published, also by Patroni or by a later release.
     let copied = [
+        field::SITE.name(),
         field::TAGS.name(),
         field::GUARD.name(),
         field::PROGRESS.name(),

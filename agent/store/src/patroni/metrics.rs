@@ -265,6 +265,10 @@ fn primacy_metrics(page: &mut Page, snapshot: &Overview, node: Option<&Status>, 
             lag,
         );
     }
+    if let Some(reach) = snapshot.node.as_deref().and_then(primacy_core::Node::commits_reach_other_site) {
+        let help = "1 if each commit waits for a standby in another site; only on a primary whose synchronous_cross_site asks for that";
+        page.flag("primacy_commits_reach_other_site", help, reach);
+    }
     let needs_operator = snapshot.needs_operator().is_some();
     page.flag(
         "primacy_needs_operator",

@@ -67,6 +67,7 @@ pub fn member(snapshot: &Overview, settings: &Settings, now: Time) -> Member {
     key.set(field::PROXY_URL, proxy_url);
     key.set(field::BEARER_DIGEST, digest);
     key.set(field::SOURCE_ADDRESSES, addresses);
+    key.set(field::SITE, settings.site().map(str::to_owned));
     key.set(field::TAGS, tags.map(Tags));
 
     let pending = snapshot.waits_for_restart();
@@ -129,10 +130,14 @@ fn published_tags(tags: &Map<String, Value>) -> Map<String, Value> {
 /// The body of `GET /patroni` and of every health check. `last_contact` is the time of the last response from etcd, in Unix
 /// seconds.
 pub fn status(snapshot: &Overview, settings: &Settings, last_contact: u64, now: Time) -> Value {
-    json!(member_status(snapshot, settings, last_contact, now))
+    let mut document = json!(member_status(snapshot, settings, last_contact, now));
+    if let Some(site) = settings.site() {
+        document["site"] = json!(site);
+    }
+    document
 }
 
-/// The same document as a struct.
+/// The same document as a struct, without `site`.
 pub fn member_status(snapshot: &Overview, settings: &Settings, last_contact: u64, now: Time) -> MemberStatus {
     let node = snapshot.status(now);
     let details = &snapshot.details;

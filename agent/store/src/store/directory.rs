@@ -12,6 +12,7 @@ use super::switchover::ScheduledSwitchover;
 use crate::config::{Section, StandbyCluster, pause};
 use crate::status::{Notes, Shared};
 use primacy_core::policy::clone_source;
+use primacy_core::policy::sites::{CrossSite, Sites};
 use primacy_core::policy::topology::{Report, Topology};
 use primacy_core::store::Key;
 use primacy_core::{Epoch, Name};
@@ -219,7 +220,7 @@ impl Contents {
     }
 
     /// The standby that `me` should clone in `epoch`, with its address; `None` to clone the primary. The member that
-    /// `me` will stream from is preferred.
+    /// `me` will stream from is preferred, and then the site of `me`.
     pub fn clone_source(&self, me: &Name, epoch: Epoch) -> Option<(String, Upstream)> {
         let standbys: Vec<_> =
             self.members.iter().filter_map(|(name, member)| member.as_standby(name)).collect();
@@ -227,7 +228,13 @@ impl Contents {
         let upstream =
             standbys.iter().find(|standby| named.as_ref().is_some_and(|it| it.as_str() == standby.name));
         let choose = |among: &[_]| clone_source::choose(me.as_str(), epoch, among);
-        let name = choose(upstream.copied().as_slice()).or_else(|| choose(&standbys))?;
+        let site = |(name, member): (&String, &Member)| {
+            Some((name.as_str().into(), member.get(field::SITE).known()?))
+        };
+        let sites = Sites::new(CrossSite::Any, self.members.iter().filter_map(site).collect());
+        let leader = self.leader_name().unwrap_or_default();
+        let name = choose(upstream.copied().as_slice())
+            .or_else(|| clone_source::choose_by_site(me.as_str(), epoch, &standbys, &sites, leader))?;
         Some((name.to_owned(), self.members.get(name)?.upstream()?))
     }
 

@@ -251,6 +251,8 @@ pub mod field {
     pub const BEARER_DIGEST: Field<String> = Field::new(BEARER_DIGEST_FIELD);
     /// The addresses from which the member connects. Absent until it knows one.
     pub const SOURCE_ADDRESSES: Field<BTreeSet<IpAddr>> = Field::new(SOURCE_ADDRESSES_FIELD);
+    /// Absent without a site, and in release 0.3.0 and earlier.
+    pub const SITE: Field<String> = Field::new("site");
     /// Absent without tags.
     pub(crate) const TAGS: Field<Tags> = Field::new("tags");
     /// The agent takes part in procedures.

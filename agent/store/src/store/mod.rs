@@ -33,6 +33,7 @@ mod publisher;
 mod record_store;
 pub mod records;
 pub mod restore_intent;
+pub mod sites;
 pub mod slot_status;
 pub mod snapshot;
 pub mod split;
@@ -47,7 +48,7 @@ pub use client::StoreClient;
 pub use consul::services::{hold_consul_dns, remove_consul_primary};
 #[doc(hidden)]
 pub use etcd::{saved_cluster_id, testing};
-pub use kubernetes::stateful_set;
+pub use kubernetes::{node, stateful_set};
 pub use lease_watch::Sighting;
 pub use membership::Membership;
 pub use patroni_keys::Published;

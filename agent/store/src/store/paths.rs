@@ -80,7 +80,7 @@ impl Paths {
             Some(("members", name)) => Some(Key::Member(Name::from(name))),
             Some((
                 "addresses" | "bootstrap" | "elections" | "generations" | "hosts" | "jobs" | "losses"
-                | "removed" | "split" | "volumes",
+                | "removed" | "sites" | "split" | "volumes",
                 _,
             )) => {
                 return Meaning::Note(relative.to_owned());

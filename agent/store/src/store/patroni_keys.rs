@@ -101,8 +101,12 @@ pub(super) fn leader(paths: &Paths, name: &Name, lease: LeaseId) -> Write {
     Write::PutExpiring(paths.of(&Key::Leader), name.as_str().into(), lease)
 }
 
-pub(super) fn status(paths: &Paths, slots: &SlotStatus, end: Lsn) -> Write {
-    Write::Put(paths.patroni("status"), slots.to_value(end).to_string().into())
+pub(super) fn status(paths: &Paths, slots: &SlotStatus, end: Lsn, site: Option<&str>) -> Write {
+    let mut value = slots.to_value(end);
+    if let Some(site) = site {
+        value["current_site"] = json!(site);
+    }
+    Write::Put(paths.patroni("status"), value.to_string().into())
 }
 
 /// Patroni's `history` key: the newest entries that fit into [`HISTORY_BYTES_MAX`].

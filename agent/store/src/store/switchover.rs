@@ -54,7 +54,33 @@ pub async fn schedule(
     candidate: Option<&str>,
     at: Timestamp,
 ) -> Result<(), StoreError> {
-    let value = json!({"leader": leader, "member": candidate, "scheduled_at": at.to_string()});
+    put(store, json!({"leader": leader, "member": candidate, "scheduled_at": at.to_string()})).await
+}
+
+/// Like [`schedule`], for the best standby of `site` at that time.
+///
+/// # Errors
+/// If the store did not confirm the write.
+pub async fn schedule_to_site(
+    store: &impl Backend,
+    leader: &str,
+    site: &str,
+    at: Timestamp,
+) -> Result<(), StoreError> {
+    put(store, json!({"leader": leader, "site": site, "scheduled_at": at.to_string()})).await
+}
+
+/// Reads the site to which the scheduled switchover leads, if it names one.
+///
+/// # Errors
+/// If the store is unreachable.
+pub async fn read_site(store: &impl Backend) -> Result<Option<String>, StoreError> {
+    let entry = store.get(store.paths().patroni(KEY), REQUEST_TIMEOUT).await?;
+    let value: Value = entry.and_then(|entry| serde_json::from_slice(&entry.value).ok()).unwrap_or_default();
+    Ok(value["site"].as_str().filter(|site| !site.is_empty()).map(str::to_owned))
+}
+
+async fn put(store: &impl Backend, value: Value) -> Result<(), StoreError> {
     let put = Write::Put(store.paths().patroni(KEY), value.to_string().into_bytes());
     store.compare_and_swap(Vec::new(), vec![put], REQUEST_TIMEOUT).await.map(drop)
 }

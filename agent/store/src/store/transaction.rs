@@ -93,7 +93,12 @@ impl Translator {
                 });
                 (due || txn.put.len() > 1).then(|| {
                     self.status.set(Some((heartbeat.end, Instant::now())));
-                    patroni_keys::status(paths, &self.directory.slots.borrow(), heartbeat.end)
+                    patroni_keys::status(
+                        paths,
+                        &self.directory.slots.borrow(),
+                        heartbeat.end,
+                        settings.site(),
+                    )
                 })
             }
             Record::Rule(quorum) => Some(patroni_keys::sync_key(paths, quorum, settings.core.acks > 0)),

@@ -5,6 +5,7 @@ mod checksums;
 mod coverage;
 mod exits;
 mod health;
+mod lost_sites;
 mod observation;
 mod probe;
 mod progress;

@@ -4,6 +4,7 @@ use super::checksums::ChecksumWatch;
 use super::coverage::CoverageWatch;
 use super::exits::Exits;
 use super::health::HealthCheck;
+use super::lost_sites::LostSites;
 use super::space::SpaceCheck;
 use super::{address, observation, progress, remote_apply};
 use crate::host::clock::{deadline, duration, now, sleep, tick};
@@ -69,6 +70,7 @@ pub struct Monitor {
     last: RefCell<Instance>,
     /// An operation may have changed the synchronous standbys or the role since `last` was observed.
     last_is_outdated: Cell<bool>,
+    lost_sites: LostSites,
     /// When the instance last changed, or an operation began or ended.
     changed_at: Cell<Time>,
     /// A server that Primacy does not manage was running on the data directory when the agent started.
@@ -98,6 +100,7 @@ impl Monitor {
             wal_writer: RefCell::default(),
             last: RefCell::new(Instance::Unknown),
             last_is_outdated: Cell::new(false),
+            lost_sites: LostSites::default(),
             changed_at: Cell::new(now()),
             unmanaged: Cell::new(unmanaged),
             warnings: LogRateLimiter::default(),
@@ -184,6 +187,7 @@ impl Monitor {
         };
         tokio::select! {
             () = due => {}
+            () = self.lost_sites.found() => {}
             Some(()) = self.wal_writer_exit() => self.mark_changed(),
         }
     }
@@ -346,7 +350,9 @@ impl Monitor {
         let followers = probe.followers.iter().map(|(name, lsn)| (Name::from(name.as_str()), Lsn(*lsn)));
         let checkpointed = probe.checkpoint == probe.position.timeline;
         let acks = self.sync_standbys(probe.acks.as_ref());
-        let followers = cascade::followers(&self.ctx, followers.collect(), acks.needed > 0);
+        let mut connected = followers.collect();
+        self.lost_sites.filter(&self.ctx, &mut connected, &acks, data.position.lsn);
+        let followers = cascade::followers(&self.ctx, connected, acks.needed > 0);
         Instance::Primary { data, followers, checkpointed, acks }
     }
 

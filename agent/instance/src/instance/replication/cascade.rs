@@ -125,7 +125,9 @@ impl Router {
         }
         let mut reports = self.ctx.directory.get().reports();
         reports.insert(settings.name.clone(), own);
-        Topology::new(leader.clone(), epoch, reports).with_commits(Commits::new(&settings.core, false))
+        let sites = self.ctx.with_node(|node| node.options().sites.clone()).flatten();
+        let topology = Topology::new(leader.clone(), epoch, reports).with_sites(sites.as_deref());
+        topology.with_commits(Commits::new(&settings.core, false))
     }
 }
 
@@ -143,5 +145,8 @@ pub fn followers(ctx: &Context, connected: BTreeMap<Name, Lsn>, commits_wait: bo
     let level = parameters.into_iter().find_map(|parameters| parameters.get("synchronous_commit"));
     let mut commits = Commits::new(&settings.core, commits_wait);
     commits.remote_apply = level.is_some_and(|level| level.eq_ignore_ascii_case("remote_apply"));
-    ctx.with_node(|node| topology.followers(connected, node.view(), commits)).unwrap_or_default()
+    ctx.with_node(|node| {
+        topology.with_sites(node.options().sites.as_deref()).followers(connected, node.view(), commits)
+    })
+    .unwrap_or_default()
 }

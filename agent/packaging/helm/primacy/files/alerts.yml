@@ -153,6 +153,15 @@ groups:
           summary: "Sessions or subscriptions on {{ $labels.scope }}/{{ $labels.name }} bypass synchronous replication"
           description: "Run primacy doctor for the remedy."
           manual: docs/concepts/replication-modes.md#limits
+      - alert: PrimacyCommitsStayInSite
+        expr: primacy_commits_reach_other_site == 0
+        for: 2m
+        labels:
+          severity: warning
+        annotations:
+          summary: "The commits of cluster {{ $labels.scope }} do not reach another site"
+          description: "The loss of the primary's site would need an operator. Run primacy doctor."
+          manual: docs/operations/sites.md#when-the-other-sites-are-down
       - alert: PrimacyDiskLow
         expr: primacy_disk_headroom_bytes < clamp_max(primacy_disk_capacity_bytes / 10, 100 * 2^30)
         for: 1m

@@ -106,6 +106,10 @@ primacy:
 {{- if (.Values.pooler).enabled }}
 {{- $_ := set $defaults.primacy "pooler_key_file" "/etc/primacy-pooler/key" }}
 {{- end }}
+{{- if (.Values.sites).enabled }}
+{{- $_ := set $defaults.kubernetes "site_label" (include "primacy.siteLabel" .) }}
+{{- $_ := merge $defaults (dict "bootstrap" (dict "dcs" (dict "synchronous_cross_site" "prefer_remote"))) }}
+{{- end }}
 {{- if (.Values.recovery).stanza }}
 {{- $method := dict "command" "primacy backup bootstrap" "no_params" true "keep_existing_recovery_conf" true }}
 {{- range $key, $value := .Values.recovery }}
@@ -115,6 +119,11 @@ primacy:
 {{- end }}
 {{- $store := dict "namespace" .Release.Namespace "labels" (include "primacy.selector" . | fromYaml) }}
 {{- mergeOverwrite $defaults (deepCopy .Values.configuration) (dict "scope" .Release.Name "kubernetes" $store) | toYaml }}
+{{- end }}
+
+{{/* The label of a node that names its site. With --reuse-values, the chart's default may be missing. */}}
+{{- define "primacy.siteLabel" -}}
+{{ .Values.sites.topologyKey | default "topology.kubernetes.io/zone" }}
 {{- end }}
 
 {{/* The `kubernetes` section of that file. */}}

@@ -95,6 +95,13 @@ spec:
   terminationGracePeriodSeconds: {{ .Values.terminationGracePeriodSeconds }}
   {{- include "primacy.podSettings" . | nindent 2 }}
   {{- $term := dict "topologyKey" .Values.antiAffinity.topologyKey "labelSelector" (dict "matchLabels" (include "primacy.selector" . | fromYaml)) }}
+  {{- if (.Values.sites).enabled }}
+  topologySpreadConstraints:
+    - topologyKey: {{ include "primacy.siteLabel" . | quote }}
+      maxSkew: 1
+      whenUnsatisfiable: DoNotSchedule
+      labelSelector: {{ toJson $term.labelSelector }}
+  {{- end }}
   affinity:
     {{- with .Values.nodeAffinity }}
     nodeAffinity: {{ toJson . }}

@@ -36,7 +36,13 @@ pub(super) fn all(facts: &Facts) -> Vec<Value> {
         status["xlog"]["location"].as_u64().or(status["xlog"]["received_location"].as_u64())
     });
     let end = reported.or(facts.wal_end.filter(|_| leader.is_some()).map(|end| end.0));
-    names(facts).into_iter().map(|name| member(facts, name, leader == Some(name), end)).collect()
+    let sites = crate::store::sites::in_store(&facts.contents);
+    let describe = |name: &str| {
+        let mut member = member(facts, name, leader == Some(name), end);
+        member["site"] = json!(sites.get(&name.into()));
+        member
+    };
+    names(facts).into_iter().map(describe).collect()
 }
 
 /// The source of a member's state, and that state in the format of `GET /patroni`.

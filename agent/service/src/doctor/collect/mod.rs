@@ -12,6 +12,7 @@ pub mod software;
 
 use self::limits::no_answer;
 use super::facts::{ClusterConfig, Etcd, Fact, Facts, Timing};
+use super::sites::SiteFacts;
 use crate::config::{STORE, Section, Settings, Source, pause};
 use crate::host::clock::duration;
 use crate::store::backend::Backend as _;
@@ -56,6 +57,11 @@ pub async fn facts(source: &Source, settings: &Settings) -> Facts {
         let (mut members, witnesses, latency, reports) =
             tokio::join!(members, members::witnesses(settings, snapshot.as_ref().ok()), latency, reports);
         software::attach(&mut members.0, &reports);
+        if let (Ok(snapshot), Ok(Some(dynamic))) = (&snapshot, &dynamic)
+            && let Ok((settings, _)) = source.read(Some(dynamic))
+        {
+            SiteFacts::new(&settings, snapshot).attach(&mut members.0);
+        }
         let split = split_members(settings, snapshot.as_ref().ok().map(|it| &it.contents.notes));
         let leader = snapshot.map(|snapshot| snapshot.contents.leader.map(|(name, _)| name));
         (leader, dynamic, members, split, witnesses, latency)

@@ -15,7 +15,7 @@ pub(super) fn is_primary(status: &MemberStatus) -> bool {
     ["primary", "standby_leader"].contains(&status.role.as_str())
 }
 
-fn is_streaming(status: &MemberStatus) -> bool {
+pub(super) fn is_streaming(status: &MemberStatus) -> bool {
     status.replication_state.as_deref() == Some("streaming")
 }
 

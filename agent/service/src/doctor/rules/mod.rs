@@ -12,6 +12,7 @@ mod poolers;
 mod postgres;
 mod routes;
 mod scheduling;
+mod sites;
 mod slots;
 mod store;
 mod subjects;
@@ -30,6 +31,7 @@ const CHECKS: &[(&str, Rule)] = &[
     ("cluster.members", cluster::members),
     ("cluster.redundancy", cluster::redundancy),
     ("cluster.replication", cluster::replication),
+    ("cluster.sites", sites::sites),
     ("cluster.crash", crash::crash),
     ("cluster.slots", slots::slots),
     ("cluster.unlogged", slots::unlogged),

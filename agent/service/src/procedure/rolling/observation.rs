@@ -1,13 +1,16 @@
 //! One look at the cluster: its records in etcd, and the status document of each member.
 
 use crate::config::Rest;
+use crate::config::Settings;
 use crate::http;
 use crate::status::MemberStatus;
 use crate::store::StoreClient;
+use crate::store::sites;
 use crate::store::snapshot::{ReadError, Snapshot};
 use futures_util::future::join_all;
 use primacy_core::Name;
 use primacy_core::policy::rolling_restart::Member;
+use primacy_core::policy::sites::Sites;
 use primacy_core::policy::standby_cluster::is_standby_cluster;
 use std::collections::BTreeMap;
 
@@ -59,6 +62,10 @@ impl Observation {
     /// The leader's status document.
     pub fn primary(&self) -> Option<&MemberStatus> {
         self.status(self.leader()?)
+    }
+
+    pub fn sites(&self, settings: &Settings) -> Sites {
+        sites::known(settings, &self.snapshot.contents).unwrap_or_default()
     }
 
     /// The member's part in replication. The reasons for a restart are left unset.

@@ -135,7 +135,15 @@ async fn query_all_once(client: &Client, settings: &Settings) -> EtcdHealth {
         let own = answers.iter().filter(|answer| answer.is_from(member));
         (Some(member), own.min_by_key(|answer| answer.status.is_err()))
     });
-    let unlisted = answers.iter().filter(|answer| !list.iter().any(|member| answer.is_from(member)));
+    // In a cluster with sites, most hosts run no etcd.
+    let local =
+        settings.store.managed.as_ref().filter(|_| settings.site().is_some()).map(|it| it.client.to_string());
+    let is_spare = |answer: &&Answer| {
+        !list.is_empty() && answer.status.is_err() && Some(answer.admin.endpoint().to_string()) == local
+    };
+    let unlisted = answers
+        .iter()
+        .filter(|answer| !list.iter().any(|member| answer.is_from(member)) && !is_spare(answer));
     let rows = listed.chain(unlisted.map(|answer| (None, Some(answer))));
     let mut members = join_all(rows.map(|(member, answer)| describe(settings, member, answer))).await;
     members.sort_by(|a, b| (a.name.is_empty(), &a.name).cmp(&(b.name.is_empty(), &b.name)));

@@ -93,6 +93,7 @@ impl Api {
         let group = match resource {
             "endpointslices" => "apis/discovery.k8s.io/v1",
             "statefulsets" => "apis/apps/v1",
+            "nodes" => return "/api/v1/nodes".to_owned(),
             _ => "api/v1",
         };
         format!("/{group}/namespaces/{}/{resource}", self.namespace)

@@ -4,6 +4,7 @@ mod access;
 mod api;
 mod entries;
 mod keys;
+pub mod node;
 pub(super) mod routing;
 pub mod stateful_set;
 

@@ -33,6 +33,7 @@ pub struct Supervision {
     roster: watch::Receiver<Option<Roster>>,
     report: watch::Receiver<EtcdReport>,
     handover: watch::Receiver<Option<(Admin, u64)>>,
+    is_spare: watch::Receiver<bool>,
     is_replaced: watch::Receiver<bool>,
 }
 
@@ -49,6 +50,7 @@ impl Supervision {
             roster: outputs.roster.subscribe(),
             report: outputs.report.subscribe(),
             handover: outputs.handover.subscribe(),
+            is_spare: outputs.is_spare.subscribe(),
             is_replaced: outputs.is_replaced.subscribe(),
         };
         let Some(local) = LocalEtcd::of(settings) else { return Ok(supervision) };
@@ -82,11 +84,14 @@ impl Supervision {
         });
         let mut report = self.report();
         let shared = status.etcd.writer();
+        let is_spare = self.is_spare.clone();
         spawn_permanent(async move {
             while report.changed().await.is_ok() {
-                shared.set(Some(report.borrow_and_update().clone()));
+                // The metrics of a host without a member would report an unhealthy one.
+                let latest = report.borrow_and_update().clone();
+                shared.set(Some(latest).filter(|_| !*is_spare.borrow()));
             }
-            if shared.get().is_some() {
+            if shared.get().is_some() || *is_spare.borrow() {
                 tracing::error!(
                     standing = "etcd supervisor",
                     "etcd's supervisor has failed, so etcd is no longer restarted or maintained; restart the agent"

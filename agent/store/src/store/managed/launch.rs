@@ -16,10 +16,14 @@ use crate::telemetry::rate_limit;
 use anyhow::bail;
 use primacy_core::policy::etcd::damage::Exits;
 use primacy_core::policy::etcd::membership::{Change, Identity, Local, Obstacle, Start};
+use primacy_core::policy::etcd::placement;
 use primacy_core::policy::etcd::recovery::{Activity, Relation, Verdict};
 use std::ops::ControlFlow::{self, Break, Continue};
 use std::time::Duration;
 use tokio::time::sleep;
+
+/// The time between two observations on a host that runs no etcd because of its site.
+const SPARE_INTERVAL: Duration = Duration::from_secs(3);
 
 impl Supervisor<'_> {
     /// Returns the etcd that an earlier agent has started, if it is still running.
@@ -101,6 +105,16 @@ impl Supervisor<'_> {
             self.remember(&seen, None);
         }
         let has_left = self.local.has_marker(LEFT);
+        let name = self.local.name();
+        let peer_url = &self.local.peer_url();
+        let stays_out = !has_left && placement::stays_out(&seen.sites, &seen.view, name, peer_url);
+        if seen.view.leader.is_some() {
+            self.note_spare(stays_out);
+        }
+        if !has_data && *self.outputs.is_spare.borrow() && !self.local.has_marker(BOOTSTRAP) {
+            self.remember(&seen, None);
+            return Ok(Continue(SPARE_INTERVAL));
+        }
         if !has_left {
             // A learner that cannot start would keep other nodes from joining.
             self.local.check_ports()?;
@@ -115,13 +129,23 @@ impl Supervisor<'_> {
                 was_voter: roster.was_voter,
             })
         });
-        let name = self.local.name();
-        let peer_url = &self.local.peer_url();
         let may_bootstrap = self.local.has_marker(BOOTSTRAP);
         let local = Local { name, peer_url, has_data, identity, may_bootstrap, has_left };
         let view = Some(&seen.view).filter(|_| !seen.answers.is_empty());
-        let decision = self.membership.start(now(), &local, view);
+        let decision = match self.membership.start(now(), &local, view) {
+            // It has left by itself, and joins again when its site needs it.
+            Start::Removed if stays_out => Start::DiscardData,
+            decision => decision,
+        };
         self.execute(&seen, decision).await
+    }
+
+    fn note_spare(&self, is_spare: bool) {
+        if self.outputs.is_spare.send_replace(is_spare) != is_spare && is_spare {
+            tracing::info!(
+                "this host runs no etcd member, because its site has one; it joins if that member is removed"
+            );
+        }
     }
 
     /// Applies the verdict on another cluster that a recovery has created or was meant to replace. Returns a pause unless the local

@@ -5,10 +5,12 @@ use crate::store::etcd::EtcdClient;
 use crate::store::etcd::health::{alarms, client_endpoint};
 use crate::store::etcd::roster::{Roster, RosterEntry, database_hosts, remembered_endpoints};
 use crate::store::paths::Paths;
+use crate::store::sites;
 use anyhow::Context;
 use futures_util::future::join_all;
 use primacy_core::policy::etcd::membership::Change;
 use primacy_core::policy::etcd::view::{self, MemberId, View};
+use primacy_core::policy::sites::Sites;
 use primacy_core::store::{Key, LeaseRecord};
 use primacy_etcd::{Admin, Client, Endpoint, Instant, Keys, Status};
 use std::time::Duration;
@@ -73,6 +75,8 @@ pub(super) struct Observation {
     pub members: Vec<RosterEntry>,
     /// The name of the PostgreSQL primary.
     pub primary: Option<String>,
+    /// The hosts' sites; none without a quorum.
+    pub sites: Sites,
     /// The revision of its heartbeat; `None` without a quorum.
     pub heartbeat: Option<u64>,
     /// The answers from this cluster.
@@ -145,6 +149,13 @@ impl Observer {
         seen
     }
 
+    /// Writes the note with the site of the host `name`.
+    pub async fn publish_site(&self, name: &str, site: Option<&str>) -> anyhow::Result<()> {
+        let key = format!("{}primacy/{}", self.prefix, sites::note_name(name));
+        self.client.put(key, sites::note(site).to_string(), None, Instant::now() + TIMEOUT).await?;
+        Ok(())
+    }
+
     /// Sends a change to the leader.
     pub async fn apply(&self, seen: &Observation, change: Change) -> anyhow::Result<()> {
         let leader = seen.leader()?;
@@ -196,8 +207,11 @@ impl Observer {
         let Answer { admin, status } = answer;
         let leader_key = format!("{}leader", self.prefix);
         let read = admin.range(Keys::one(leader_key), Instant::now() + timeout);
-        let (read, heartbeat) = tokio::join!(read, answer.heartbeat(&self.prefix, timeout));
+        let site_keys = format!("{}primacy/{}", self.prefix, sites::PREFIX);
+        let notes = admin.range(Keys::prefix(site_keys.clone()), Instant::now() + timeout);
+        let (read, notes, heartbeat) = tokio::join!(read, notes, answer.heartbeat(&self.prefix, timeout));
         let read = read.ok()?;
+        let notes = notes.ok()?;
         let members = admin.members(Instant::now() + timeout).await.ok()?;
         // In a later term, the leader in `status` may be wrong.
         (read.header.raft_term == status.raft_term).then_some(())?;
@@ -216,6 +230,11 @@ impl Observer {
         seen.members = members.iter().map(entry).collect();
         seen.members.sort_by_key(|member| member.id);
         seen.primary = read.entries.first().map(|key| String::from_utf8_lossy(&key.value).into_owned());
+        for entry in &notes.entries {
+            let name = String::from_utf8_lossy(entry.key.get(site_keys.len()..).unwrap_or_default());
+            let site = serde_json::from_slice(&entry.value).ok().as_ref().and_then(sites::site_in);
+            seen.sites.members.extend(site.map(|site| (name.as_ref().into(), site)));
+        }
         seen.view.leader = status.leader_id;
         seen.view.term = status.raft_term;
         seen.heartbeat = heartbeat;

@@ -34,6 +34,8 @@ pub(super) struct Outputs {
     pub report: watch::Sender<EtcdReport>,
     /// The connection to the local member and its successor, while it is the leader.
     pub handover: watch::Sender<Option<(primacy_etcd::Admin, u64)>>,
+    /// Set while this host runs no etcd, because another one in its site does.
+    pub is_spare: watch::Sender<bool>,
     /// Set when the agent must restart, because it is pinned to a cluster that has been replaced.
     pub is_replaced: watch::Sender<bool>,
 }
@@ -79,7 +81,8 @@ impl Supervisor<'_> {
 
     /// Observes the cluster, and publishes the result.
     pub async fn observe(&mut self, timeout: Duration) -> Observation {
-        let seen = self.observer.observe(self.roster().as_ref(), timeout).await;
+        let mut seen = self.observer.observe(self.roster().as_ref(), timeout).await;
+        self.add_own_site(&mut seen).await;
         let mut activity = self.activity.get();
         activity.observe(now(), seen.heartbeat);
         self.activity.set(activity);
@@ -111,6 +114,25 @@ impl Supervisor<'_> {
         let successor = view.successor(seen.primary.as_deref()).filter(|_| is_leader);
         self.outputs.handover.send_replace(seen.leader().ok().cloned().zip(successor));
         seen
+    }
+
+    /// Publishes the site of a witness, which has no member key. The agent of a database publishes its own, and each reload of it.
+    async fn add_own_site(&mut self, seen: &mut Observation) {
+        let settings = &self.local.settings;
+        let stored = seen.sites.of(&settings.name);
+        if seen.view.leader.is_none() || stored == settings.site() {
+            return;
+        }
+        if settings.witness
+            && let Err(error) = self.observer.publish_site(self.local.name(), settings.site()).await
+        {
+            tracing::debug!(%error, "could not publish this host's site; retrying");
+        }
+        // A new member decides whether to join etcd before its agent has published anything.
+        if settings.witness || stored.is_none() && self.running.is_none() {
+            seen.sites.members.remove(&settings.name);
+            seen.sites.members.extend(settings.site().map(|site| (settings.name.clone(), site.to_owned())));
+        }
     }
 
     /// Saves the member list of an observation with a quorum. `member_id` is the local member, if this observation identified it.

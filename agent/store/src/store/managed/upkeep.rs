@@ -12,6 +12,7 @@ use anyhow::bail;
 use primacy_core::policy::etcd::damage::{Comparison, Exits};
 use primacy_core::policy::etcd::maintenance::{self, Maintenance, Task};
 use primacy_core::policy::etcd::membership::{self, Change, Relocation};
+use primacy_core::policy::etcd::placement;
 use primacy_core::policy::etcd::recovery::{Relation, Verdict};
 use primacy_core::policy::etcd::view::MemberId;
 use primacy_etcd::{AlarmKind, Code, Error, Instant};
@@ -261,7 +262,14 @@ impl<'a> Upkeep<'a> {
                 );
                 change = step_down;
             }
-            None => {}
+            None => {
+                if let Some(step) = placement::step_down(&seen.sites, view, me) {
+                    tracing::info!(
+                        "leaving etcd, so that the loss of this site leaves a majority of the voters"
+                    );
+                    change = Some(step);
+                }
+            }
         }
         if let Some(change) = change {
             supervisor.change(seen, change).await;
@@ -325,6 +333,7 @@ impl<'a> Upkeep<'a> {
             wanted: self.supervisor.tuner.borrow_mut().decide(now()),
             snapshot_age: snapshots::newest_age(local).map(span),
         };
+        self.maintenance.set_sites(seen.sites.clone());
         let before = self.maintenance.checkpoint();
         let task = self.maintenance.next(now(), &settings, &observation);
         if let Some((revision, _)) = self.maintenance.checkpoint().filter(|after| Some(*after) != before) {

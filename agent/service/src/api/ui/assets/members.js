@@ -123,9 +123,20 @@ function rows(member, state) {
   return el("tbody", { "data-member": member.name }, main, more);
 }
 
+/** @param {?string} site */
+function siteHeading(site) {
+  const label = site === null ? ["No site"] : ["Site ", el("bdi", "", site)];
+  return el("tbody", "site", el("tr", "", el("th", { scope: "rowgroup", colspan: "6" }, ...label)));
+}
+
 /** @param {State} state */
 export function showMembers(state) {
   const columns = ["Member", "Role", "State", "Position", "Receive lag", "Replay lag"];
   const head = el("thead", "", el("tr", "", ...columns.map((column) => el("th", { scope: "col" }, column))));
-  show("members", head, ...state.members.map((member) => rows(member, state)));
+  const sites = [...new Set(state.members.map((member) => member.site))];
+  const groups = sites.sort((a, b) => (a === null ? 1 : b === null ? -1 : a.localeCompare(b))).flatMap((site) => [
+    sites.some(Boolean) && siteHeading(site),
+    ...state.members.filter((member) => member.site === site).map((member) => rows(member, state)),
+  ]);
+  show("members", head, ...groups);
 }

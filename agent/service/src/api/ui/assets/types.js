@@ -27,6 +27,7 @@
  * @property {string} name
  * @property {"agent" | "etcd" | "none"} source Where the fields below come from.
  * @property {?boolean} has_key Whether its member key exists in etcd.
+ * @property {?string} site
  * @property {?string} address
  * @property {?string} dashboard
  * @property {?string} role `leader` is a member that holds the lease but is not the primary at present.
