@@ -90,15 +90,13 @@ impl Engine {
 
     fn new_run(self, seed: u64, plan: &Plan, with_trace: bool) -> Run {
         if DEFAULT_SEEDS.contains(&seed) {
-            return Run::routine(
-                seed,
-                plan,
-                MemberSettings::defaults(plan.knobs.hosts()),
-                self == Engine::Driver,
-                with_trace,
-            );
+            let mut members = MemberSettings::defaults(plan.knobs.hosts());
+            for (host, member) in (0..).zip(&mut members).filter(|_| self == Engine::World) {
+                member.config.me = plan::member_name(seed, &plan.knobs, host, &member.config.me);
+            }
+            return Run::routine(seed, plan, members, self == Engine::Driver, with_trace);
         }
-        Run::new(seed, plan, self == Engine::Driver, with_trace)
+        Run::new(seed, plan, self == Engine::Driver, with_trace).with_sites(seed)
     }
 
     fn run_all(self, seed: u64, run: Run) -> Outcome {

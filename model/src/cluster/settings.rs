@@ -8,16 +8,15 @@ use primacy_sim::world::event::{HostId, name};
 /// The configuration of each host. Hosts are named by letters in the members' order, so ties in an election break as they
 /// would in the real cluster.
 pub(super) fn configs(cluster: &Cluster) -> Vec<Config> {
-    (0..).zip(&cluster.members).map(|(host, member)| config(host, member, cluster.members.len())).collect()
+    (0..).zip(&cluster.members).map(|(host, member)| config(cluster, host, member)).collect()
 }
 
-fn config(host: HostId, member: &Member, members: usize) -> Config {
-    // The simulated world reads the tag `replicatefrom` from the name.
-    let upstream = member.replicate_from.map(|upstream| format!("<{}", name(upstream as HostId)));
-    let (real, model) = (&member.config, ticks(&format!("{}{}", name(host), upstream.unwrap_or_default())));
+fn config(cluster: &Cluster, host: HostId, member: &Member) -> Config {
+    let (real, model) =
+        (&member.config, ticks(cluster.name_in_world(member, &name(host).to_string()).as_str()));
     let (ttl, suspect_after) = match has_early_failover(real) {
         // These nodes make inquiries, and their first failsafe grant is shorter than the lease.
-        true if real.failsafe && members <= 3 => (Span(8), Span(3)),
+        true if real.failsafe && cluster.members.len() <= 3 => (Span(8), Span(3)),
         true => (Span(6), Span(3)),
         false => (model.ttl, Span::ZERO),
     };
@@ -48,8 +47,12 @@ pub(super) fn liveness_obstacle(cluster: &Cluster) -> Option<String> {
     members().filter(|(_, primary)| primary.config.priority > 0).find_map(|(at, primary)| {
         let standbys = || members().filter(move |(other, _)| *other != at).map(|(_, standby)| standby);
         let is_direct = |standby: &Member| standby.replicate_from.is_none_or(|upstream| upstream == at);
-        let can_acknowledge =
-            |it: &&Member| is_direct(it) && it.config.priority > 0 && it.config.sync_priority > 0;
+        let can_acknowledge = |it: &&Member| {
+            is_direct(it)
+                && cluster.site_permits(primary, it)
+                && it.config.priority > 0
+                && it.config.sync_priority > 0
+        };
         if standbys().filter(can_acknowledge).count() < primary.config.acks {
             return Some(format!(
                 "as the primary, {} would have too few synchronous standbys",

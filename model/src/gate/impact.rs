@@ -36,6 +36,9 @@ fn exclusion(cluster: &Cluster, standby: &Member) -> Option<&'static str> {
         (0, _) => Some("nofailover or failover_priority: 0"),
         _ if standby.config.acks == 0 => None,
         (_, 0) => Some("nosync or sync_priority: 0"),
+        _ if !cluster.site_permits(&cluster.members[cluster.primary], standby) => {
+            Some("the restriction of synchronous_cross_site")
+        }
         _ => standby.replicate_from.filter(|from| *from != cluster.primary).map(|_| "replicatefrom"),
     }
 }
@@ -51,6 +54,13 @@ impl Impact<'_> {
         let cut_off = Fault::Cut(Site::Host(host), Site::Store);
         let faults = [Fault::HostDies(host), Fault::AgentDies(host), Fault::AgentFreezes(host), cut_off];
         faults.iter().any(|fault| self.faults.contains(fault))
+    }
+
+    /// Whether the keys `site` put this member and the primary into different sites.
+    fn is_remote(&self, member: usize) -> bool {
+        let [own, primary] =
+            [member, self.cluster.primary].map(|at| self.cluster.members[at].configured_site);
+        own.is_some() && primary.is_some() && own != primary
     }
 
     /// Whether the members lose etcd and nothing else, which failsafe mode bridges.
@@ -150,13 +160,21 @@ impl Impact<'_> {
         ranked.sort_by_key(|at| {
             (Reverse(config.chosen.then_some(members[*at].config.sync_priority)), !self.removes(*at))
         });
+        let remote = ranked.iter().filter(|at| self.is_remote(**at));
+        // Each commit then waits for a remote standby.
+        if self.cluster.cross_site.wants_remote()
+            && remote.clone().count() > 0
+            && remote.clone().all(|at| !self.removes(*at))
+        {
+            return None;
+        }
         let lost: Vec<_> =
             ranked.iter().filter(|at| self.removes(**at)).map(|at| members[*at].name()).collect();
         let suffice = config.acks > 0 && ranked.iter().take(config.acks).all(|at| self.removes(*at));
         (suffice && self.removes_primary() && lost.len() < ranked.len()).then(|| {
             format!(
-                "the standbys that fail with the primary suffice to acknowledge a commit; raise synchronous_node_count \
-                 to {}, or set nosync on {}",
+                "the standbys that fail with the primary suffice to acknowledge a commit; set site on each member and \
+                 synchronous_cross_site: prefer_remote, raise synchronous_node_count to {}, or set nosync on {}",
                 lost.len() + 1,
                 lost.join(" and ")
             )

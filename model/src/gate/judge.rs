@@ -20,6 +20,7 @@ pub fn applies(invariant: &Invariant, cluster: &Cluster) -> bool {
                 && cluster.lowered_durability.is_empty()
         }
         "I35" => cluster.members.iter().any(|member| member.replicate_from.is_some()),
+        "I58" => cluster.members.iter().any(|member| member.configured_site.is_some()),
         // These worlds have no hung server, manual promotion, maintenance mode or standby cluster.
         "I10" | "I16" | "I17" | "I33" => false,
         _ => true,

@@ -67,6 +67,35 @@ fn files_of_init_and_join_pass() {
         .expect(0, &["no-loss holds in 9 of 9 outages; failover holds in 9 of 9 outages"]);
 }
 
+/// Checks the files of `init --site` and `join --site`. The first letter of each name is its site, and `w` is a witness.
+fn check_sites(arguments: &str, names: &[&str]) -> Run {
+    let directory = tempfile::tempdir().unwrap();
+    let mut sites = serde_json::Map::new();
+    for name in names {
+        let (site, template) = (&name[..1], if name.starts_with('w') { "witness" } else { "db2" });
+        let text =
+            read_to_string(format!("{}/src/gate/init/{template}.yml", env!("CARGO_MANIFEST_DIR"))).unwrap();
+        let text = text
+            .replace(&format!("\nname: {template}\n"), &format!("\nname: {name}\nsite: {site}\n"))
+            .replace("mode: quorum\n", "mode: quorum\n    synchronous_cross_site: prefer_remote\n");
+        let path = directory.path().join(name);
+        write(&path, text).unwrap();
+        let rtt: serde_json::Map<_, _> =
+            sites.keys().filter(|other| *other != site).map(|other| (other.clone(), json!("2ms"))).collect();
+        let entry = sites.entry(site).or_insert(json!({"members": [], "rtt": rtt}));
+        entry["members"].as_array_mut().unwrap().push(json!(path));
+    }
+    check(arguments, &[&json!({"sites": sites}).to_string()], &[])
+}
+
+#[test]
+fn sites_need_a_third_one() {
+    let arguments = "site-loss:a site-loss:b --require no-loss,failover";
+    check_sites(arguments, &["a1", "a2", "b1", "b2", "w1"]).expect(0, &["I58 sites", "here on a1, b1, w1"]);
+    check_sites(arguments, &["a1", "a2", "b1", "b2"])
+        .expect(1, &["failover FAILED for site-loss:a: no etcd quorum remains"]);
+}
+
 #[test]
 fn misspelled_mode_fails_only_with_require() {
     let member = ["bootstrap: {dcs: {synchronus_mode: quorum}}"];

@@ -305,6 +305,7 @@ pub const WORLDS: &[WorldSpec] = &[
     super::suspension::ASYNCHRONOUS,
     super::suspension::WITH_GRANTS,
     super::quorum::FIVE_HOSTS,
+    super::sites::TWO_SITES,
     super::quorum::MODE_OFF,
     super::quorum::MODE_ON,
     super::quorum::QUORUM_OFF,

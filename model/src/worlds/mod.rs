@@ -10,6 +10,7 @@ mod initial;
 mod quorum;
 mod restore;
 pub mod restrict;
+mod sites;
 mod spec;
 mod suspension;
 

@@ -145,7 +145,8 @@ fn run_all(subject: &Subject, seeds: &Range<u64>) -> Tally {
             let default =
                 (base < plan::WIDE_SEEDS.start && base % 4 == 3).then(|| plan::default_seed(base / 4));
             let extra = extra_seed(base, true).filter(|_| subject.engine == Engine::World);
-            for seed in [base].into_iter().chain(extra).chain(default) {
+            let sites = plan::site_seed(base).filter(|_| subject.engine == Engine::World);
+            for seed in [base].into_iter().chain(extra).chain(default).chain(sites) {
                 let (plan, outcome) = subject.run_seed(seed, false);
                 let (tally, last_report) = &mut *shared.lock().expect("another worker panicked");
                 tally.add(seed, &plan, outcome);
@@ -177,7 +178,10 @@ pub fn find_first(seeds: Range<u64>, length_ms: u64, biased: bool) -> Result<()>
             }
             let run = |seed| (seed, Engine::World.run_seed(seed, length_ms, false).1);
             let (mut ran, mut outcome) = run(seed);
-            if let Some(extra) = extra_seed(seed, biased).filter(|_| outcome.violation.is_none()) {
+            for extra in extra_seed(seed, biased).into_iter().chain(plan::site_seed(seed)) {
+                if outcome.violation.is_some() {
+                    break;
+                }
                 let earlier_us = outcome.counts.virtual_us;
                 (ran, outcome) = run(extra);
                 outcome.counts.virtual_us += earlier_us;

@@ -1,7 +1,10 @@
 //! The description of a cluster.
 
 use super::hardware::{Durations, Workload};
-use primacy_core::{Config, Span};
+use crate::world::event::{HostId, name};
+use crate::world::sites::name_in_site;
+use primacy_core::policy::sites::CrossSite;
+use primacy_core::{Config, Name, Span};
 
 /// The largest number of members with a database.
 pub const MEMBERS_MAX: usize = 7;
@@ -36,6 +39,8 @@ pub struct Cluster {
     pub lowered_durability: Vec<String>,
     /// Whether the dynamic configuration turns on maintenance mode, which is not simulated.
     pub paused: bool,
+    /// The value of `synchronous_cross_site`.
+    pub cross_site: CrossSite,
 }
 
 /// A member with a database.
@@ -54,6 +59,8 @@ pub struct Member {
     pub replicate_from: Option<usize>,
     /// Its site.
     pub site: usize,
+    /// The value of its key `site`, as an index among the distinct values. The agents know only this one.
+    pub configured_site: Option<usize>,
 }
 
 /// A host without a database.
@@ -80,5 +87,27 @@ impl Member {
     /// The member's name.
     pub fn name(&self) -> &str {
         self.config.me.as_str()
+    }
+}
+
+impl Cluster {
+    /// Whether `synchronous_cross_site` ever lets `standby` acknowledge the commits of `primary`.
+    pub fn site_permits(&self, primary: &Member, standby: &Member) -> bool {
+        match self.cross_site {
+            _ if primary.configured_site.is_none() => true,
+            CrossSite::RemoteOnly => {
+                standby.configured_site.is_some() && standby.configured_site != primary.configured_site
+            }
+            CrossSite::LocalOnly => standby.configured_site == primary.configured_site,
+            _ => true,
+        }
+    }
+
+    /// The name under which a simulated world knows `member`. It adds the member's site and its `replicatefrom` tag to `base`.
+    pub fn name_in_world(&self, member: &Member, base: &str) -> Name {
+        let sited =
+            member.configured_site.map_or(base.into(), |site| name_in_site(base, site + 1, self.cross_site));
+        let tag = member.replicate_from.map(|upstream| format!("<{}", name(upstream as HostId)));
+        format!("{sited}{}", tag.unwrap_or_default()).as_str().into()
     }
 }

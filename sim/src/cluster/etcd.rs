@@ -3,6 +3,8 @@
 use super::definition::EtcdMember;
 use super::member::MemberFile;
 use anyhow::{Result, bail, ensure};
+use primacy_core::policy::etcd::placement;
+use primacy_core::policy::sites::{CrossSite, Sites};
 
 const ETCD_MEMBERS_MAX: usize = 9;
 
@@ -32,6 +34,7 @@ impl Hosts<'_> {
                 bail!("etcd: remove this key; primacy.etcd in {} already places etcd", file.path.display())
             }
             (Some(_), None) => {
+                managed = placed_by_site(managed, notes);
                 if managed.len() == 2 {
                     managed.sort_by_key(|file| file.name != primary);
                     managed.truncate(1);
@@ -109,4 +112,24 @@ impl Hosts<'_> {
         }
         Ok(found.into_iter().map(|member| member.unwrap_or(EtcdMember { site: 0, member: None })).collect())
     }
+}
+
+/// The hosts that keep an etcd member, if they join in this order.
+fn placed_by_site<'a>(hosts: Vec<&'a MemberFile>, notes: &mut Vec<String>) -> Vec<&'a MemberFile> {
+    let named =
+        hosts.iter().filter_map(|file| Some((file.name.as_str().into(), file.configured_site.clone()?)));
+    let sites = Sites::new(CrossSite::Any, named.collect());
+    let mut members: Vec<&str> = Vec::new();
+    for file in &hosts {
+        if placement::is_wanted(&sites, &members, &file.name) {
+            members.push(&file.name);
+        }
+        while let Some(surplus) = placement::surplus(&sites, &members) {
+            members.retain(|name| *name != surplus);
+        }
+    }
+    if members.len() < hosts.len() {
+        notes.push(format!("managed etcd places its members by site, here on {}", members.join(", ")));
+    }
+    hosts.iter().copied().filter(|file| members.contains(&file.name.as_str())).collect()
 }

@@ -4,17 +4,20 @@ use super::definition::{Cluster, MEMBERS_MAX, Member, Witness};
 use super::etcd::Hosts;
 use super::member::MemberFile;
 use super::mistakes;
-use super::topology::{Entry, Topology};
+use super::topology::{Entry, Topology, ZONE_RTT};
 use anyhow::{Context, Result, anyhow, bail, ensure};
 use primacy_config::errors::Errors;
 use primacy_config::parsed::Parsed;
 use primacy_config::section::{Section, changed, patch};
-use primacy_config::{core_config, files, yaml};
+use primacy_config::{core_config, files, sites, yaml};
+use primacy_core::policy::sites::CrossSite;
 use serde_json::Value;
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
-/// Reads one topology file, or the configuration files of the members of a single site.
+const CROSS_SITE: &str = "synchronous_cross_site";
+
+/// Reads one topology file, or the configuration files of the members, whose keys `site` then give the sites.
 ///
 /// # Errors
 /// Names the file, the line or key, and the remedy.
@@ -33,7 +36,17 @@ pub fn load(paths: &[PathBuf]) -> Result<Cluster> {
             return Topology::parse(&text).and_then(|topology| build(topology, directory)).context(name);
         }
     }
-    build(Topology::single_site(paths), Path::new(""))
+    let files = paths.iter().map(|path| MemberFile::read(path, None, 0)).collect::<Result<Vec<_>>>()?;
+    let sites: Option<Vec<String>> = files.into_iter().map(|file| file.configured_site).collect();
+    let Some(sites) = sites.filter(|sites| sites.iter().any(|site| *site != sites[0])) else {
+        return build(Topology::single_site(paths), Path::new(""));
+    };
+    let mut cluster = build(Topology::of_sites(paths, &sites), Path::new(""))?;
+    cluster.notes.push(format!(
+        "the sites are assumed to be {} ms apart; set rtt in a topology file to change that",
+        ZONE_RTT.0 / 1_000
+    ));
+    Ok(cluster)
 }
 
 fn build(topology: Topology, directory: &Path) -> Result<Cluster> {
@@ -52,7 +65,13 @@ fn build(topology: Topology, directory: &Path) -> Result<Cluster> {
     let dynamic = dynamic_configuration(&databases, first, &topology, &mut notes)?;
     databases.sort_by_key(|file| &file.name);
     let names: Vec<&str> = databases.iter().map(|file| file.name.as_str()).collect();
-    let members = databases.iter().map(|file| file.member(&dynamic, &names, &mut notes));
+    let configured: BTreeSet<&str> =
+        files.iter().filter_map(|file| file.configured_site.as_deref()).collect();
+    let configured = Vec::from_iter(configured);
+    let cross_site =
+        sites::cross_site(dynamic.get(CROSS_SITE).unwrap_or(&Value::Null), &mut Errors::default());
+    notes.extend(site_notes(&files, cross_site));
+    let members = databases.iter().map(|file| file.member(&dynamic, &names, &configured, &mut notes));
     let members = members.collect::<Result<Vec<_>>>()?;
     let primary = primary(&members, first, &listed)?;
     let is_changed = topology.dcs.keys().any(|key| key.starts_with("synchronous_"));
@@ -83,7 +102,35 @@ fn build(topology: Topology, directory: &Path) -> Result<Cluster> {
         mistakes: mistakes::find(&files, &names, &topology.dcs, &dynamic),
         lowered_durability: lowered.into_iter().collect(),
         paused: is_paused(&dynamic),
+        cross_site,
     })
+}
+
+/// Reports keys `site` that are missing, or that group the members differently than the topology does.
+fn site_notes(files: &[MemberFile], mode: CrossSite) -> Vec<String> {
+    let has_sites = files.iter().any(|file| file.configured_site.is_some());
+    if !has_sites {
+        return Vec::from_iter(
+            (mode != CrossSite::Any)
+                .then(|| format!("{CROSS_SITE} has no effect, because no member has a site")),
+        );
+    }
+    let note = |file: &MemberFile| {
+        let path = file.path.display();
+        let Some(site) = &file.configured_site else {
+            return Some(format!(
+                "{path}: site: missing, so {} never counts as a member of another site",
+                file.name
+            ));
+        };
+        let differs =
+            |other: &&MemberFile| other.configured_site.as_ref() == Some(site) && other.site < file.site;
+        Some(format!(
+            "{path}: site: {site} is also that of {}, which the topology has elsewhere",
+            files.iter().find(differs)?.name
+        ))
+    };
+    files.iter().filter_map(note).collect()
 }
 
 fn read_members(topology: &Topology, directory: &Path) -> Result<Vec<MemberFile>> {
@@ -169,6 +216,7 @@ fn check_dynamic(dynamic: &Section, origin: &str) -> Result<Vec<String>> {
     let parsed = Parsed::read("", Some(dynamic)).map_err(|invalid| join(&invalid.0))?;
     let mut errors = Errors::default();
     core_config::config("member", &parsed.file, &mut errors);
+    sites::cross_site(dynamic.get(CROSS_SITE).unwrap_or(&Value::Null), &mut errors);
     if !errors.0.is_empty() {
         return Err(join(&errors.0));
     }

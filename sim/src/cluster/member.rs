@@ -6,7 +6,7 @@ use anyhow::{Result, anyhow, bail};
 use primacy_config::errors::Errors;
 use primacy_config::parsed::{Parsed, member_name};
 use primacy_config::section::Section;
-use primacy_config::{core_config, files, tags};
+use primacy_config::{core_config, files, sites, tags};
 use serde_json::Value;
 use std::path::{Path, PathBuf};
 
@@ -15,6 +15,8 @@ pub(super) struct MemberFile {
     pub path: PathBuf,
     pub name: String,
     pub site: usize,
+    /// The value of its key `site`.
+    pub configured_site: Option<String>,
     text: String,
     parsed: Parsed,
 }
@@ -34,7 +36,8 @@ impl MemberFile {
         }
         let mut errors = Errors::default();
         let name = member_name(&parsed.file, &mut errors);
-        let file = MemberFile { path: path.to_owned(), name, site, text, parsed };
+        let configured_site = sites::site(&parsed.document["site"], &mut errors);
+        let file = MemberFile { path: path.to_owned(), name, site, configured_site, text, parsed };
         if file.is_witness() && !file.runs_etcd() {
             errors.push("primacy.witness: a witness only runs etcd, so it needs primacy.etcd.data_dir");
         }
@@ -114,6 +117,7 @@ impl MemberFile {
         &self,
         dynamic: &Section,
         names: &[&str],
+        configured_sites: &[&str],
         notes: &mut Vec<String>,
     ) -> Result<Member> {
         let path = self.path.display();
@@ -146,6 +150,9 @@ impl MemberFile {
             crash_failover: core_config::crash_failover(&file.bootstrap.dcs, file.primacy.early_failover),
             replicate_from,
             site: self.site,
+            configured_site: configured_sites
+                .iter()
+                .position(|site| Some(*site) == self.configured_site.as_deref()),
         })
     }
 }

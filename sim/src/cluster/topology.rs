@@ -13,6 +13,9 @@ use std::path::PathBuf;
 /// The round-trip time within a site, unless the file gives one.
 const LOCAL_RTT: Span = Span(500);
 
+/// The round-trip time between sites that only the members' files name.
+pub(super) const ZONE_RTT: Span = Span::millis(2);
+
 const RTT_MAX: Span = Span::secs(2);
 
 /// The name of the only site of a cluster without a topology file.
@@ -54,6 +57,18 @@ impl Topology {
     pub(super) fn single_site(files: &[PathBuf]) -> Topology {
         let site = Site { members: files.iter().cloned().map(Entry::File).collect(), ..Site::default() };
         Topology { sites: BTreeMap::from([(DEFAULT_SITE.to_owned(), site)]), ..Topology::default() }
+    }
+
+    /// The member of each file in the site with the same index, and defaults for everything else.
+    pub(super) fn of_sites(files: &[PathBuf], sites: &[String]) -> Topology {
+        let mut topology = Topology::default();
+        for (file, name) in files.iter().zip(sites) {
+            let site = topology.sites.entry(name.clone()).or_default();
+            site.members.push(Entry::File(file.clone()));
+            let others = sites.iter().filter(|other| *other != name);
+            site.rtt = others.map(|other| (other.clone(), format!("{}us", ZONE_RTT.0))).collect();
+        }
+        topology
     }
 
     pub(super) fn parse(text: &str) -> Result<Topology> {

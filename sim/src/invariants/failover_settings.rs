@@ -23,13 +23,21 @@ pub(crate) fn check_handover(world: &World, host: HostId, event: &Event) -> Opti
     {
         return None;
     }
-    let quorum = &view.rule.as_ref()?.quorum;
+    let record = view.rule.as_ref()?;
+    let quorum = &record.quorum;
+    // The leader's site ranks above the priority.
+    let is_local = |name| {
+        let hosts = world.setup.host(name).zip(world.setup.host(&record.leader));
+        hosts.is_some_and(|(member, leader)| world.setup.shares_site(member, leader))
+    };
     let mut others = view.members.values().filter(|member| member.name != config.me);
     let better = others.find(|member| {
-        member.priority > config.priority && quorum.members.get(&member.name) == Some(&member.copy)
+        member.priority > 0
+            && (is_local(&member.name), member.priority) > (is_local(&config.me), config.priority)
+            && quorum.members.get(&member.name) == Some(&member.copy)
     })?;
     Some(format!(
-        "{} claims the lease {waited} after its release, although {} has a higher priority",
+        "{} claims the lease {waited} after its release, although {} has a higher priority or is in the leader's site",
         config.me, better.name
     ))
 }

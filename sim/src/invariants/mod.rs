@@ -47,6 +47,7 @@
 //! | I55 | `run` | A major upgrade keeps all WAL, and the number of synchronous standbys. |
 //! | I56 | `run` | A short disturbance of the whole cluster changes neither the epoch nor the postmaster. |
 //! | I57 | `site_change` | `promote-cluster` and `demote-cluster` tell the truth about what they lose. |
+//! | I58 | `sites` | The cluster stays able to lose the leader's site while its remote standbys stream. |
 
 pub(crate) mod adjusted_lease;
 pub(crate) mod crash_failover;
@@ -67,6 +68,7 @@ pub mod quorum_intersection;
 mod readable_wal;
 pub mod single_writer;
 pub(crate) mod site_change;
+pub(crate) mod sites;
 pub mod standby_cluster;
 pub(crate) mod steady;
 pub mod succession;
@@ -129,7 +131,8 @@ pub fn state_invariants() -> impl Iterator<Item = &'static Invariant> {
     const STANDBY: Invariant =
         Invariant { id: "I33", name: "standby cluster", check: standby_cluster::check };
     const TOPOLOGY: Invariant = Invariant { id: "I35", name: "topology", check: topology::check };
-    [&STANDBY].into_iter().chain(&SAFETY).chain([&TOPOLOGY])
+    const SITES: Invariant = Invariant { id: "I58", name: "sites", check: sites::check };
+    [&STANDBY].into_iter().chain(&SAFETY).chain([&TOPOLOGY, &SITES])
 }
 
 /// The invariants that are not promised while [an assumption is broken](crate::world::GhostState::is_assumption_broken).

@@ -2,7 +2,7 @@
 //! all other members stream from it. Every node knows its current data directory, and every restart or
 //! switchover request has been answered.
 
-use super::topology;
+use super::{sites, topology};
 use crate::world::World;
 use crate::world::event::HostId;
 use crate::world::postgres::Process;
@@ -82,7 +82,11 @@ pub fn healthy(world: &World) -> Result<HostId, String> {
     if world.is_standby_cluster() && !is_recorded {
         return Err("the standby leader has not begun an epoch for its new data directory".into());
     }
-    let expected = |node: &Node| topology::expected_sync_standbys(world, primary, node.config().acks);
+    let usable = topology::usable_standbys(world, primary);
+    let expected = |node: &Node| {
+        node.config().acks.min(usable.len())
+            + usize::from(sites::has_local_successor(world, primary, &usable))
+    };
     if !world.is_standby_cluster()
         && machine.node().is_some_and(|node| machine.postgres.acks.needed != expected(node))
     {
@@ -92,6 +96,7 @@ pub fn healthy(world: &World) -> Result<HostId, String> {
             machine.postgres.acks
         ));
     }
+    sites::check_healthy(world, primary, &usable)?;
     Ok(primary)
 }
 

@@ -43,6 +43,12 @@ pub(crate) struct Protocol {
 const REQUESTS_KEPT: usize = 256;
 
 impl Protocol {
+    /// The messages that the last step has sent, until [`Protocol::advance`] has checked them.
+    pub(crate) fn unchecked<'a>(&self, world: &'a World) -> impl Iterator<Item = &'a Envelope> + use<'a> {
+        let first = self.next_message;
+        world.flights.iter().rev().take_while(move |envelope| envelope.id >= first)
+    }
+
     /// Checks what the last step has sent. `may_differ` is false if it has changed no role, server or record but the heartbeat.
     pub(crate) fn advance(
         &mut self,
@@ -53,8 +59,8 @@ impl Protocol {
         for (host, event) in told {
             self.check_consent(world, *host, event)?;
         }
-        let first = std::mem::replace(&mut self.next_message, world.next_flight);
-        let sent = world.flights.iter().rev().take_while(|envelope| envelope.id >= first);
+        let sent = self.unchecked(world);
+        self.next_message = world.next_flight;
         let mut result = Ok(());
         for envelope in sent {
             result = result.and(self.check_message(world, envelope));

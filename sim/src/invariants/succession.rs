@@ -26,7 +26,9 @@ pub(crate) fn lacks_strict_standbys(world: &World) -> bool {
     let Some(config) = world.hosts[usize::from(holder)].running().map(Node::config) else { return false };
     let is_up = |name| world.setup.host(name).is_some_and(|host| world.hosts[usize::from(host)].up);
     let others = view.members.values().filter(|member| member.name != config.me && is_up(&member.name));
-    let usable = others.filter(|member| member.priority > 0 && member.sync_priority > 0);
+    let is_permitted =
+        |name| world.setup.host(name).is_some_and(|host| world.setup.site_permits(holder, host));
+    let usable = others.filter(|member| member.may_acknowledge() && is_permitted(&member.name));
     awaits_standby(world) && usable.count() < config.acks
 }
 

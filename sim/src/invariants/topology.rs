@@ -31,9 +31,9 @@ fn standbys(world: &World, primary: HostId) -> impl Iterator<Item = HostId> {
     (0..world.hosts.len() as HostId).filter(move |host| *host != primary && !world.is_remote(*host))
 }
 
-fn may_acknowledge(world: &World, host: HostId) -> bool {
+fn may_acknowledge(world: &World, host: HostId, primary: HostId) -> bool {
     let config = &world.setup.configs[usize::from(host)];
-    config.priority.min(config.sync_priority) > 0
+    config.priority.min(config.sync_priority) > 0 && world.setup.site_permits(primary, host)
 }
 
 /// The host from which a standby of a healthy cluster streams. It is the primary if the tags would leave strict mode too few standbys.
@@ -41,20 +41,22 @@ pub(super) fn expected_upstream(world: &World, host: HostId, primary: HostId) ->
     let Some(named) = Some(tagged_upstream(world, host, primary)).filter(|named| *named != primary) else {
         return primary;
     };
-    let is_direct =
-        |other: &HostId| tagged_upstream(world, *other, primary) == primary && may_acknowledge(world, *other);
+    let is_direct = |other: &HostId| {
+        tagged_upstream(world, *other, primary) == primary && may_acknowledge(world, *other, primary)
+    };
     let config = world.config_file(host);
     let is_needed = config.strict
-        && may_acknowledge(world, host)
+        && may_acknowledge(world, host, primary)
         && standbys(world, primary).filter(is_direct).count() < config.acks;
     if is_needed { primary } else { named }
 }
 
-/// The number of synchronous standbys in a healthy cluster that is configured for `wanted`.
-pub(super) fn expected_sync_standbys(world: &World, primary: HostId, wanted: usize) -> usize {
-    let counts =
-        |host: &HostId| may_acknowledge(world, *host) && expected_upstream(world, *host, primary) == primary;
-    wanted.min(standbys(world, primary).filter(counts).count())
+/// The standbys of a healthy cluster that can acknowledge commits.
+pub(super) fn usable_standbys(world: &World, primary: HostId) -> Vec<HostId> {
+    let counts = |host: &HostId| {
+        may_acknowledge(world, *host, primary) && expected_upstream(world, *host, primary) == primary
+    };
+    standbys(world, primary).filter(counts).collect()
 }
 
 /// Checks the role of a cascaded standby in an otherwise healthy cluster.
@@ -64,9 +66,13 @@ pub(super) fn check_cascaded(world: &World, host: HostId, primary: HostId) -> Re
     let listed =
         world.store.view.rule.as_ref().is_some_and(|record| record.quorum.members.get(me) == Some(&copy));
     let is_promotable = world.setup.configs[usize::from(host)].priority > 0;
+    // With `local_only` or `remote_only`, a synchronous cluster can lack standbys too.
+    let is_asynchronous = world.hosts[usize::from(primary)].node().is_none_or(|node| node.config().acks == 0);
     match acks.needed {
         _ if expected_upstream(world, host, primary) == primary => Ok(()),
-        0 if !listed && is_promotable => Err(format!("the cascaded standby {me} is not electable (I35)")),
+        0 if !listed && is_promotable && is_asynchronous => {
+            Err(format!("the cascaded standby {me} is not electable (I35)"))
+        }
         1.. if acks.members.contains(me) => Err(format!("commits wait for the cascaded standby {me} (I35)")),
         _ => Ok(()),
     }

@@ -5,7 +5,7 @@ use crate::world::event::{HostId, name};
 use primacy_config::core_config;
 use primacy_config::errors::Errors;
 use primacy_config::parsed::Parsed;
-use primacy_core::{Config, Span};
+use primacy_core::{Config, Name, Span};
 
 /// The commits of the simulated client in each second. Each writes one WAL record.
 pub(super) const COMMITS_PER_S: u64 = 10;
@@ -28,7 +28,7 @@ impl MemberSettings {
             Parsed::read(INIT_FILE, None).expect("the default settings are valid");
         let config = core_config::config("a", &file, &mut Errors::default());
         let member = |host| MemberSettings {
-            config: simulated(&config, host, None, &Workload::default()),
+            config: simulated(&config, name(host).to_string().as_str().into(), &Workload::default()),
             retry_timeout: core_config::retry_timeout(&file.bootstrap.dcs),
             suspend_timeout: core_config::suspend_timeout(&document, &mut Errors::default()),
             crash_failover: core_config::crash_failover(&file.bootstrap.dcs, file.primacy.early_failover),
@@ -38,7 +38,11 @@ impl MemberSettings {
 
     pub(crate) fn of(cluster: &Cluster) -> Vec<MemberSettings> {
         let members = (0..).zip(&cluster.members).map(|(host, member)| MemberSettings {
-            config: simulated(&member.config, host, member.replicate_from, &cluster.workload),
+            config: simulated(
+                &member.config,
+                cluster.name_in_world(member, &name(host).to_string()),
+                &cluster.workload,
+            ),
             retry_timeout: member.retry_timeout,
             suspend_timeout: member.suspend_timeout,
             crash_failover: member.crash_failover,
@@ -47,13 +51,12 @@ impl MemberSettings {
     }
 }
 
-/// The world reads `replicatefrom` from a member's name, and measures lag in records.
-fn simulated(config: &Config, host: HostId, upstream: Option<usize>, workload: &Workload) -> Config {
-    let tag = upstream.map(|upstream| format!("<{}", name(upstream as HostId))).unwrap_or_default();
+/// The world measures lag in records.
+fn simulated(config: &Config, me: Name, workload: &Workload) -> Config {
     let bytes_per_s = workload.commits_per_second * workload.wal_bytes_per_commit;
     let records = |bytes: u64| bytes.saturating_mul(COMMITS_PER_S).div_ceil(bytes_per_s).min(1 << 60);
     Config {
-        me: format!("{}{tag}", name(host)).as_str().into(),
+        me,
         lag_bytes_max: records(config.lag_bytes_max),
         sync_lag_max: records(config.sync_lag_max),
         ..config.clone()

@@ -7,6 +7,7 @@ mod generate;
 mod members;
 mod names;
 mod routine;
+mod sites;
 mod standby_cluster;
 mod wide;
 
@@ -21,6 +22,8 @@ pub(crate) use fault::faults_among;
 pub(crate) use generate::for_members;
 pub(crate) use members::MemberSettings;
 pub(crate) use routine::host_legend;
-pub use routine::{DEFAULT_SEEDS, default_seed};
+pub use routine::{DEFAULT_SEEDS, DEFAULT_SITE_SEEDS, default_seed};
+pub(crate) use sites::member_name;
+pub use sites::{SITE_SEEDS, site_seed};
 pub use standby_cluster::{STANDBY_SEEDS, standby_seed};
 pub use wide::{BIASED_SEEDS, WIDE_SEEDS, biased_seed, wide_seed};

@@ -16,6 +16,9 @@ use std::ops::Range;
 /// The seeds whose clusters have the settings of `primacy init`. One in three has five members, and the others three.
 pub const DEFAULT_SEEDS: Range<u64> = 7_000_000_000_000..8_000_000_000_000;
 
+/// The default seeds that have the settings of `primacy init --site`. Most have the layout 2+2+1. A witness is part of the store.
+pub const DEFAULT_SITE_SEEDS: Range<u64> = 7_500_000_000_000..DEFAULT_SEEDS.end;
+
 type OnHost = fn(HostId) -> FaultKind;
 
 /// The faults after which a member's agent does not answer.
@@ -67,6 +70,9 @@ pub fn default_seed(number: u64) -> u64 {
 
 /// The number of hosts, if this is a default seed.
 pub(super) fn hosts(seed: u64) -> Option<HostId> {
+    if DEFAULT_SITE_SEEDS.contains(&seed) {
+        return Some([5, 4, 5, 3, 5][(seed % 5) as usize]);
+    }
     DEFAULT_SEEDS.contains(&seed).then_some(if seed.is_multiple_of(3) { 5 } else { 3 })
 }
 

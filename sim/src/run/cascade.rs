@@ -9,16 +9,16 @@ impl Run {
     /// The same run, which has not started yet, with a cascade: for one seed in eight, unless a driver runs the nodes or there are fewer than three. The
     /// tags form a cycle in a quarter of these runs, and a chain of all hosts in another quarter.
     pub(crate) fn with_cascade(&self, seed: u64) -> Option<Run> {
-        let names = match seed % 32 {
+        let tags = match seed % 32 {
             _ if self.world.setup.outside || self.hosts() < 3 => return None,
-            5 => ["a", "b<c", "c<b"],
-            13 | 21 => ["a", "b", "c<b"],
-            29 => ["a<c", "b", "c<b"],
+            5 => ["", "<c", "<b"],
+            13 | 21 => ["", "", "<b"],
+            29 => ["<c", "", "<b"],
             _ => return None,
         };
         let mut setup = Arc::clone(&self.world.setup);
-        for (config, name) in Arc::make_mut(&mut setup).configs.iter_mut().zip(names) {
-            Arc::make_mut(config).me = name.into();
+        for (config, tag) in Arc::make_mut(&mut setup).configs.iter_mut().zip(tags) {
+            Arc::make_mut(config).me = format!("{}{tag}", config.me).as_str().into();
         }
         let run = Run::in_world(World::new(setup), seed, &self.plan, self.trace.is_some());
         Some(Run { film: self.film.clone(), ..run })

@@ -29,6 +29,7 @@ mod rewritten;
 mod rollback_phase;
 mod routine;
 mod setup;
+mod sites;
 mod slow_hosts;
 mod state;
 mod step;

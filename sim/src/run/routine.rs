@@ -35,7 +35,10 @@ impl Run {
         {
             let leader = self.world.lease_record().and_then(|lease| self.world.setup.host(&lease.holder));
             let kind = fault.what.counted_from(leader.unwrap_or(0), self.hosts());
-            self.schedule_fault((fault.at_ms * 1_000).max(self.world.now), fault.for_ms * 1_000, kind);
+            for (delay, kind) in self.faults_of_site(kind, fault.at_ms) {
+                let at = (fault.at_ms * 1_000 + delay).min(self.plan.length_ms * 1_000).max(self.world.now);
+                self.schedule_fault(at, fault.for_ms * 1_000, kind);
+            }
         }
     }
 

@@ -184,6 +184,7 @@ impl Run {
         }
         self.inputs.append(&mut self.output.inputs);
         let roles_may_differ = scope == Scope::World || !self.output.moves.is_empty();
+        self.check_site_rule();
         let legality = self.protocol.advance(&self.world, &self.output.told, scope == Scope::World);
         let grants = std::mem::take(&mut self.protocol.new_grants);
         self.check_conformance(&grants, scope == Scope::World);

@@ -314,10 +314,12 @@ impl World {
         self.restart_hang_timer(host);
         self.update_start_mode(host, config.acks);
         let makes_inquiries = self.setup.models_inquiries();
+        let setup = Arc::clone(&self.setup);
         let machine = self.host(host);
         machine.boot.0 += 1;
         let node = Node::new(config, machine.boot, machine.saved.clone()).with_peer_queries(true);
-        machine.agent = Agent::Up(Box::new(if makes_inquiries { with_agent_options(node) } else { node }));
+        let node = if makes_inquiries { with_agent_options(node) } else { node };
+        machine.agent = Agent::Up(Box::new(setup.with_sites(node)));
         let guard = machine.guard.status();
         if let Agent::Up(node) = &self.hosts[usize::from(host)].agent
             && self.setup.remote_site().is_some()

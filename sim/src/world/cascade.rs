@@ -89,6 +89,7 @@ impl World {
         let hosts = 0..self.hosts.len() as HostId;
         let reports = hosts.filter_map(|host| Some((self.setup.name(host).clone(), self.report(host)?)));
         Topology::new(self.setup.name(leader).clone(), epoch, reports.collect())
+            .with_sites(self.setup.sites().as_ref())
     }
 
     fn report(&self, host: HostId) -> Option<Report> {

@@ -37,6 +37,7 @@ mod remote_site;
 mod replication;
 mod restored_copy;
 mod settle;
+pub mod sites;
 mod sql;
 mod state;
 pub mod store;

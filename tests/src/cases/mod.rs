@@ -45,6 +45,7 @@ mod rolling_restart;
 mod rotation;
 mod routes;
 mod setup;
+mod sites;
 mod slot_copies;
 mod slots;
 mod slow_exit;
@@ -113,6 +114,7 @@ pub const AREAS: &[(&str, &[Case])] = &[
     ("rolling", rolling_restart::CASES),
     ("pgbouncer", pgbouncer::CASES),
     ("pooler", pooler::CASES),
+    ("sites", sites::CASES),
     ("monitoring", monitoring::CASES),
     ("health", health::CASES),
     ("rest-load", rest_load::CASES),

@@ -28,14 +28,15 @@ use crate::tally::Tally;
 type Check = (&'static str, fn(&Release) -> Result<String>);
 
 /// The number of [`CHECKS`] that install a release of their own, in a namespace of their name. The others share one in `default`.
-const SEPARATE: usize = 4;
+const SEPARATE: usize = 5;
 
 /// The checks in their order. They end at the first failure, because each needs a healthy cluster.
-const CHECKS: [Check; 27] = [
+const CHECKS: [Check; 28] = [
     ("lifecycle", lifecycle::run),
     ("restricted-platform", platforms::restricted),
     ("released-chart", updates::released_chart),
     ("pooler", pooler::run),
+    ("zones", platforms::zones),
     ("commands", faults::commands),
     ("isolation", |release| faults::isolation(release).map(|report| report.to_string())),
     ("switchover", |release| comparison::switchovers(release).map(|times| times.to_string())),

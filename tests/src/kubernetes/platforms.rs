@@ -7,6 +7,32 @@ use super::lifecycle::{Bucket, wait_for_backup};
 use super::release::Release;
 use crate::lab::shell::{retry, wait_until};
 
+/// The nodes' zones become the members' sites. A member that cannot read its node starts without a site, and gets it later.
+pub(super) fn zones(release: &Release) -> Result<String> {
+    const LABEL: &str = "topology.kubernetes.io/zone";
+    release.create_namespace()?;
+    release.sh(&format!("kubectl label --overwrite node node1 node2 {LABEL}=east; kubectl label --overwrite node node3 {LABEL}=west"))?;
+    release.helm("install", "--set sites.enabled=true")?;
+    let diagnosis = |expected: &str, count: usize| {
+        retry(&format!("doctor reports {expected:?}"), TIMEOUT, || {
+            let report = release.exec("shop-0", "primacy doctor --verbose || true")?;
+            ensure!(report.matches(expected).count() == count, "{report}");
+            Ok(())
+        })
+    };
+    diagnosis("the cluster survives the loss", 2)?;
+    let binding = format!("clusterrolebinding primacy:{}:shop", release.1);
+    release.sh(&format!("kubectl delete {binding}"))?;
+    release.delete_pods("shop-2")?;
+    diagnosis("it has no site", 1)?;
+    release.helm("upgrade", "--set sites.enabled=true")?;
+    diagnosis("it has no site", 0)?;
+    diagnosis("the cluster survives the loss", 2)?;
+    release.sh(&format!("helm uninstall shop; kubectl label node --all {LABEL}-"))?;
+    release.delete_namespace()?;
+    Ok("the members took their sites from the nodes".to_owned())
+}
+
 /// The built-in role `admin` installs the chart with an arbitrary user ID. In the end, the claims are deleted in order to start afresh.
 pub(super) fn restricted(release: &Release) -> Result<String> {
     let bucket = Bucket::start(release.0)?;

@@ -8,7 +8,7 @@ use crate::cluster::{Cluster, Durations, Member};
 use crate::rng::Rng;
 use crate::run::Run;
 use crate::world::enumerate::Bounds;
-use crate::world::event::{Event, Fault, HostId, name};
+use crate::world::event::{Event, Fault, HostId};
 use crate::world::postgres::Process;
 use crate::world::{Setup, StepOutput, World};
 use primacy_core::quorum::SyncStandbys;
@@ -70,12 +70,10 @@ pub(super) struct HostState {
     pub traced_standbys: SyncStandbys,
 }
 
-/// The core's settings in the world's units, and with its notation for `replicatefrom`.
+/// The core's settings in the world's units, and with its notation for sites and `replicatefrom`.
 fn config(cluster: &Cluster, member: &Member) -> Arc<Config> {
     let mut config = member.config.clone();
-    if let Some(upstream) = member.replicate_from {
-        config.me = format!("{}<{}", config.me, name(upstream as HostId)).as_str().into();
-    }
+    config.me = cluster.name_in_world(member, member.name());
     let bytes_per_second = cluster.workload.commits_per_second * cluster.workload.wal_bytes_per_commit;
     for limit in [&mut config.lag_bytes_max, &mut config.sync_lag_max] {
         *limit = limit.saturating_mul(1_000).div_ceil(bytes_per_second).min(1 << 60);

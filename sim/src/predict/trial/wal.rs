@@ -5,6 +5,7 @@ use super::state::Trial;
 use crate::world::StepOutput;
 use crate::world::event::{Event, HostId, Site};
 use primacy_core::instance::{Instance, Op};
+use primacy_core::policy::sites::{Home, UNREACHABLE_AFTER};
 use primacy_core::quorum::SyncStandbys;
 use primacy_core::{Lsn, Name};
 
@@ -107,8 +108,10 @@ impl Trial {
             }
             // Without a connection reset, the walsender lasts until its timeout.
             let silent = before.filter(|upstream| !self.is_linked(host, *upstream));
-            let dead_walsender =
-                silent.map(|upstream| (upstream, self.wal_end(host), self.now() + WALSENDER_TIMEOUT_US));
+            let dead_walsender = silent.map(|upstream| {
+                let noticed_at = self.now() + self.time_to_notice(upstream, host);
+                (upstream, self.wal_end(host), noticed_at)
+            });
             let stream = after.map(|upstream| {
                 let takes = self.durations.start_replication.draw(&mut self.rng);
                 (
@@ -123,6 +126,19 @@ impl Trial {
             }
             let state = self.host(host);
             (state.stream, state.dead_walsender) = (stream, dead_walsender);
+        }
+    }
+
+    /// The time after which the agent of `upstream` counts a silent standby as disconnected. It asks a remote standby's host at
+    /// its next probe.
+    fn time_to_notice(&mut self, upstream: HostId, standby: HostId) -> u64 {
+        let setup = &self.run.world.setup;
+        let sites = setup.sites().unwrap_or_default();
+        if Home::of(&sites, setup.name(upstream)).is_some_and(|home| home.replaces_early(setup.name(standby)))
+        {
+            UNREACHABLE_AFTER.0 + self.rng.between(0, 1_000_000)
+        } else {
+            WALSENDER_TIMEOUT_US
         }
     }
 
