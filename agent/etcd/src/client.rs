@@ -374,16 +374,18 @@ impl Client {
         connection.retire(reason.to_owned());
     }
 
-    /// A new connection to the first endpoint; `None` if that endpoint is already in use.
-    pub(crate) fn first_connection(&self) -> Option<Arc<Connection>> {
-        (self.current().index != 0).then(|| Arc::new(self.connection_to(0)))
+    /// A new connection to `endpoint`; `None` if that endpoint is already in use, or is not in the rotation.
+    pub(crate) fn other_connection(&self, endpoint: &Endpoint) -> Option<Arc<Connection>> {
+        let is_other = self.current_endpoint() != *endpoint && self.rotation().contains(endpoint);
+        is_other.then(|| Arc::new(self.separate_connection(endpoint)))
     }
 
-    /// Makes `first_connection`, a connection to the first endpoint, the current connection.
-    pub(crate) fn switch_to_first(&self, first_connection: Arc<Connection>) {
-        let before =
-            std::mem::replace(&mut *self.current(), Current { index: 0, connection: first_connection });
-        before.connection.retire("returning to the first endpoint".to_owned());
+    /// Makes `connection` the current connection.
+    pub(crate) fn switch_to(&self, connection: Arc<Connection>) {
+        let index =
+            self.rotation().iter().position(|endpoint| endpoint == connection.endpoint()).unwrap_or(0);
+        let before = std::mem::replace(&mut *self.current(), Current { index, connection });
+        before.connection.retire("returning to the preferred endpoint".to_owned());
     }
 
     /// The ID of the etcd cluster that this client is pinned to for its lifetime.

@@ -1,5 +1,6 @@
 //! Single reads and writes.
 
+use crate::Endpoint;
 use tonic::Status;
 
 use crate::login::Link;
@@ -69,11 +70,16 @@ impl Client {
     /// Switches back to the first endpoint if another is in use and the first serves linearizable reads
     /// again, which shows that it has a quorum. Switching ends all watches.
     pub async fn return_to_first_endpoint(&self, deadline: Instant) {
-        let Some(first_connection) = self.first_connection() else { return };
+        self.return_to(&self.endpoints()[0], deadline).await;
+    }
+
+    /// Like [`return_to_first_endpoint`](Client::return_to_first_endpoint), for any endpoint of the rotation.
+    pub async fn return_to(&self, endpoint: &Endpoint, deadline: Instant) {
+        let Some(connection) = self.other_connection(endpoint) else { return };
         let request = range_request(Keys::one("home"));
-        match self.once_over(&first_connection, deadline, |link| range(link, request.clone())).await {
+        match self.once_over(&connection, deadline, |link| range(link, request.clone())).await {
             // A rejection, such as a missing permission for this key, also shows that the member works.
-            Ok(_) | Err(Error::Refused { .. }) => self.switch_to_first(first_connection),
+            Ok(_) | Err(Error::Refused { .. }) => self.switch_to(connection),
             Err(_) => {}
         }
     }

@@ -102,11 +102,15 @@ pub(crate) fn turn(state: &State, candidate: &Candidate) -> Time {
     let has_electors = electors(state).is_some();
     let is_closer =
         |name: &Name| sites::is_beside_leader(state, name) && !sites::is_beside_leader(state, state.me());
-    if other_electable(state).filter(|(name, _)| !has_electors || is_closer(name)).any(is_awaited) {
-        candidate.since() + state.config().election_window + delay
-    } else {
-        candidate.since() + delay
-    }
+    let window = state.config().election_window;
+    let wait =
+        match other_electable(state).filter(|(name, _)| !has_electors || is_closer(name)).any(is_awaited) {
+            false => Span::ZERO,
+            // The loss of the leader's whole site costs this time too.
+            true if has_electors => Span(window.0.div_ceil(2)),
+            true => window,
+        };
+    candidate.since() + wait + delay
 }
 
 /// How long after a clean release a standby that has all WAL waits before it claims the lease. The named `successor` goes first,

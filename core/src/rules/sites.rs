@@ -23,7 +23,10 @@ use alloc::vec::Vec;
 pub const READY_LAG_BYTES_MAX: u64 = 16 << 20;
 
 /// How long the host of a standby that is [replaced early](Home::replaces_early) has to answer a connection request.
-pub const UNREACHABLE_AFTER: Span = Span::millis(700);
+pub const UNREACHABLE_AFTER: Span = Span::millis(600);
+
+/// The interval at which a primary with such standbys checks whether they lack WAL.
+pub const WATCH_INTERVAL: Span = Span::millis(400);
 
 /// The sites as seen from that of a leader.
 #[derive(Clone, Copy, Debug)]

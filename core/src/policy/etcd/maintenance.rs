@@ -110,7 +110,7 @@ pub struct Maintenance {
     unstable_since: Option<Time>,
     /// The hosts' sites.
     sites: Sites,
-    /// Since when the local member has been the leader on the primary's host or in its site.
+    /// Since when the local member has been the leader on the primary's host, or in another site than the best one.
     colocated_since: Option<Time>,
     /// Since when the local member has been the leader with outdated timeouts.
     outdated_since: Option<Time>,
@@ -199,10 +199,11 @@ impl Maintenance {
         let is_stable = self.leader.is_some_and(|(_, since)| now.since(since) >= STABLE_AFTER);
         self.unstable_since = (!is_stable).then(|| self.unstable_since.unwrap_or(now));
         let is_leader = view.leader == Some(seen.me);
-        let can_leave_site =
-            |me: &Member| self.is_beside_primary(me, seen) && self.remote_successor(seen).is_some();
-        let is_colocated = is_leader
-            && view.member(seen.me).is_some_and(|me| Some(&*me.name) == seen.primary || can_leave_site(me));
+        let is_misplaced = |me: &Member| {
+            let best = self.remote_successor(seen).and_then(|id| self.exposure(view.member(id)?, seen));
+            Some(&*me.name) == seen.primary || best.is_some() && best < self.exposure(me, seen)
+        };
+        let is_colocated = is_leader && view.member(seen.me).is_some_and(is_misplaced);
         self.colocated_since = is_colocated.then(|| self.colocated_since.unwrap_or(now));
         let is_outdated = is_leader && seen.wanted != seen.running;
         self.outdated_since = is_outdated.then(|| self.outdated_since.unwrap_or(now));
@@ -263,23 +264,25 @@ impl Maintenance {
         successor.filter(|_| !is_paused).map(Task::MoveLeader)
     }
 
-    fn is_beside_primary(&self, member: &Member, seen: &Observation<'_>) -> bool {
-        let site = seen.primary.and_then(|primary| self.sites.of(&primary.into()));
-        site.is_some() && self.sites.of(&member.name.as_str().into()) == site
+    /// How much the loss of this member's site would depend on etcd. A failover needs it, and so does a primary that must stop
+    /// waiting for the standbys of a lost site, which is likelier for a larger one. `None` if a site is unknown.
+    fn exposure(&self, member: &Member, seen: &Observation<'_>) -> Option<usize> {
+        let home = self.sites.of(&seen.primary?.into())?;
+        let site = self.sites.of(&member.name.as_str().into())?;
+        Some(if site == home {
+            usize::MAX
+        } else {
+            self.sites.members.values().filter(|other| *other == site).count()
+        })
     }
 
-    /// A healthy voter outside the primary's site. It is the one whose site has the fewest hosts, because the primary needs
-    /// etcd to stop waiting for the standbys of a lost site.
+    /// The healthy voter outside the primary's site that has the lowest [`exposure`](Self::exposure).
     fn remote_successor(&self, seen: &Observation<'_>) -> Option<MemberId> {
         let view = seen.view;
-        let home = self.sites.of(&seen.primary?.into())?;
-        let size = |voter: &Member| {
-            let site = self.sites.of(&voter.name.as_str().into()).filter(|site| *site != home)?;
-            Some(self.sites.members.values().filter(|other| *other == site).count())
-        };
         let candidates =
             view.voters().filter(|voter| Some(voter.id) != view.leader && view.is_healthy(voter));
-        candidates.filter_map(|voter| Some((size(voter)?, voter.id))).min().map(|(_, id)| id)
+        let ranked = candidates.filter_map(|voter| Some((self.exposure(voter, seen)?, voter.id)));
+        ranked.min().filter(|(exposure, _)| *exposure < usize::MAX).map(|(_, id)| id)
     }
 
     /// Only the leader's agent acts, which keeps the steps in sequence without the lock.

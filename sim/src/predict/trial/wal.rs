@@ -5,7 +5,7 @@ use super::state::Trial;
 use crate::world::StepOutput;
 use crate::world::event::{Event, HostId, Site};
 use primacy_core::instance::{Instance, Op};
-use primacy_core::policy::sites::{Home, UNREACHABLE_AFTER};
+use primacy_core::policy::sites::{Home, UNREACHABLE_AFTER, WATCH_INTERVAL};
 use primacy_core::quorum::SyncStandbys;
 use primacy_core::{Lsn, Name};
 
@@ -136,7 +136,7 @@ impl Trial {
         let sites = setup.sites().unwrap_or_default();
         if Home::of(&sites, setup.name(upstream)).is_some_and(|home| home.replaces_early(setup.name(standby)))
         {
-            UNREACHABLE_AFTER.0 + self.rng.between(0, 1_000_000)
+            UNREACHABLE_AFTER.0 + self.rng.between(0, WATCH_INTERVAL.0)
         } else {
             WALSENDER_TIMEOUT_US
         }

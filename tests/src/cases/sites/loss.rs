@@ -15,8 +15,8 @@ const ROUNDS: usize = 3;
 /// A fault lasts longer than `ttl`, so that an isolated primary is fenced and the member keys expire.
 const FAULT_TIME: Duration = Duration::from_secs(8);
 
-/// An early failover is possible only this long after the previous one.
-const CALM_TIME: Duration = Duration::from_secs(10);
+/// An early failover is possible only 10 s after the previous one, and etcd's leader moves after about as long.
+const CALM_TIME: Duration = Duration::from_secs(20);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 enum Fault {

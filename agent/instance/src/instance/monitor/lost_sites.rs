@@ -6,11 +6,12 @@
 use crate::config::Address;
 use crate::instance::context::Context;
 use futures_util::future::select_ok;
-use primacy_core::policy::sites::{Home, UNREACHABLE_AFTER};
+use primacy_core::policy::sites::{Home, UNREACHABLE_AFTER, WATCH_INTERVAL};
 use primacy_core::quorum::SyncStandbys;
-use primacy_core::{Lsn, Name};
+use primacy_core::{Lsn, Name, Span};
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::Notify;
@@ -32,6 +33,8 @@ enum Host {
 pub(super) struct LostSites {
     hosts: Arc<Mutex<BTreeMap<Name, Host>>>,
     found: Arc<Notify>,
+    /// At the last probe, commits waited for a standby that is replaced early.
+    is_watching: Arc<AtomicBool>,
 }
 
 impl LostSites {
@@ -41,6 +44,7 @@ impl LostSites {
         let settings = ctx.settings();
         let home = sites.as_deref().and_then(|sites| Home::of(sites, &settings.name));
         let is_watched = |name: &Name| home.is_some_and(|home| home.replaces_early(name));
+        self.is_watching.store(acks.members.iter().any(is_watched), Ordering::Relaxed);
         let mut hosts = self.lock();
         hosts.retain(|name, host| {
             *host == Host::Asked
@@ -58,6 +62,11 @@ impl LostSites {
                 tokio::spawn(self.clone().ask(name.clone(), endpoint.address, *flushed));
             }
         }
+    }
+
+    /// The longest time between two probes of a primary, if it must notice a lost site.
+    pub fn interval(&self) -> Option<Span> {
+        self.is_watching.load(Ordering::Relaxed).then_some(WATCH_INTERVAL)
     }
 
     /// Returns when a host has been silent, so that the next probe should not wait.

@@ -173,7 +173,8 @@ impl Monitor {
             }
         } else {
             let loop_wait = u64::try_from(self.ctx.settings().loop_wait.as_micros()).unwrap_or(u64::MAX);
-            Span(loop_wait).min(IDLE_INTERVAL)
+            let watched = self.lost_sites.interval().filter(|_| matches!(*last, Instance::Primary { .. }));
+            Span(loop_wait).min(watched.unwrap_or(IDLE_INTERVAL))
         }
     }
 

@@ -20,7 +20,7 @@ use primacy_core::Command;
 use primacy_core::policy::etcd::damage::Exits;
 use primacy_core::policy::etcd::membership::Membership;
 use primacy_core::policy::etcd::timing::{Timeouts, Tuner};
-use primacy_etcd::{Admin, Instant};
+use primacy_etcd::{Admin, Endpoint, Instant};
 use std::cell::{Cell, RefCell};
 use std::time::Duration;
 use tokio::sync::{oneshot, watch};
@@ -28,12 +28,24 @@ use tokio::sync::{oneshot, watch};
 /// The time limit for handing etcd's leadership over when the agent exits.
 const HANDOVER_TIMEOUT: Duration = Duration::from_secs(2);
 
+/// Makes a host without an etcd member use etcd's leader. That is outside the primary's site, so the connection survives the
+/// faults that need an election.
+async fn follow_leader(client: primacy_etcd::Client, mut leader: watch::Receiver<Option<Endpoint>>) {
+    while leader.changed().await.is_ok() {
+        let endpoint = leader.borrow_and_update().clone();
+        if let Some(endpoint) = endpoint {
+            client.return_to(&endpoint, Instant::now() + HANDOVER_TIMEOUT).await;
+        }
+    }
+}
+
 /// The agent's view of its supervisor. With external etcd there is none, and the methods do nothing.
 pub struct Supervision {
     roster: watch::Receiver<Option<Roster>>,
     report: watch::Receiver<EtcdReport>,
     handover: watch::Receiver<Option<(Admin, u64)>>,
     is_spare: watch::Receiver<bool>,
+    leader: watch::Receiver<Option<Endpoint>>,
     is_replaced: watch::Receiver<bool>,
 }
 
@@ -51,6 +63,7 @@ impl Supervision {
             report: outputs.report.subscribe(),
             handover: outputs.handover.subscribe(),
             is_spare: outputs.is_spare.subscribe(),
+            leader: outputs.leader.subscribe(),
             is_replaced: outputs.is_replaced.subscribe(),
         };
         let Some(local) = LocalEtcd::of(settings) else { return Ok(supervision) };
@@ -76,6 +89,7 @@ impl Supervision {
         let StoreClient::Etcd(client) = client else { return };
         let mut roster = self.roster.clone();
         let client = client.etcd.clone();
+        spawn_permanent(follow_leader(client.clone(), self.leader.clone()));
         spawn_permanent(async move {
             while roster.changed().await.is_ok() {
                 let voters = roster.borrow_and_update().as_ref().map(Roster::voter_endpoints);

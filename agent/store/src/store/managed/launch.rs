@@ -113,6 +113,7 @@ impl Supervisor<'_> {
         }
         if !has_data && *self.outputs.is_spare.borrow() && !self.local.has_marker(BOOTSTRAP) {
             self.remember(&seen, None);
+            self.outputs.leader.send_replace(seen.leader().ok().map(|admin| admin.endpoint().clone()));
             return Ok(Continue(SPARE_INTERVAL));
         }
         if !has_left {

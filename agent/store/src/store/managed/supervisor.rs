@@ -36,6 +36,8 @@ pub(super) struct Outputs {
     pub handover: watch::Sender<Option<(primacy_etcd::Admin, u64)>>,
     /// Set while this host runs no etcd, because another one in its site does.
     pub is_spare: watch::Sender<bool>,
+    /// The endpoint of etcd's leader at each observation of such a host.
+    pub leader: watch::Sender<Option<primacy_etcd::Endpoint>>,
     /// Set when the agent must restart, because it is pinned to a cluster that has been replaced.
     pub is_replaced: watch::Sender<bool>,
 }

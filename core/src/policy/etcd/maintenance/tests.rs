@@ -118,16 +118,18 @@ fn handovers_become_rarer_while_leadership_returns_to_the_primary() {
 
 #[test]
 fn leadership_moves_from_the_primarys_site_to_the_smallest_one() {
-    let first_task = |letters| {
+    let first_task = |primary, letters| {
         let hosts = [("db1", "a"), ("db9", "a"), ("db2", "b"), ("db8", "b"), ("db3", "witness")];
-        let mut agent = Agent { primary: Some("db9"), ..Agent::new(letters, 1) };
+        let mut agent = Agent { primary: Some(primary), ..Agent::new(letters, 1) };
         agent.maintenance.set_sites(Sites::new(
             Default::default(),
             hosts.map(|(name, site)| (name.into(), site.into())).into(),
         ));
         agent.within(20)
     };
-    assert_eq!(["VVV", "VVv", "V"].map(first_task), [Some(Task::MoveLeader(3)), None, None]);
+    let in_home = ["VVV", "VVv", "V"].map(|letters| first_task("db9", letters));
+    assert_eq!(in_home, [Some(Task::MoveLeader(3)), None, None]);
+    assert_eq!([first_task("db8", "VVV"), first_task("db3", "VVV")], [Some(Task::MoveLeader(3)), None]);
 }
 
 #[test]
