@@ -137,6 +137,12 @@ fn apply(new: Settings, settings: &LiveSettings, service: &Service) {
     }
     service.reload(&new.proxy.ports);
     telemetry::reconfigure(&new.log);
-    settings.replace(Settings { proxy: new.proxy, rest: new.rest, ..Settings::clone(&running) });
+    // `methods` holds the site.
+    settings.replace(Settings {
+        proxy: new.proxy,
+        rest: new.rest,
+        methods: new.methods,
+        ..Settings::clone(&running)
+    });
     tracing::info!("reloaded the configuration");
 }

@@ -11,8 +11,9 @@ use crate::rotation::state::State;
 use crate::store::etcd::{EtcdMember, etcd_health};
 use crate::store::hosts::{self, Claim};
 use crate::store::snapshot::Snapshot;
-use crate::store::{StoreClient, addresses, managed};
+use crate::store::{StoreClient, addresses, managed, sites};
 use jiff::Timestamp;
+use std::collections::BTreeSet;
 use std::fmt::Display;
 use tokio::task::spawn_blocking;
 
@@ -133,11 +134,18 @@ pub async fn admit(
     let (claim, revision) = hosts::claim_to(store, &request.name).await.map_err(store_failed)?;
     let snapshot = Snapshot::read(store).await.map_err(store_failed)?;
     check_name(request, &names(settings, &snapshot, &etcd), claim.as_ref()).map_err(Denial::Conflict)?;
-    let notes = if request.replace {
+    let mut notes = if request.replace {
         check_replacement(settings, &snapshot, &request.name).await?
     } else {
         Vec::new()
     };
+    let sites: BTreeSet<String> = sites::in_store(&snapshot.contents).into_values().collect();
+    if !sites.is_empty() {
+        notes.push(format!(
+            "the cluster's sites are {}; any other name creates a new site",
+            Vec::from_iter(sites).join(", ")
+        ));
+    }
 
     let source = source.clone();
     let file = spawn_blocking(move || source.read(None)).await.map_err(unavailable)?;

@@ -54,8 +54,9 @@ pub async fn run(command: &EtcdCommand) -> Result<(), Failure> {
 
 async fn leave(settings: &Settings, force: bool) -> Result<(), Failure> {
     let me = &settings.name;
-    if let Some(effect) = managed::preview_removal(settings, None).await? {
-        notify(&format!("{effect}."));
+    match managed::preview_removal(settings, None).await? {
+        Some(effect) => notify(&format!("{effect}.")),
+        None => notify(&format!("{me} runs no etcd member now; this keeps it from joining later.")),
     }
     // In the removal of a member, the next step deletes its data directory.
     if read_store(settings).await?.view.rule.is_some_and(|active| active.leader == *me) {

@@ -46,7 +46,7 @@ pub(super) async fn run(
     let keys = match &old.source {
         Some(source) => format!("The keys are taken from {}", source.display()),
         None => {
-            "This host has no etcd data or snapshot, so the dynamic configuration and the history are lost"
+            "This host has no etcd data or snapshot, so the history is lost, and the dynamic configuration comes from its saved copy"
                 .to_owned()
         }
     };

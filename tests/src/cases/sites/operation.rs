@@ -115,6 +115,16 @@ pub fn modes_and_planned_changes(cluster: &Cluster) -> Result<()> {
         "{successor:?} leads after {primary:?}"
     );
 
+    // These need no local etcd member.
+    let voters = wait_voters(&layout, north)?;
+    east1.cli(&["switchover", "--candidate", &east2.name(), "--force"])?.checked()?;
+    ensure!(layout.wait_whole()? == *east2 && !voters.contains(east2));
+    east2.cli(&["switchover", "--scheduled", "2099-01-01T00:00:00+00:00", "--force"])?.checked()?;
+    east2.cli(&["flush", "switchover", "--force"])?.checked()?;
+    refused(east2.cli(&["rotate", "all", "--force"])?, "waiting for the clients")?;
+    east2.cli(&["rotate", "all", "--force", "--clients-ready"])?.checked()?;
+    layout.wait_whole()?;
+
     // Another host of the site takes the place of a voter that leaves.
     east1.cli(&["etcd", "leave", "--force"])?.checked()?;
     ensure!(wait_voters(&layout, north)?[0] == *east2);

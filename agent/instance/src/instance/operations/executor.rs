@@ -24,6 +24,7 @@ use primacy_core::policy::disk_space::Level;
 use primacy_core::policy::restore::RESTORED;
 use primacy_core::policy::standby_cluster::REMOTE;
 use primacy_core::rebuild::LastSeen;
+use primacy_core::role::{DemotionReason, Role};
 use primacy_core::{DataDirId, Message, Node, Span};
 use primacy_postgres::{Instant, SyncStandbys, Upstream, files, names};
 use std::cell::Cell;
@@ -370,10 +371,18 @@ impl Executor {
 /// The members that may be elected once this node has released its lease, each with its server.
 fn successors(ctx: &Context) -> Vec<(String, Upstream)> {
     let view = ctx.status.view();
-    let is_leaving =
-        ctx.with_node(|node| matches!(node.role(), primacy_core::Role::Leaving(_))) == Some(true);
-    let listed = view.rule.iter().filter(|_| is_leaving).flat_map(|record| record.quorum.members.keys());
-    listed
+    let reason = ctx.with_node(|node| match node.role() {
+        Role::Leaving(demoting) => Some(demoting.reason().clone()),
+        _ => None,
+    });
+    let Some(reason) = reason.flatten() else { return Vec::new() };
+    let mut names: BTreeSet<_> = view.rule.iter().flat_map(|record| record.quorum.members.keys()).collect();
+    // `synchronous_cross_site` can leave the target of a switchover unlisted.
+    if let DemotionReason::HandOver(Some(target)) = &reason {
+        names.insert(target);
+    }
+    names
+        .into_iter()
         .filter(|name| view.members.get(*name).is_some_and(|it| it.priority > 0))
         .filter_map(|name| Some((name.to_string(), ctx.upstream(name).ok()?)))
         .collect()

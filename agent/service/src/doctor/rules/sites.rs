@@ -33,11 +33,13 @@ pub(super) fn sites(facts: &Facts) -> Vec<Outcome> {
     let unplaced = hosts.iter().filter(|name| stored.sites.of(name).is_none());
     let mut outcomes: Vec<Outcome> = unplaced
         .map(|name| {
-            let remedy = "set `site` in its configuration file, and restart its agent";
+            let remedy =
+                "set `site` in its configuration file; then reload a member's agent, or restart a witness's";
             Outcome::warning("it has no site, so it never counts as a host in another site", remedy)
                 .about(name.as_str())
         })
         .collect();
+    outcomes.extend(misspellings(&names));
     let has_primary =
         |leader: &Name| answering(facts).any(|(name, status)| name == leader.as_str() && is_primary(status));
     match stored.record.as_ref().filter(|record| has_primary(&record.leader)) {
@@ -59,6 +61,22 @@ pub(super) fn sites(facts: &Facts) -> Vec<Outcome> {
             cluster.voters = voters;
             let is_paused = facts.config.as_ref().is_ok_and(|config| config.maintenance.is_some());
             outcomes.extend(names.iter().map(|site| judge(&cluster, site, is_paused).about(site)));
+        }
+    }
+    outcomes
+}
+
+/// A misspelled name counts as another site, so a local standby could acknowledge commits alone.
+fn misspellings(names: &BTreeSet<&str>) -> Vec<Outcome> {
+    let mut seen = BTreeMap::new();
+    let mut outcomes = Vec::new();
+    for name in names {
+        let letters: String = name.to_lowercase().chars().filter(|it| it.is_alphanumeric()).collect();
+        if let Some(other) = seen.insert(letters, name) {
+            let message =
+                format!("{other:?} and {name:?} count as different sites, so commits may stay in one place");
+            let remedy = "spell `site` the same way on all hosts of a site; `primacy list` shows the names";
+            outcomes.push(Outcome::warning(message, remedy).about(other));
         }
     }
     outcomes
@@ -116,17 +134,20 @@ struct Finding {
 }
 
 fn explain(cluster: &Cluster<'_>, weakness: &Weakness) -> Finding {
-    const REPAIR: &str = "start or add a standby in another site, or wait until it has caught up";
+    const REPAIR: &str = "start or add a standby in another site, or wait until it has caught up; it must have neither a replay \
+        delay nor the tags nofailover, nosync or replicatefrom";
     let list = |names: &[Name]| names.iter().map(Name::as_str).collect::<Vec<_>>().join(", ");
     let finding = |reason: String, remedy: &str| Finding { reason, remedy: remedy.to_owned() };
     let mode = cluster.sites.cross_site;
     match weakness {
         Weakness::StoreQuorum { remaining, needed } => finding(
             format!("etcd needs {needed} voters, and only {remaining} work in other sites"),
-            if cluster.voters.values().all(|works| *works) {
+            if cluster.voters.keys().any(|name| cluster.sites.of(name).is_none()) {
+                "set `site` on every host"
+            } else if cluster.voters.values().all(|works| *works) {
                 "add a host in a third site with `primacy join --site`; with --witness, it stores no database"
             } else {
-                "start the etcd members that are down"
+                "start the etcd members that are down, or run `primacy etcd remove NAME` so that another host of that site joins"
             },
         ),
         Weakness::LocalCommits { standbys } => finding(
@@ -147,11 +168,26 @@ fn explain(cluster: &Cluster<'_>, weakness: &Weakness) -> Finding {
         ),
         Weakness::CommitsBlock { remaining, needed } => finding(
             format!(
-                "commits would block, because synchronous_mode_strict needs {needed} standbys, and {} leaves {remaining}",
+                "commits would block, because {} leaves {remaining} of the {needed} that synchronous_mode_strict needs as synchronous standbys",
                 mode.name()
             ),
-            "add a standby, use synchronous_cross_site=prefer_remote, or turn off synchronous_mode_strict",
+            if mode == CrossSite::PreferRemote {
+                "add a standby, lower synchronous_node_count, or turn off synchronous_mode_strict"
+            } else {
+                "add a standby, use synchronous_cross_site=prefer_remote, or turn off synchronous_mode_strict"
+            },
         ),
         _ => finding("no standby in another site can be elected".to_owned(), REPAIR),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn names_that_differ_only_in_case_or_punctuation_are_reported() {
+        assert_eq!(misspellings(&["east", "East", "dc-1", "dc_1", "west"].into()).len(), 2);
+        assert!(misspellings(&["eu-west-1a", "eu-west-1b", "eu-west-2a"].into()).is_empty());
     }
 }

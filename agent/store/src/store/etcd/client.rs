@@ -17,6 +17,9 @@ use primacy_etcd::{Client, Code, Compare, Config, Error, Instant, Is, Keys, Op, 
 use std::path::Path;
 use std::time::Duration;
 
+/// How many further endpoints a write tries: the absent local one and one failed voter may precede a working one.
+const UNSENT_RETRIES_MAX: usize = 2;
+
 /// The timeout of one attempt on one etcd member. It is shorter than the core's request timeout, so that the client
 /// leaves an unresponsive member before the core repeats the request. It grows while all members are slow.
 pub(super) const ATTEMPT_TIMEOUT: Duration = Duration::from_millis(350);
@@ -211,7 +214,16 @@ impl Backend for EtcdClient {
             self.etcd.put(key.clone(), value.clone(), Some(etcd_lease(*lease)), deadline).await?;
             return Ok(true);
         }
-        Ok(self.txn(expected, writes, Vec::new(), deadline).await?.succeeded)
+        // A new client starts at the local etcd member, which a host may lack. A request that was not sent can be repeated.
+        let mut retries = 0;
+        loop {
+            match self.txn(expected.clone(), writes.clone(), Vec::new(), deadline).await {
+                Err(Error::NotSent { .. }) if retries < UNSENT_RETRIES_MAX && Instant::now() < deadline => {
+                    retries += 1
+                }
+                result => return Ok(result?.succeeded),
+            }
+        }
     }
 
     async fn transact(

@@ -59,13 +59,14 @@ pub(super) async fn end_short_log(local: LocalEtcd) {
     }
 }
 
-/// Makes this agent's supervisor restart etcd, unless the host has left it, and waits until the new process is healthy.
+/// Makes this agent's supervisor restart etcd, unless the host has no member, and waits until the new process is healthy.
 ///
 /// # Errors
 /// If the others would have no quorum, unless the caller `tolerates_outage`, or if the member does not return.
 pub async fn restart(settings: &Settings, tolerates_outage: bool) -> anyhow::Result<()> {
     let Some(local) = LocalEtcd::of(settings) else { return Ok(()) };
-    if local.has_marker(LEFT) {
+    let is_running = supervised().as_ref().is_some_and(|(_, request)| !request.is_closed());
+    if local.has_marker(LEFT) || !(is_running || local.has_data()?) {
         return Ok(());
     }
     // The program may have been replaced by one that must not start.
