@@ -55,7 +55,10 @@ pub(crate) fn hands_over_running(state: &State) -> bool {
 pub(crate) fn wal_end_to_publish(state: &State, epoch: Epoch, activating: bool) -> Lsn {
     let published = state.store.heartbeat().filter(|heartbeat| heartbeat.epoch == epoch);
     let published = published.map_or(Lsn(0), |heartbeat| heartbeat.end);
+    let is_recorded = state.store.quorum_record().is_none_or(|it| it.leader_copy == state.local.data_dir());
     match state.local.data() {
+        // A standby leader's new clone is not electable yet, so its position could leave no member within the lag limit.
+        Some(_) if state.lease.is_standby() && !is_recorded => published,
         Some(data) if activating => data.position.lsn,
         Some(_) if state.store.active_epoch() < epoch => published,
         Some(data) => data.position.lsn.max(published),

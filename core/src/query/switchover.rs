@@ -91,7 +91,8 @@ pub(crate) fn awaited_successor(state: &State) -> Option<(&Name, bool)> {
         if is_electable(name) {
             state.requests.is_running(name) || state.role.crash_restarts() > 0
         } else {
-            state.requests.is_running(name) && quorum.acks == 0
+            let is_allowed = sites::own_home(state).is_none_or(|home| home.allows(name));
+            state.requests.is_running(name) && quorum.acks == 0 && is_allowed
         }
     };
     let others = || state.store.view().members.values().filter(|member| member.name != *state.me());
