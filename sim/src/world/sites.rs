@@ -1,7 +1,7 @@
 //! The members' sites. [`Setup`] cannot gain a field, so they are part of the names.
 //!
 //! A member named `a@1:balanced` has `site: 1`, in a cluster with `synchronous_cross_site: balanced`. Without a mode in any
-//! name, the mode is `prefer_remote`. A [`replicatefrom` tag](super::cascade) follows the site.
+//! name, the mode is `prefer_remote`. A `replicatefrom` tag follows the site.
 
 use super::event::HostId;
 use super::state::Setup;

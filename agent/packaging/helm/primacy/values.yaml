@@ -144,8 +144,8 @@ antiAffinity:
   topologyKey: kubernetes.io/hostname
 
 sites:
-  # Spreads the members evenly over the zones, and makes each member's zone its site. A new cluster's commits then reach another
-  # zone. The members read their nodes, for which the chart creates a ClusterRole.
+  # Spreads the members evenly over the zones, and makes each member's zone its site. A new cluster's commits then
+  # reach another zone. The members read their nodes, for which the chart creates a ClusterRole.
   enabled: false
   topologyKey: topology.kubernetes.io/zone
 
