@@ -32,6 +32,19 @@ fn wait_metric(primary: &Node, value: &str) -> Result<()> {
     })
 }
 
+/// A host that has left etcd would otherwise raise the alert for an unhealthy member. Its agent removes the metrics at the
+/// observation that follows the removal of the member.
+fn wait_no_etcd_metrics(node: &Node) -> Result<()> {
+    wait_until(&format!("{node:?} has no metrics of etcd"), TIMEOUT, || {
+        let page = node.get("/metrics")?.text;
+        Ok(page.contains("primacy_needs_operator") && !page.contains("primacy_etcd_"))
+    })
+}
+
+fn wait_event(node: &Node, name: &str) -> Result<()> {
+    wait_until(&format!("{node:?} logs the event {name}"), TIMEOUT, || Ok(node.has_logged_event(name)))
+}
+
 fn edit_config(node: &Node, setting: &str) -> Result<()> {
     node.cli(&["edit-config", "--force", "--set", setting])?.checked().map(drop)
 }
@@ -42,7 +55,7 @@ pub fn from_setup_to_site_loss(cluster: &Cluster) -> Result<()> {
         unreachable!("a layout has five hosts")
     };
     wait_metric(east1, " 0")?;
-    ensure!(east1.has_logged_event("commits_stay_in_site"));
+    wait_event(east1, "commits_stay_in_site")?;
     refused(deployment::join(west1, east1, &[])?, "pass --site")?;
     (2..SITES.len()).try_for_each(|index| layout.join(index))?;
     let voters = wait_voters(&layout, east2)?;
@@ -50,11 +63,8 @@ pub fn from_setup_to_site_loss(cluster: &Cluster) -> Result<()> {
     layout.wait_whole()?;
     wait_standbys(east1, 2, &[east2, west1, west2])?;
     wait_metric(east1, " 1")?;
-    ensure!(east1.has_logged_event("commits_reach_other_site"));
-    ensure!(
-        !east2.get("/metrics")?.text.contains("primacy_etcd_healthy"),
-        "a host without etcd would raise an alert"
-    );
+    wait_event(east1, "commits_reach_other_site")?;
+    wait_no_etcd_metrics(east2)?;
     let list = east1.cli(&["list", "--site", "west"])?.checked()?;
     ensure!(list.matches("| west ").count() == 2 && !list.contains("east"), "{list}");
 
