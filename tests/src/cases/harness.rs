@@ -11,7 +11,7 @@ pub use crate::system::stores::Store;
 pub struct Case {
     /// The case's name on the command line.
     pub name: &'static str,
-    /// Whether the default `cargo verify` runs it.
+    /// Whether `cargo verify --ci` runs it.
     pub quick: bool,
     /// The store that it needs, if it does not use the lab's.
     pub(super) store: Option<Store>,
@@ -21,7 +21,7 @@ pub struct Case {
 }
 
 impl Case {
-    /// A case for every `cargo verify`.
+    /// A case for `cargo verify --ci` and `--full`.
     pub const fn quick(name: &'static str, run: fn(&Cluster) -> anyhow::Result<()>) -> Case {
         Case { name, quick: true, store: None, has_spares: false, run }
     }

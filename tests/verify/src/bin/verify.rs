@@ -11,7 +11,10 @@ use primacy_verify::system::{packages, postgres};
 #[derive(Parser)]
 #[command(name = "cargo verify")]
 struct Arguments {
-    /// Add the long checks and the other PostgreSQL versions. Takes hours. Implies --serial.
+    /// Run the checks of continuous integration, instead of the quick selection.
+    #[arg(long)]
+    ci: bool,
+    /// Run those of --ci, the long checks and the other PostgreSQL versions. Takes hours. Implies --serial.
     #[arg(long)]
     full: bool,
     /// Skip the steps that have passed on this commit with the same uncommitted changes, according to
@@ -24,7 +27,7 @@ struct Arguments {
     /// The PostgreSQL to test with: a major version from 14 to 19, or its bin directory [env: PRIMACY_TEST_PG].
     #[arg(long, value_name = "MAJOR|BIN_DIR")]
     postgres: Option<postgres::Choice>,
-    /// The steps to run. Default: all.
+    /// The steps to run. Default: a quick selection.
     #[arg(value_name = "STEP")]
     names: Vec<String>,
 }
@@ -41,7 +44,10 @@ fn main() -> ExitCode {
 }
 
 /// Returns whether all steps passed.
-fn run(Arguments { full, resume, serial, postgres, names }: Arguments) -> Result<bool> {
+fn run(Arguments { ci, full, resume, serial, postgres, mut names }: Arguments) -> Result<bool> {
+    if names.is_empty() && !ci && !full {
+        names = runner::QUICK_STEPS.iter().map(ToString::to_string).collect();
+    }
     let steps = runner::with_build(runner::select(full, &names)?);
     // Install Debian's packages first, because they may provide the requested version.
     if postgres.is_some() {

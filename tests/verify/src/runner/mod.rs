@@ -18,4 +18,4 @@ mod semver;
 mod steps;
 
 pub use schedule::{resume, run};
-pub use steps::{Step, select, with_build};
+pub use steps::{QUICK_STEPS, Step, select, with_build};

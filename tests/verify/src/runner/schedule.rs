@@ -7,7 +7,7 @@ use super::failures::{self, Failure};
 use super::output::Counts;
 use super::progress::{Progress, clock};
 use super::results::Results;
-use super::steps::{Lane, Step, TARGET};
+use super::steps::{Lane, Step};
 
 /// The nice value of the background lane: the lowest priority.
 const BACKGROUND_NICE: i32 = 19;
@@ -40,15 +40,14 @@ fn run_and_summarize(steps: &[Step], overlap: bool, results: &Results) -> bool {
     println!();
     for Outcome { name, counts: Counts { passed, failed }, duration, .. } in &outcomes {
         let result = if *failed == 0 { "ok" } else { "FAILED" };
-        println!("{name:<11} {:7.1} s {passed:6} passed  {result}", duration.as_secs_f64());
+        println!("{name:<12} {:7.1} s {passed:6} passed  {result}", duration.as_secs_f64());
     }
     let failures: Vec<_> = outcomes.iter().flat_map(|outcome| outcome.failures.clone()).collect();
     print!("{}", failures::report(&failures));
     let total = progress.elapsed();
     print!("total {} min", clock(total));
     if let Some(build) = outcomes.iter().find(|outcome| outcome.name == "build") {
-        let target = if overlap { format!(" (target: {})", clock(TARGET)) } else { String::new() };
-        print!(", {} after the build{target}", clock(total - build.finished));
+        print!(", {} after the build", clock(total - build.finished));
     }
     let passed: usize = outcomes.iter().map(|outcome| outcome.counts.passed).sum();
     let failed: usize = outcomes.iter().map(|outcome| outcome.counts.failed).sum();

@@ -1,9 +1,9 @@
 //! The steps of `cargo verify`.
 //!
-//! A default run should finish within [`TARGET`] after the build on two cores. To shorten it, narrow a `Quick` step's
-//! arguments or make the step `Full`. `--full` must always cover everything that the default run covers.
+//! A default run has the steps in [`QUICK_STEPS`], and should finish within 8 minutes after the build on two cores.
+//! `--ci` covers everything that it covers, and `--full` everything that `--ci` covers.
 //!
-//! A default run has the same inputs for every commit, on every machine and date. Random inputs belong in `Full` steps.
+//! Only `--full` has random inputs. The other runs have the same inputs for every commit, on every machine and date.
 
 use std::process::Command;
 use std::time::Duration;
@@ -12,17 +12,30 @@ use anyhow::{Result, bail};
 
 use super::{clients, fuzz, installed, javascript, released, scripts, semver};
 use Lane::{Background, Foreground, Setup};
-use Mode::{Always, Full, Named, Quick};
+use Mode::{Always, Ci, Full, Named};
 
-/// The intended duration of a default run after the build, on two cores.
-pub(super) const TARGET: Duration = Duration::from_secs(12 * 60);
+/// The steps of a run without options or names.
+pub const QUICK_STEPS: &[&str] = &[
+    "packages",
+    "format",
+    "build",
+    "tidy",
+    "quick-model",
+    "quick-seeds",
+    "clippy",
+    "unit-tests",
+    "network",
+    "quick-faults",
+    "quick-cases",
+];
 
 /// The runs that include a step.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Mode {
+    /// `--ci` and `--full`.
     Always,
-    /// Only the default run; `--full` has a longer step of the same name.
-    Quick,
+    /// Only `--ci`; `--full` has a longer step of the same name.
+    Ci,
     /// Only a run without `--full` that names the step; `--full` has a longer step that includes it.
     Named,
     /// Only `--full`, or a run that names the step.
@@ -36,7 +49,7 @@ pub(super) enum Lane {
     Setup,
     /// Uses real processes and timeouts, and mostly waits. These steps run one at a time at normal priority.
     Foreground,
-    /// Only computes, so its result does not depend on timing. In a default run, these steps run one at a time at the
+    /// Only computes, so its result does not depend on timing. Without `--full`, these steps run one at a time at the
     /// lowest priority, on the CPU time that the foreground steps leave unused.
     Background,
 }
@@ -95,8 +108,8 @@ impl Step {
     }
 }
 
-/// The worlds of a default run: a small one for each part of the protocol.
-const QUICK_MODEL: &str = "@primacy-model check leader-key-loss bootstrap restored-standby switchover-lease-release \
+/// The worlds of `--ci`: a small one for each part of the protocol.
+const CI_MODEL: &str = "@primacy-model check leader-key-loss bootstrap restored-standby switchover-lease-release \
     switchover-durability agent-shutdown handover-priority heartbeat-loss agent-freeze sync-failover \
     strict-failover-diverged crash-failover standby-cluster cascade default-partition default-late-request \
     default-double-failover";
@@ -122,7 +135,9 @@ const STEPS: &[Step] = &[
     step("tidy",        Always, Setup,        5, "cargo test --workspace --test tidy"),
     step("api",         Always, Setup,        5, "cargo build --workspace --test released_api"),
 
-    step("simulation",  Quick,  Background,  25, "@primacy-sim sweep --coverage --seeds 0..1000"),
+    step("quick-model", Named,  Background,  10, "@primacy-model check bootstrap sync-failover default-partition"),
+    step("quick-seeds", Named,  Background,  15, "@primacy-sim sweep --seeds 0..200"),
+    step("simulation",  Ci,     Background,  25, "@primacy-sim sweep --coverage --seeds 0..1000"),
     step("simulation",  Full,   Background,  60, "@primacy-sim sweep --coverage --seeds 0..5000"),
     step("driver",      Always, Background,  15, "@primacy-sim driver --coverage"),
     step("new-seeds",   Named,  Background,  15, "@primacy-sim sweep --commit-seeds 200"),
@@ -138,30 +153,32 @@ const STEPS: &[Step] = &[
     step("semver",      Full,   Background,  90, "").action(Action::Prepare(semver::check)),
     step("installed",   Full,   Background,  30, "").action(Action::Prepare(installed::check)),
     step("fuzz",        Full,   Background,  90, "").action(Action::Prepare(fuzz::run)),
-    step("exhaust",     Quick,  Background,  20, "@primacy-sim exhaust --every 15 switchover failover clean-stop"),
+    step("exhaust",     Ci,     Background,  20, "@primacy-sim exhaust --every 15 switchover failover clean-stop"),
     step("exhaust",     Full,   Background,  30, "@primacy-sim exhaust switchover failover clean-stop"),
     step("exhaust-all", Full,   Background,  60, "@primacy-sim exhaust --every 7 --pairs 3000").aliases(&["exhaust"]),
     step("bugs",        Full,   Background,  60, "@primacy-sim bugs").aliases(&["mistakes"]),
     step("proof",       Always, Background,  20, "@primacy-model prove"),
-    step("model",       Quick,  Background,  20, QUICK_MODEL),
+    step("model",       Ci,     Background,  20, CI_MODEL),
     step("model",       Full,   Background,  30, "@primacy-model check"),
     step("model-bugs",  Full,   Background,  60, "@primacy-model bugs").aliases(&["bugs", "mistakes"]),
 
-    step("tests",       Always, Foreground,  30, "env PROPTEST_RNG_SEED=1 cargo test --workspace --no-fail-fast --lib --bins --test rules --test verdicts --test etcd --test guard --test proxy_sockets"),
+    step("tests",       Always, Foreground,  30, "env PROPTEST_RNG_SEED=1 cargo test --workspace --no-fail-fast --lib --bins --test rules --test verdicts --test etcd --test guard --test proxy_sockets").aliases(&["unit-tests"]),
     step("properties",  Full,   Foreground,  15, "env PROPTEST_CASES=10000 cargo test --workspace --lib -- model:: policy:: render::").aliases(&["tests"]),
     step("doc-tests",   Always, Foreground,  10, "cargo test --workspace --doc").aliases(&["tests"]),
-    step("server",      Quick,  Foreground,  30, "cargo test --workspace --test server -- lifecycle:: sync_mode:: rewind:: loss::").aliases(&["tests"]),
+    step("server",      Ci,     Foreground,  30, "cargo test --workspace --test server -- lifecycle:: sync_mode:: rewind:: loss::").aliases(&["tests"]),
     step("server",      Full,   Foreground,  30, "cargo test --workspace --test server").aliases(&["tests", "server-all"]),
     step("slow-tests",  Full,   Foreground,   5, "cargo test --workspace -- --ignored").aliases(&["tests"]),
     step("network",     Always, Foreground,   1, "@lab check"),
-    step("clusters",    Quick,  Foreground,  10, "@lab --name verify fault quick"),
+    step("quick-faults", Named, Foreground,  10, "@lab --name verify fault primary-host-loss primary-and-etcd-leader-partition switchover"),
+    step("quick-cases", Named,  Foreground,  10, "@lab case backup-restore restore-cluster"),
+    step("clusters",    Ci,     Foreground,  10, "@lab --name verify fault quick"),
     step("clusters",    Full,   Foreground,  60, "@lab --name verify fault all --times 3"),
     step("managed-etcd", Full,  Foreground,  60, "@lab --name verify --managed-etcd fault etcd bootstrap primary-host-loss host-shutdown switchover"),
     step("init-faults", Full,   Foreground,  90, "@lab --name verify --init fault all"),
     step("init-chaos",  Full,   Foreground,  40, "@lab --name verify --init chaos --minutes 20 --pgbench 2 --storage-faults"),
     step("soak",        Full,   Foreground,  90, "@lab --name verify --postgres 14 --init chaos --minutes 60 --pgbench 2 --rate 20 --soak --upgrade-to 15"),
     step("life",        Full,   Foreground, 180, "@lab life --saved --count 10"),
-    step("cases",       Quick,  Foreground,  30, "@lab case quick"),
+    step("cases",       Ci,     Foreground,  30, "@lab case quick"),
     step("cases",       Full,   Foreground, 600, "@lab case all --no-skips"),
     step("fence",       Full,   Foreground,  30, "@lab fence --load=idle,busy --kill=agent,guard,both,network"),
     step("watchdog",    Full,   Foreground,  30, "@lab watchdog"),
@@ -177,9 +194,9 @@ const STEPS: &[Step] = &[
     step("postgres-19", Full,   Foreground,  60, "@verify --postgres 19 server-all clusters cases"),
 ];
 
-/// The steps of a default or full run, limited to `names` unless that is empty.
+/// The steps of `--ci` or `--full`, limited to `names` unless that is empty.
 ///
-/// A name that only `--full` has selects its step in a default run, too.
+/// A name that only `--full` has selects its step without `full`, too.
 ///
 /// # Errors
 /// Fails if a name is unknown.
@@ -224,7 +241,7 @@ mod tests {
     }
 
     #[test]
-    fn full_run_has_every_default_step_exactly_once() {
+    fn full_run_has_every_ci_step_exactly_once() {
         let full = names(true, "");
         for name in names(false, "").iter().chain(&full) {
             assert_eq!(full.iter().filter(|other| *other == name).count(), 1, "{name}");
@@ -232,7 +249,12 @@ mod tests {
     }
 
     #[test]
-    fn default_run_has_fixed_seeds_and_worlds() {
+    fn each_quick_name_selects_one_step() {
+        assert_eq!(names(false, &QUICK_STEPS.join(" ")).len(), QUICK_STEPS.len());
+    }
+
+    #[test]
+    fn ci_run_has_fixed_seeds_and_worlds() {
         for step in select(false, &[]).unwrap() {
             let Action::Run(command) = step.action else { continue };
             assert!(!command.contains("--commit-seeds") && !command.contains("--within"), "{command}");
