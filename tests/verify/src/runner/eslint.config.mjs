@@ -1,4 +1,4 @@
-// The rules for the dashboard's scripts. `cargo verify` copies this file to the directory in which it installs ESLint.
+// The rules for the repository's JavaScript. `cargo verify` copies this file to the directory in which it installs ESLint.
 
 import js from "@eslint/js";
 

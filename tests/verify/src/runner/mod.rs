@@ -8,6 +8,7 @@ mod failures;
 mod fuzz;
 mod installed;
 mod javascript;
+mod manual;
 mod output;
 mod progress;
 mod released;

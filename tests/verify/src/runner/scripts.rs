@@ -93,19 +93,18 @@ fn from_conda_forge(name: &str) -> Result<PathBuf> {
     if !program.exists() {
         let micromamba =
             paths::program("micromamba").with_context(|| format!("put {name} or micromamba in PATH"))?;
-        let mut install = Command::new(micromamba);
-        install.args([
-            "create",
-            "--yes",
-            "--quiet",
-            "--override-channels",
-            "--channel=conda-forge",
-            "--prefix",
-        ]);
-        install.arg(&prefix).arg(name);
-        capture(install).with_context(|| format!("install {name} with micromamba"))?;
+        conda_install(&micromamba, &prefix, name)?;
     }
     Ok(program)
+}
+
+/// Installs a package from conda-forge, given as `name` or `name=version`, in the new directory `prefix`.
+pub(super) fn conda_install(micromamba: &Path, prefix: &Path, package: &str) -> Result<()> {
+    let mut install = Command::new(micromamba);
+    install.args(["create", "--yes", "--quiet", "--override-channels", "--channel=conda-forge"]);
+    install.arg("--prefix").arg(prefix).arg(package);
+    capture(install).with_context(|| format!("install {package} with micromamba"))?;
+    Ok(())
 }
 
 /// The files below `directory` that end in `.sh` or start with a shell's `#!` line.

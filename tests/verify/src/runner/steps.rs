@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use anyhow::{Result, bail};
 
-use super::{clients, fuzz, installed, javascript, released, scripts, semver};
+use super::{clients, fuzz, installed, javascript, manual, released, scripts, semver};
 use Lane::{Background, Foreground, Setup};
 use Mode::{Always, Ci, Full, Named};
 
@@ -157,6 +157,7 @@ const STEPS: &[Step] = &[
     step("exhaust",     Full,   Background,  30, "@primacy-sim exhaust switchover failover clean-stop"),
     step("exhaust-all", Full,   Background,  60, "@primacy-sim exhaust --every 7 --pairs 3000").aliases(&["exhaust"]),
     step("bugs",        Full,   Background,  60, "@primacy-sim bugs").aliases(&["mistakes"]),
+    step("manual",      Always, Background,  20, "").action(Action::Prepare(manual::check)),
     step("proof",       Always, Background,  20, "@primacy-model prove"),
     step("model",       Ci,     Background,  20, CI_MODEL),
     step("model",       Full,   Background,  30, "@primacy-model check"),
