@@ -1,7 +1,7 @@
 //! References to documents and paths must be valid in any checkout.
 
 use super::repository::{all_files, assert_none, files, name, read, root};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 #[test]
 fn no_file_mentions_a_machine_specific_path() {
@@ -32,6 +32,30 @@ fn links_between_pages_resolve() {
 }
 
 #[test]
+fn summary_lists_every_page_of_the_manual() {
+    let summary = manual().join("SUMMARY.md");
+    let listed: Vec<PathBuf> = links(&read(&summary)).iter().map(|link| manual().join(link)).collect();
+    let missing = manual_pages().into_iter().filter(|page| *page != summary && !listed.contains(page));
+    assert_none("add these pages to docs/SUMMARY.md", missing.map(|page| name(&page)));
+}
+
+/// The site and the packages contain no other part of the repository.
+#[test]
+fn links_of_the_manual_stay_inside_it() {
+    let mut leaving = Vec::new();
+    for page in manual_pages() {
+        let depth = page.ancestors().skip(1).take_while(|directory| *directory != manual()).count();
+        let outside = "../".repeat(depth + 1);
+        for link in links(&without_code(&read(&page))) {
+            if link.starts_with(&outside) {
+                leaving.push(format!("{}: {link}", name(&page)));
+            }
+        }
+    }
+    assert_none("replace these links with the file's path as code", leaving);
+}
+
+#[test]
 fn changelog_exists() {
     assert!(root().join("CHANGELOG.md").is_file(), "CHANGELOG.md is missing");
 }
@@ -42,6 +66,14 @@ fn parses_links_anchors_and_document_names() {
     assert_eq!(anchor("## What `cargo lab` *does*, now"), Some("what-cargo-lab-does-now".into()));
     let document = ["THIS", ".md"].concat();
     assert_eq!(upper_case_documents(&format!("as {document} and x.md say")), [document]);
+}
+
+fn manual() -> PathBuf {
+    root().join("docs")
+}
+
+fn manual_pages() -> Vec<PathBuf> {
+    files("md").into_iter().filter(|path| path.starts_with(manual())).collect()
 }
 
 /// The upper-case Markdown file names in `text`, such as `README.md`.
