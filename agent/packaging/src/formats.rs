@@ -17,6 +17,8 @@ const TARBALL: &[(&str, &str)] = &[
     ("systemd", "lib/systemd/system"),
     ("monitoring/alerts.yml", "share/primacy/monitoring/alerts.yml"),
     ("monitoring/grafana-dashboard.json", "share/primacy/monitoring/grafana-dashboard.json"),
+    ("docs", "share/primacy/docs"),
+    ("html", "share/doc/primacy/html"),
     ("man", "share/man/man1"),
     ("completions/bash", "share/bash-completion/completions/primacy"),
     ("completions/zsh", "share/zsh/site-functions/_primacy"),

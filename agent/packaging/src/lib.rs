@@ -1,10 +1,11 @@
 //! Builds Primacy's `.deb`, `.rpm` and tarball.
 //!
-//! All three are made from one staging directory, which holds the stripped executables, the files that the agent generates
-//! and a copy of this crate's data files. `metadata.toml` says where the `.deb` and the `.rpm` install them.
+//! All three are made from one staging directory, which holds the stripped executables, the files that the agent generates,
+//! the manual and a copy of this crate's data files. `metadata.toml` says where the `.deb` and the `.rpm` install them.
 #![allow(clippy::disallowed_methods, reason = "a build tool, which is not part of the agent")]
 
 mod formats;
+mod manual;
 mod stage;
 mod tools;
 
@@ -81,6 +82,7 @@ pub fn build(options: &Options) -> Result<Vec<PathBuf>> {
         for packager in options.format.iter().filter_map(|format| format.packager()) {
             packager.command()?;
         }
+        tools::MDBOOK.command()?;
         let simulators = options.tools.clone().map_or_else(tools::build_simulators, Ok)?;
         anyhow::Ok((agent.join().expect("the build does not panic")?, simulators))
     })?;

@@ -6,8 +6,8 @@ use std::process::Command;
 
 use anyhow::{Context, Result};
 
-use crate::Options;
 use crate::tools::{SIMULATORS, repository, run, sources, target};
+use crate::{Options, manual};
 
 /// A staging directory. Dropping it removes the directory.
 pub(crate) struct Stage {
@@ -47,6 +47,8 @@ impl Stage {
             let script = run(Command::new(binary).args(["completions", shell]))?;
             fs::write(stage.path("completions").join(shell), script)?;
         }
+        manual::copy_pages(&stage.path("docs"))?;
+        manual::build_site(&stage.path("html"))?;
         stage.write_debian_changelog(options)?;
         Ok(stage)
     }

@@ -17,6 +17,8 @@ pub(crate) struct Tool {
 pub(crate) const CARGO_DEB: Tool = Tool { name: "cargo-deb", version: "3.8.0", profile: "dev" };
 pub(crate) const CARGO_GENERATE_RPM: Tool =
     Tool { name: "cargo-generate-rpm", version: "0.21.1", profile: "release" };
+/// `tests/verify/src/runner/manual.rs` names the same version.
+pub(crate) const MDBOOK: Tool = Tool { name: "mdbook", version: "0.5.2", profile: "dev" };
 
 impl Tool {
     /// The tool from `PATH` if it has the pinned version, or else a private copy in `target/tools`.
@@ -24,8 +26,8 @@ impl Tool {
         let root = target().join("tools");
         let private = root.join("bin").join(self.name);
         let is_pinned = |program: &Path| {
-            let version = run(Command::new(program).arg("--version"));
-            version.is_ok_and(|text| text.split_whitespace().any(|word| word == self.version))
+            let version = run(Command::new(program).arg("--version")).unwrap_or_default();
+            version.split_whitespace().any(|word| word.trim_start_matches('v') == self.version)
         };
         if is_pinned(Path::new(self.name)) {
             return Ok(Command::new(self.name));
