@@ -11,7 +11,7 @@
 mod cli;
 mod daemon;
 
-use clap::Parser;
+use clap::{CommandFactory as _, FromArgMatches as _};
 use cli::{Cli, Command};
 use primacy_base::{config, host, http, status, telemetry};
 use primacy_instance::instance;
@@ -32,7 +32,9 @@ fn main() -> ExitCode {
     }
     primacy_process::confine_root();
     host::memory::release_large_buffers();
-    let cli = Cli::parse_from(cli::arguments::arguments(arguments.clone()));
+    let definition = cli::help::with_groups(Cli::command());
+    let matches = definition.get_matches_from(cli::arguments::arguments(arguments.clone()));
+    let cli = Cli::from_arg_matches(&matches).unwrap_or_else(|error| error.exit());
     let runtime = match tokio::runtime::Builder::new_current_thread().enable_all().build() {
         Ok(runtime) => runtime,
         Err(error) => {

@@ -2,15 +2,18 @@
 
 use super::adopt_args::{AdoptArgs, GenerateArgs};
 use super::etcd_args::EtcdCommand;
-use super::provision;
-use crate::config::{Endpoint, StoreUrl, parse_future_time, parse_time};
+use super::{help, provision};
+use crate::config::{Endpoint, StoreUrl, parse_duration, parse_future_time, parse_time};
 use clap::{Args, Parser, Subcommand, ValueEnum};
 use jiff::Timestamp;
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::time::Duration;
 
-const EXIT_CODES: &str = "\
+const AFTER_HELP: &str = "\
+`primacy help COMMAND` describes a command. The manual is /usr/share/doc/primacy/html/index.html,
+and the same pages are in /usr/share/primacy/docs/ as text.
+
 Exit codes:
   0  success
   1  refused or failed
@@ -20,7 +23,7 @@ Exit codes:
 
 /// The parsed command line.
 #[derive(Debug, Parser)]
-#[command(name = "primacy", version, about = "High availability for PostgreSQL: automatic failover with a single primary", after_help = EXIT_CODES)]
+#[command(name = "primacy", version, about = "High availability for PostgreSQL: automatic failover with a single primary", after_help = AFTER_HELP)]
 pub struct Cli {
     /// The command.
     #[command(subcommand)]
@@ -102,7 +105,7 @@ pub enum Command {
     Flush(FlushArgs),
     /// Force the promotion of a standby when no automatic failover is possible; may lose transactions
     Failover(FailoverArgs),
-    /// Promote a standby cluster: stop replicating from the other site, and make the standby leader the primary
+    /// Promote a standby cluster: stop replicating, and make the standby leader the primary
     PromoteCluster(PromoteArgs),
     /// Demote the cluster to a standby cluster: stop all writes, and replicate from another site
     DemoteCluster(DemoteArgs),
@@ -119,6 +122,7 @@ pub enum Command {
     /// Show the cluster's dynamic configuration
     ShowConfig(FormatArgs),
     /// Change the cluster's dynamic configuration, with options or in an editor
+    #[command(after_help = help::EDIT_CONFIG_EXAMPLES)]
     EditConfig(EditArgs),
     /// Make members reload their configuration files [default: all members]
     Reload(ReloadArgs),
@@ -129,25 +133,31 @@ pub enum Command {
     Restart(RestartArgs),
     /// Make this host's running agent and guard switch to the installed executable
     ///
-    /// PostgreSQL keeps running in its role, and no session ends. Run this as root or as the agent's user.
+    /// PostgreSQL keeps running in its role. No session ends, except those through a proxy inside the agent. Run this as root or
+    /// as the agent's user. To upgrade PostgreSQL to a later major version, use `primacy upgrade-postgres`.
+    #[command(after_help = help::UPGRADE_EXAMPLES)]
     Upgrade(UpgradeArgs),
     /// Upgrade the whole cluster to a later major version of PostgreSQL
     ///
     /// It checks every member and rehearses the upgrade first. Writes then pause while pg_upgrade runs. No table is copied.
+    /// The switch to the new version is irreversible: after it, only a restore returns to the old version.
+    #[command(after_help = help::UPGRADE_POSTGRES_EXAMPLES)]
     UpgradePostgres(UpgradePostgresArgs),
-    /// Delete the outdated pods of a StatefulSet with the update strategy OnDelete: the standbys first, and none while a member is down
+    /// Delete the outdated pods of a StatefulSet with the update strategy OnDelete
     ///
-    /// The Helm chart runs this in a Job, because the command would end with a member's pod.
+    /// It deletes the standbys' pods first, and none while a member is down. The Helm chart runs this in a Job, because the
+    /// command would end with a member's pod.
     ReplacePods(Cluster),
     /// Re-clone a standby and quarantine its old data directory [default: this configuration's member]
     Reinit(ReinitArgs),
     /// Set up, take, list and verify backups with pgBackRest
-    #[command(subcommand)]
+    #[command(subcommand, after_help = help::BACKUP_EXAMPLES)]
     Backup(super::backup_args::BackupCommand),
-    /// Restore a copy of the database on this host, beside the running cluster
+    /// Restore a copy of the database beside the running cluster, also for point-in-time recovery
     ///
-    /// The copy is a separate server with a private socket. It changes nothing in the cluster or in the repository until
-    /// --accept makes it the data of the whole cluster.
+    /// The copy is a separate server on this host, with a private socket. It changes nothing in the cluster or in the repository
+    /// until --accept makes it the data of the whole cluster.
+    #[command(after_help = help::RESTORE_EXAMPLES)]
     Restore(super::backup_args::RestoreArgs),
     /// Show, follow or abort the rolling restart, rotation, restore or major upgrade that is in progress
     Procedure(ProcedureArgs),
@@ -233,7 +243,7 @@ pub struct RestartArgs {
     #[arg(long, value_name = "TIME", value_parser = parse_time)]
     pub scheduled: Option<Timestamp>,
     /// How long to wait for each member; a restart that takes longer continues in the background
-    #[arg(long, value_name = "SECONDS", default_value_t = 300, value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(long, value_name = "DURATION", default_value = "300s", value_parser = positive_seconds)]
     pub timeout: u32,
     /// Do not ask for confirmation
     #[arg(long)]
@@ -294,7 +304,7 @@ pub struct UpgradeArgs {
     #[command(flatten)]
     pub cluster: Cluster,
     /// How long to wait for a clone, rewind, restart, switchover or callback in progress
-    #[arg(long, value_name = "SECONDS", default_value_t = 60, value_parser = clap::value_parser!(u32).range(1..))]
+    #[arg(long, value_name = "DURATION", default_value = "60s", value_parser = positive_seconds)]
     pub timeout: u32,
     /// Used by the running agent: check that this executable can replace an agent with the command line after `--`
     #[arg(long, hide = true)]
@@ -469,9 +479,12 @@ pub struct EventsArgs {
     /// Keep printing new events
     #[arg(short = 'f', long)]
     pub follow: bool,
-    /// Print each event as a line of JSON
-    #[arg(long)]
-    pub json: bool,
+    /// Output format; JSON has one event per line
+    #[arg(short = 'o', long = "format", default_value = "pretty", default_value_if("json", "true", "json"))]
+    pub output: provision::Format,
+    /// The same as -o json
+    #[arg(long, conflicts_with = "output")]
+    json: bool,
 }
 
 /// The arguments of `explain`.
@@ -546,7 +559,7 @@ pub struct PromoteArgs {
     #[command(flatten)]
     pub cluster: Cluster,
     /// How long to wait for the leader's new role; the change continues in the background after that
-    #[arg(long, value_name = "SECONDS", default_value_t = 120)]
+    #[arg(long, value_name = "DURATION", default_value = "120s", value_parser = seconds)]
     pub timeout: u32,
     /// Do not ask for confirmation
     #[arg(long)]
@@ -676,9 +689,13 @@ pub struct ProcedureArgs {
     /// End it, unless it has passed its point of no return
     #[arg(long)]
     pub abort: bool,
-    /// Print its record as JSON
-    #[arg(long, conflicts_with_all = ["follow", "abort"])]
-    pub json: bool,
+    /// Output format; JSON has the procedure's whole record
+    #[arg(short = 'o', long = "format", default_value = "pretty", default_value_if("json", "true", "json"))]
+    #[arg(conflicts_with_all = ["follow", "abort"])]
+    pub output: provision::Format,
+    /// The same as -o json
+    #[arg(long, conflicts_with_all = ["follow", "abort", "output"])]
+    json: bool,
 }
 
 #[derive(Args, Debug)]
@@ -709,4 +726,17 @@ pub struct UpgradePostgresArgs {
     /// Like --force, and also accept the loss of what the upgrade does not keep, such as unlogged tables and logical slots
     #[arg(long)]
     pub accept_loss: bool,
+}
+
+/// Parses a duration as a number of seconds.
+fn seconds(text: &str) -> Result<u32, &'static str> {
+    let seconds = parse_duration(text).and_then(|duration| u32::try_from(duration.as_secs()).ok());
+    seconds.ok_or("expected a duration such as 90s, 30min or 24h")
+}
+
+fn positive_seconds(text: &str) -> Result<u32, &'static str> {
+    match seconds(text)? {
+        0 => Err("expected at least one second"),
+        seconds => Ok(seconds),
+    }
 }

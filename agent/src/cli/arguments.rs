@@ -90,4 +90,24 @@ mod tests {
             assert_eq!(parsed(theirs), parsed(ours));
         }
     }
+
+    #[test]
+    fn timeouts_and_formats_have_both_spellings() {
+        for (line, expected) in [
+            ("restart --timeout 120", "timeout: 120,"),
+            ("restart --timeout 2min", "timeout: 120,"),
+            ("upgrade --timeout 90s", "timeout: 90,"),
+            ("promote-cluster --timeout 0", "timeout: 0,"),
+            ("events", "output: Pretty"),
+            ("events --json", "output: Json"),
+            ("events -f -o json", "output: Json"),
+            ("procedure --follow", "output: Pretty"),
+            ("procedure --json", "output: Json"),
+            ("procedure -o json", "output: Json"),
+        ] {
+            let parsed = Cli::try_parse_from(format!("primacy {line}").split(' ')).expect(line);
+            assert!(format!("{parsed:?}").contains(expected), "{line}: {parsed:?}");
+        }
+        assert!(Cli::try_parse_from(["primacy", "restart", "--timeout", "0"]).is_err());
+    }
 }

@@ -17,6 +17,7 @@ pub enum BackupCommand {
     ///
     /// Enabling archiving needs one rolling restart. Repeat the command after an interruption, or to change a setting; omitted
     /// options keep their values.
+    #[command(after_help = super::help::BACKUP_SETUP_EXAMPLES)]
     Setup(Box<SetupArgs>),
     /// Have the primary take a backup now, and show its progress
     Run {

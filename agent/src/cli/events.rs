@@ -3,6 +3,7 @@
 use super::args::EventsArgs;
 use super::cluster::{endpoint, read_cluster, settings};
 use super::failure::Failure;
+use super::provision::Format;
 use super::terminal::{self, check_write, printable};
 use crate::config::{Endpoint, Rest};
 use crate::http;
@@ -17,7 +18,7 @@ pub async fn events(args: &EventsArgs) -> Result<(), Failure> {
         None => settings.rest.endpoint(),
     };
     for_each(&settings.rest, &address, &format!("follow={}", args.follow), |line| {
-        let shown = if args.json { line.to_owned() } else { format_event(line) };
+        let shown = if args.output == Format::Json { line.to_owned() } else { format_event(line) };
         // With `--follow` the stream never ends, so a closed pipe must end the command.
         match terminal::write(&shown) {
             Ok(()) => Ok(ControlFlow::Continue(())),

@@ -18,6 +18,7 @@ mod explain;
 mod failover;
 mod forget;
 mod generate;
+pub mod help;
 mod history;
 mod init;
 mod join;

@@ -3,6 +3,7 @@
 use super::args::ProcedureArgs;
 use super::cluster::{read_cluster, settings, store_client};
 use super::failure::Failure;
+use super::provision::Format;
 use super::terminal::{print, print_line};
 use crate::procedure::command::{abort, describe, follow, result, title, unreadable};
 use crate::store::directory::Contents;
@@ -19,7 +20,7 @@ pub async fn run(args: &ProcedureArgs) -> Result<(), Failure> {
         let aborted = abort(&store_client(&settings)?).await?;
         return print_line(&format!("aborted the {}", title(&aborted.goal)));
     }
-    if args.json {
+    if args.output == Format::Json {
         return print(&format!("{:#}", serde_json::json!(stored)));
     }
     let Some(mut stored) = stored else { return print_line("this cluster has had no procedure") };
