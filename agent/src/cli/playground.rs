@@ -47,10 +47,16 @@ fn guide(playground: &Playground) -> String {
     let servers: Vec<String> =
         playground.members.iter().map(|member| member.settings.postgres.connect.to_string()).collect();
     let password = first.settings.postgres.superuser.password.as_deref().unwrap_or_default();
+    let dashboard = first.settings.rest.endpoint();
     let [config, dir] = [&first.config, &playground.dir].map(|path| quoted(&path.to_string_lossy()));
     format!(
         "
-The playground is running. Ctrl-C stops it and deletes all its data. In another terminal, try:
+The playground is running. Ctrl-C stops it and deletes all its data.
+
+Dashboard: {dashboard}/ui
+Your browser will warn about the certificate, which the playground's own CA has issued.
+
+In another terminal, try:
 
   export PRIMACY_CONFIG={config}
   primacy list

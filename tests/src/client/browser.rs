@@ -76,6 +76,7 @@ impl Browser {
             &format!("--user-data-dir={}", shell.home().join("chromium").display()),
         ];
         let wanted = json!({
+            "acceptInsecureCerts": true,
             "goog:chromeOptions": {"args": args},
             "goog:loggingPrefs": {"browser": "ALL", "performance": "ALL"},
         });

@@ -24,5 +24,6 @@ pub const CASES: &[Case] = &[
     Case::quick("setup-proxy", proxy::strings_and_refusals),
     Case::full("setup-proxy-follows", proxy::follows_members_and_ca),
     Case::full("playground", playground::failover_and_cleanup),
+    Case::full("playground-dashboard", playground::dashboard),
     Case::full("playground-aborted", playground::aborted),
 ];

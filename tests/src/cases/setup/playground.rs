@@ -5,17 +5,19 @@ use std::path::Path;
 
 use anyhow::{Context, Result, ensure};
 
-use crate::cases::harness::{Cluster, Job, Node, TIMEOUT, wait_until};
+use crate::cases::harness::{Cluster, Job, TIMEOUT, wait_until};
+use crate::client::browser::Browser;
+use crate::lab::shell::Shell;
 
 /// The processes and System V segments of the host, and the files in the playground's `TMPDIR`.
-fn leftovers(node: &Node) -> Result<String> {
+fn leftovers(node: &Shell) -> Result<String> {
     node.sh("grep -lxE 'primacy.*|postgres|etcd|initdb|pg_.*' /proc/[0-9]*/comm || :; \
          tail -n +2 /proc/sysvipc/shm; ls -A tmp /dev/shm | grep -v '^$\\|:$' || :")
 }
 
-fn start(node: &Node, options: &[&str]) -> Result<Job> {
+fn start(node: &Shell, program: &str, options: &[&str]) -> Result<Job> {
     let script = "mkdir -p tmp; echo $$ > playground.pid; TMPDIR=$PWD/tmp PRIMACY_NAME=other exec \"$@\"";
-    node.spawn(&[&["sh", "-c", script, "sh", &node.program(), "playground"], options].concat())
+    node.spawn(&[&["sh", "-c", script, "sh", program, "playground"], options].concat())
 }
 
 fn wait_text(job: &mut Job, text: &str) -> Result<()> {
@@ -25,7 +27,7 @@ fn wait_text(job: &mut Job, text: &str) -> Result<()> {
     Ok(())
 }
 
-fn stop(node: &Node, job: Job, signal: &str) -> Result<()> {
+fn stop(node: &Shell, job: Job, signal: &str) -> Result<()> {
     node.sh(&format!("kill -{signal} $(cat playground.pid)"))?;
     job.wait(TIMEOUT)?.checked()?;
     assert_eq!(leftovers(node)?, "", "after SIG{signal}");
@@ -34,7 +36,7 @@ fn stop(node: &Node, job: Job, signal: &str) -> Result<()> {
 
 pub fn failover_and_cleanup(cluster: &Cluster) -> Result<()> {
     let [node] = cluster.nodes();
-    let mut job = start(&node, &[])?;
+    let mut job = start(&node, &node.program(), &[])?;
     wait_text(&mut job, "tail -f")?;
     let guide = job.text();
     let line = |start: &str| guide.lines().map(str::trim).find(|line| line.starts_with(start)).expect(start);
@@ -58,10 +60,25 @@ pub fn failover_and_cleanup(cluster: &Cluster) -> Result<()> {
     stop(&node, job, "INT")
 }
 
+/// The browser runs on the client's host, so the playground does too.
+pub fn dashboard(cluster: &Cluster) -> Result<()> {
+    let [member] = cluster.nodes();
+    let node = cluster.client();
+    let mut job = start(&node, &member.program(), &[])?;
+    wait_text(&mut job, "tail -f")?;
+    let guide = job.text();
+    let url = guide.lines().find_map(|line| line.strip_prefix("Dashboard: ")).context("no address")?;
+    let browser = Browser::start(cluster.lab())?;
+    browser.open(url)?;
+    browser.wait_text("#verdict", &["Healthy", "db1 is the primary", "without a cgroup"])?;
+    browser.screenshot("playground")?;
+    stop(&node, job, "INT")
+}
+
 pub fn aborted(cluster: &Cluster) -> Result<()> {
     let [node] = cluster.nodes();
     for (signal, after) in [("TERM", "db1/tls"), ("HUP", "db2/tls")] {
-        let mut job = start(&node, &[])?;
+        let mut job = start(&node, &node.program(), &[])?;
         wait_text(&mut job, after)?;
         stop(&node, job, signal)?;
     }
@@ -69,7 +86,7 @@ pub fn aborted(cluster: &Cluster) -> Result<()> {
     let script = "#!/bin/sh\ncase \"$* $PWD\" in *db2*) rm \"$0\"; kill $PPID; exit 1;; esac\nexec /usr/bin/env etcd \"$@\"\n";
     fs::write(node.home().join("script"), script)?;
     node.sh("cp script failing-etcd; chmod +x failing-etcd")?;
-    let output = start(&node, &["--etcd-bin", "./failing-etcd"])?.wait(TIMEOUT)?;
+    let output = start(&node, &node.program(), &["--etcd-bin", "./failing-etcd"])?.wait(TIMEOUT)?;
     assert!(!output.success && output.text.contains("The end of db2's log"), "{}", output.text);
     assert_eq!(leftovers(&node)?, "");
     Ok(())

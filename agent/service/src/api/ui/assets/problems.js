@@ -13,6 +13,15 @@ export const ARCHIVE_LAG_MAX = 60;
 const SEVERITY = ["critical", "warning", "unknown", "info", "ok"];
 
 /**
+ * Whether the member belongs to `primacy playground` and lacks a cgroup, which is normal for a program started from a shell.
+ * @param {Member} member
+ * @param {State} state
+ */
+function isPlaygroundWithoutCgroup({ address, guard }, { scope }) {
+  return scope === "playground" && address?.startsWith("127.0.0.1:") && guard?.includes("cgroup");
+}
+
+/**
  * @param {Member} member
  * @param {State} state
  * @returns {Generator<Finding>}
@@ -33,7 +42,7 @@ function* ofMember(member, state) {
   if (member.waits) yield ["warning", `${name} is waiting: ${member.waits}`];
   if (member.failsafe) yield ["warning", `${name} cannot reach ${state.store.name}, and remains the leader in failsafe mode.`];
   if (isLagging(member)) yield ["warning", `${name} is ${bytes((member.delayed ? member.receive_lag : member.replay_lag) ?? 0)} behind the leader.`];
-  if (member.guard) yield ["warning", `Fencing on ${name} is ${member.guard}`];
+  if (member.guard && !isPlaygroundWithoutCgroup(member, state)) yield ["warning", `Fencing on ${name} is ${member.guard}`];
   if (member.topology_error) yield ["warning", `${name}: ${member.topology_error}`];
   if (member.checksum_failures) yield ["critical", `${name} has ${plural(member.checksum_failures, "checksum failure")}.`];
   if (archive?.error) yield ["warning", `WAL archive on ${name}: ${archive.error}`];
@@ -136,6 +145,9 @@ export function showVerdict(level, title, subtitle, items) {
  */
 export function showProblems(state) {
   const findings = [...ofCluster(state), ...ofEtcd(state), ...ofBackups(state), ...state.members.flatMap((it) => [...ofMember(it, state)])];
+  if (state.members.some((member) => isPlaygroundWithoutCgroup(member, state))) {
+    findings.push(["info", "The playground runs without a cgroup, so its fencing is weaker than that of a real cluster."]);
+  }
   findings.sort(([a], [b]) => SEVERITY.indexOf(a) - SEVERITY.indexOf(b));
   const [own, sentence] = headline(state);
   const has = (/** @type {Level} */ level) => own === level || findings.some(([found]) => found === level);
