@@ -24,26 +24,39 @@
 //! | [`host`] | A simulated host: its init process, services and files |
 //! | [`network`] | Network namespaces and the user-space switch that drops or delays packets |
 //! | [`system`], [`tally`] | The real machine's clock, paths, processes and packages; counting of results |
+#![cfg_attr(
+    not(feature = "full"),
+    allow(dead_code, unused_imports, reason = "the omitted modules use these")
+)]
 
 pub mod analysis;
 pub mod application;
+#[cfg(feature = "full")]
 pub mod bench;
+#[cfg(feature = "full")]
 pub mod cases;
+#[cfg(feature = "full")]
 pub mod chaos;
 pub mod client;
 pub mod cluster;
 pub mod demo;
+#[cfg(feature = "full")]
 pub mod deploy;
 pub mod faults;
 pub mod host;
+#[cfg(feature = "full")]
 pub mod kubernetes;
 pub mod lab;
 pub mod network;
+#[cfg(feature = "full")]
 pub mod patroni;
+#[cfg(feature = "full")]
 mod s3;
 pub mod supervisor;
 pub mod tally;
+#[cfg(feature = "full")]
 pub mod tools;
+#[cfg(feature = "full")]
 pub mod watchdog;
 
 #[doc(hidden)]

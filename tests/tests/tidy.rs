@@ -2,6 +2,7 @@
 
 // The enclosing module gives all these tests the prefix `tidy::`, by which `cargo verify` runs them as a separate step.
 mod tidy {
+    mod citations;
     mod cycles;
     mod documents;
     mod encapsulation;

@@ -146,10 +146,23 @@ macro_rules! sections {
         $(without fields { $($others:tt)* })?
     )*) => {$(
         $(#[$doc])*
-        #[derive(Default, Deserialize)]
-        #[serde(default)]
+        #[derive(Default)]
         pub struct $section {
-            $($($(#[$serde])* #[serde(deserialize_with = "or_empty")] $vis $key: $type,)+)*
+            $($($vis $key: $type,)+)*
+        }
+
+        // Null is read as the default value, so that a section whose keys are all commented out counts as empty.
+        // `deserialize_with` would do that too, but compiles the YAML parser again for each key.
+        impl<'de> Deserialize<'de> for $section {
+            fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
+                #[derive(Default, Deserialize)]
+                #[serde(default)]
+                struct $section {
+                    $($($(#[$serde])* $key: Option<$type>,)+)*
+                }
+                let given = $section::deserialize(deserializer)?;
+                Ok(Self { $($($key: given.$key.unwrap_or_default(),)+)* })
+            }
         }
 
         impl $section {

@@ -20,16 +20,6 @@ use serde_json::{Map, Value};
 use std::any::Any;
 use std::collections::BTreeMap;
 
-/// Deserializes null as the default value, so that a section whose keys are all commented out counts as
-/// empty.
-fn or_empty<'de, T, D>(deserializer: D) -> Result<T, D::Error>
-where
-    T: Default + Deserialize<'de>,
-    D: Deserializer<'de>,
-{
-    Option::deserialize(deserializer).map(Option::unwrap_or_default)
-}
-
 /// Names the Rust type of each kind of key. A section that may be absent also names its struct.
 macro_rules! types {
     ($($name:ident = $type:ty: $kind:expr $(, $section:ty)?;)*) => {$(

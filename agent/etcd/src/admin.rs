@@ -233,9 +233,10 @@ impl Admin {
         Ok(SnapshotStream { admin: self.clone(), chunks: response.await?.into_inner() })
     }
 
-    async fn send<T, F>(&self, deadline: Instant, call: impl Fn(Link) -> F) -> Result<T, Error>
+    async fn send<T, F>(&self, deadline: Instant, call: impl Fn(Link) -> F + Send + Sync) -> Result<T, Error>
     where
-        F: Future<Output = Result<T, Status>>,
+        T: Send + 'static,
+        F: Future<Output = Result<T, Status>> + Send,
     {
         self.client.send_authenticated(&self.connection, deadline, call).await
     }

@@ -10,8 +10,10 @@ use tokio::task::JoinSet;
 use tokio::time::{Instant, timeout_at};
 use tonic::Status;
 
+mod call;
 mod overdue;
 
+use self::call::{BoxFuture, Call, Response, erase, restore};
 use crate::connection::Connection;
 use crate::login::{Link, Login, Token};
 use crate::timeouts::Timeouts;
@@ -186,9 +188,14 @@ impl Client {
     }
 
     /// Attempts `call` once on the current endpoint.
-    pub(crate) async fn once<T, F>(&self, deadline: Instant, call: impl Fn(Link) -> F) -> Result<T, Error>
+    pub(crate) async fn once<T, F>(
+        &self,
+        deadline: Instant,
+        call: impl Fn(Link) -> F + Send + Sync,
+    ) -> Result<T, Error>
     where
-        F: Future<Output = Result<T, Status>>,
+        T: Send + 'static,
+        F: Future<Output = Result<T, Status>> + Send,
     {
         let connection = self.settled_connection(deadline).await;
         self.once_over(&connection, deadline, call).await
@@ -199,24 +206,33 @@ impl Client {
         &self,
         connection: &Arc<Connection>,
         deadline: Instant,
-        call: impl Fn(Link) -> F,
+        call: impl Fn(Link) -> F + Send + Sync,
     ) -> Result<T, Error>
     where
-        F: Future<Output = Result<T, Status>>,
+        T: Send + 'static,
+        F: Future<Output = Result<T, Status>> + Send,
     {
-        self.attempt(connection, deadline, false, call).await
+        self.attempt(connection, deadline, false, &erase(call)).await.map(restore)
     }
 
-    async fn attempt<T, F>(
+    /// The box keeps other crates from compiling the attempt again.
+    fn attempt<'a>(
+        &'a self,
+        connection: &'a Arc<Connection>,
+        deadline: Instant,
+        repeatable: bool,
+        call: &'a Call<'_>,
+    ) -> BoxFuture<'a, Result<Response, Error>> {
+        Box::pin(self.run_attempt(connection, deadline, repeatable, call))
+    }
+
+    async fn run_attempt(
         &self,
         connection: &Arc<Connection>,
         deadline: Instant,
         repeatable: bool,
-        call: impl Fn(Link) -> F,
-    ) -> Result<T, Error>
-    where
-        F: Future<Output = Result<T, Status>>,
-    {
+        call: &Call<'_>,
+    ) -> Result<Response, Error> {
         let end = self.attempt_deadline(deadline)?;
         let fixed = self.shared.config.try_timeout;
         // Each step's timeout is chosen when the step starts, because the previous step may have shown that
@@ -230,9 +246,8 @@ impl Client {
             self.patient_step(connection, end, handshake(), |end| self.check(connection, pinned, end));
         checked.await.map_err(|error| if error.may_be_applied() { error.into_not_sent() } else { error })?;
         let sent = Instant::now();
-        let response = self
-            .patient_step(connection, end, request(), |end| self.send_authenticated(connection, end, call))
-            .await?;
+        let response =
+            self.patient_step(connection, end, request(), |end| self.send(connection, end, call)).await?;
         self.record_response(sent);
         Ok(response)
     }
@@ -280,11 +295,16 @@ impl Client {
         &self,
         connection: &Connection,
         end: Instant,
-        call: impl Fn(Link) -> F,
+        call: impl Fn(Link) -> F + Send + Sync,
     ) -> Result<T, Error>
     where
-        F: Future<Output = Result<T, Status>>,
+        T: Send + 'static,
+        F: Future<Output = Result<T, Status>> + Send,
     {
+        self.send(connection, end, &erase(call)).await.map(restore)
+    }
+
+    async fn send(&self, connection: &Connection, end: Instant, call: &Call<'_>) -> Result<Response, Error> {
         let mut token = self.token(connection, end, None).await?;
         let mut is_renewed = false;
         loop {
@@ -332,11 +352,13 @@ impl Client {
     pub(crate) async fn with_retries<T, F>(
         &self,
         deadline: Instant,
-        call: impl Fn(Link) -> F,
+        call: impl Fn(Link) -> F + Send + Sync,
     ) -> Result<T, Error>
     where
-        F: Future<Output = Result<T, Status>>,
+        T: Send + 'static,
+        F: Future<Output = Result<T, Status>> + Send,
     {
+        let call = erase(call);
         let mut tries = 0;
         loop {
             let result = self.attempt(&self.settled_connection(deadline).await, deadline, true, &call).await;
@@ -346,7 +368,7 @@ impl Client {
                 Err(error) if error.is_retriable() && Instant::now() + pause < deadline => {
                     tokio::time::sleep(pause).await;
                 }
-                result => return result,
+                result => return result.map(restore),
             }
         }
     }

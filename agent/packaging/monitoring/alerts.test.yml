@@ -23,7 +23,7 @@ tests:
             exp_annotations:
               summary: "Cluster main has no primary"
               description: "Run primacy list, which gives the reason."
-              manual: docs/operations/runbook.md#no-leader-is-elected
+              manual: /usr/share/primacy/docs/operations/runbook.md#no-leader-is-elected
   - input_series:
       - series: 'patroni_primary{job="primacy",instance="db1:8008",scope="main",name="db1"}'
         values: 1x60
@@ -40,7 +40,7 @@ tests:
             exp_annotations:
               summary: "Cluster main has more than one primary"
               description: "Stop one primary, save the logs and report a bug."
-              manual: docs/operations/runbook.md#two-primaries
+              manual: /usr/share/primacy/docs/operations/runbook.md#two-primaries
   - input_series:
       - series: 'up{job="primacy",instance="db1:8008"}'
         values: 1x19 0x40
@@ -57,7 +57,7 @@ tests:
             exp_annotations:
               summary: "The agent or proxy at db1:8008 does not answer"
               description: "Check the host, and the log of its service."
-              manual: docs/operations/troubleshooting.md#the-agent-does-not-start
+              manual: /usr/share/primacy/docs/operations/troubleshooting.md#the-agent-does-not-start
   - input_series:
       - series: 'primacy_needs_operator{job="primacy",instance="db1:8008",scope="main",name="db1"}'
         values: 0x19 1x40
@@ -72,7 +72,7 @@ tests:
             exp_annotations:
               summary: "main/db1 has stopped and needs an operator"
               description: "Run primacy list, which names the state."
-              manual: docs/operations/runbook.md
+              manual: /usr/share/primacy/docs/operations/runbook.md
   - input_series:
       - series: 'primacy_waits{job="primacy",instance="db1:8008",scope="main",name="db1"}'
         values: 0x19 1x40
@@ -87,7 +87,7 @@ tests:
             exp_annotations:
               summary: "main/db1 waits for other members or for disk space"
               description: "Read waits in GET /patroni."
-              manual: docs/operations/runbook.md#primary-waits-for-synchronous-standbys
+              manual: /usr/share/primacy/docs/operations/runbook.md#primary-waits-for-synchronous-standbys
   - input_series:
       - series: 'patroni_postgres_running{job="primacy",instance="db1:8008",scope="main",name="db1"}'
         values: 1x19 0x40
@@ -106,7 +106,7 @@ tests:
             exp_annotations:
               summary: "PostgreSQL is not running on main/db1"
               description: "Read PostgreSQL's log."
-              manual: docs/operations/troubleshooting.md#postgresql-does-not-start
+              manual: /usr/share/primacy/docs/operations/troubleshooting.md#postgresql-does-not-start
   - input_series:
       - series: 'patroni_postgres_timeline{job="primacy",instance="db1:8008",scope="main",name="db1"}'
         values: 3x3 0x7 3x7 4x40
@@ -121,7 +121,7 @@ tests:
             exp_annotations:
               summary: "Cluster main has had a failover or switchover in the last 10 minutes"
               description: "Run primacy history, which shows any data loss."
-              manual: docs/operations/troubleshooting.md#why-did-a-member-do-that
+              manual: /usr/share/primacy/docs/operations/troubleshooting.md#why-did-a-member-do-that
       - alertname: PrimacyLeaderChanged
         eval_time: 31m
   - input_series:
@@ -146,7 +146,7 @@ tests:
             exp_annotations:
               summary: "The standby main/db1 receives no WAL"
               description: "Read the standby's log."
-              manual: docs/operations/troubleshooting.md#a-standby-does-not-stream
+              manual: /usr/share/primacy/docs/operations/troubleshooting.md#a-standby-does-not-stream
   - input_series:
       - series: 'primacy_lag_bytes{job="primacy",instance="db1:8008",scope="main",name="db1"}'
         values: 1000000x19 2000000000x40
@@ -161,7 +161,7 @@ tests:
             exp_annotations:
               summary: "The standby main/db1 is more than 1 GB behind"
               description: "Check its network and disk. It cannot be promoted while it lags."
-              manual: docs/concepts/failover.md#which-standby-is-promoted
+              manual: /usr/share/primacy/docs/concepts/failover.md#which-standby-is-promoted
   - input_series:
       - series: 'patroni_primary{job="primacy",instance="db1:8008",scope="main",name="db1"}'
         values: 1x60
@@ -180,7 +180,7 @@ tests:
             exp_annotations:
               summary: "Cluster main has no streaming standby that can be promoted"
               description: "Repair a standby or add one."
-              manual: docs/operations/members.md
+              manual: /usr/share/primacy/docs/operations/members.md
   - input_series:
       - series: 'patroni_dcs_last_seen{job="primacy",instance="db1:8008",scope="main",name="db1"}'
         values: 0+60x19 1140x40
@@ -195,7 +195,7 @@ tests:
             exp_annotations:
               summary: "main/db1 cannot reach etcd"
               description: "Run primacy doctor on that host."
-              manual: docs/operations/doctor.md
+              manual: /usr/share/primacy/docs/operations/doctor.md
   - input_series:
       - series: 'patroni_failsafe_mode_is_active{job="primacy",instance="db1:8008",scope="main",name="db1"}'
         values: 0x19 1x40
@@ -210,7 +210,7 @@ tests:
             exp_annotations:
               summary: "The primary main/db1 runs without etcd, so failover is impossible"
               description: "Restore etcd."
-              manual: docs/concepts/failsafe.md#during-an-etcd-outage
+              manual: /usr/share/primacy/docs/concepts/failsafe.md#during-an-etcd-outage
   - input_series:
       - series: 'patroni_is_paused{job="primacy",instance="db1:8008",scope="main",name="db1"}'
         values: 0x19 1x40
@@ -225,7 +225,7 @@ tests:
             exp_annotations:
               summary: "Cluster main is in maintenance mode, so failover is disabled"
               description: "Run primacy resume when the work is done."
-              manual: docs/operations/maintenance.md#maintenance-mode
+              manual: /usr/share/primacy/docs/operations/maintenance.md#maintenance-mode
   - input_series:
       - series: 'patroni_pending_restart{job="primacy",instance="db1:8008",scope="main",name="db1"}'
         values: 0x19 1x40
@@ -240,7 +240,7 @@ tests:
             exp_annotations:
               summary: "A changed parameter needs a restart of main/db1"
               description: "Run primacy restart --rolling --pending."
-              manual: docs/operations/maintenance.md#rolling-restart
+              manual: /usr/share/primacy/docs/operations/maintenance.md#rolling-restart
   - input_series:
       - series: 'primacy_guard_weak{job="primacy",instance="db1:8008",scope="main",name="db1"}'
         values: 0x19 1x40
@@ -255,7 +255,7 @@ tests:
             exp_annotations:
               summary: "Fencing is degraded on main/db1"
               description: "Read guard in GET /patroni."
-              manual: docs/concepts/fencing.md#degraded-fencing
+              manual: /usr/share/primacy/docs/concepts/fencing.md#degraded-fencing
   - input_series:
       - series: 'primacy_opted_out{job="primacy",instance="db1:8008",scope="main",name="db1"}'
         values: 0x19 1x40
@@ -270,7 +270,7 @@ tests:
             exp_annotations:
               summary: "Sessions or subscriptions on main/db1 bypass synchronous replication"
               description: "Run primacy doctor for the remedy."
-              manual: docs/concepts/replication-modes.md#limits
+              manual: /usr/share/primacy/docs/concepts/replication-modes.md#limits
   - input_series:
       - series: 'primacy_checksum_failures_total{job="primacy",instance="db1:8008",scope="main",name="db1"}'
         values: 0x19 1x40
@@ -285,7 +285,7 @@ tests:
             exp_annotations:
               summary: "PostgreSQL has read a corrupted page on main/db1"
               description: "Run primacy doctor on that host."
-              manual: docs/operations/doctor.md
+              manual: /usr/share/primacy/docs/operations/doctor.md
   - input_series:
       - series: 'primacy_archive_error{job="primacy",instance="db1:8008",scope="main",name="db1"}'
         values: 0x19 1x40
@@ -300,7 +300,7 @@ tests:
             exp_annotations:
               summary: "WAL archiving fails on main/db1"
               description: "Read archive in GET /patroni."
-              manual: docs/operations/backups.md#monitoring
+              manual: /usr/share/primacy/docs/operations/backups.md#monitoring
   - input_series:
       - series: 'primacy_backup_overdue{job="primacy",instance="db1:8008",scope="main",name="db1"}'
         values: 0x19 1x70
@@ -315,7 +315,7 @@ tests:
             exp_annotations:
               summary: "Cluster main has no recent backup"
               description: "Run primacy backup run."
-              manual: docs/operations/backups.md#monitoring
+              manual: /usr/share/primacy/docs/operations/backups.md#monitoring
   - input_series:
       - series: 'primacy_backup_failures{job="primacy",instance="db1:8008",scope="main",name="db1"}'
         values: 0x19 1x70
@@ -330,7 +330,7 @@ tests:
             exp_annotations:
               summary: "The last backup of cluster main has failed"
               description: "Run primacy doctor for the cause."
-              manual: docs/operations/backups.md#monitoring
+              manual: /usr/share/primacy/docs/operations/backups.md#monitoring
   - input_series:
       - series: 'primacy_backup_repository_error{job="primacy",instance="db1:8008",scope="main",name="db1"}'
         values: 0x19 1x70
@@ -345,7 +345,7 @@ tests:
             exp_annotations:
               summary: "main/db1 cannot use the backup repository"
               description: "Mount the repository or repair the access."
-              manual: docs/operations/backups.md#monitoring
+              manual: /usr/share/primacy/docs/operations/backups.md#monitoring
   - input_series:
       - series: 'primacy_backup_verification_failures{job="primacy",instance="db1:8008",scope="main",name="db1"}'
         values: 0x19 1x70
@@ -360,7 +360,7 @@ tests:
             exp_annotations:
               summary: "A test restore of cluster main has failed"
               description: "Run primacy doctor for the cause."
-              manual: docs/operations/backups.md#monitoring
+              manual: /usr/share/primacy/docs/operations/backups.md#monitoring
   - input_series:
       - series: 'primacy_backup_gap{job="primacy",instance="db1:8008",scope="main",name="db1"}'
         values: 0x19 1x70
@@ -375,7 +375,7 @@ tests:
             exp_annotations:
               summary: "The newest commits of cluster main cannot be recovered from its backups"
               description: "Run primacy doctor for the cause."
-              manual: docs/operations/backups.md#monitoring
+              manual: /usr/share/primacy/docs/operations/backups.md#monitoring
   - input_series:
       - series: 'primacy_backup_other_writer{job="primacy",instance="db1:8008",scope="main",name="db1"}'
         values: 0x19 1x70
@@ -390,7 +390,7 @@ tests:
             exp_annotations:
               summary: "Another cluster writes to the backups of cluster main"
               description: "Move this cluster to a new stanza."
-              manual: docs/operations/backups.md#two-clusters-in-one-stanza
+              manual: /usr/share/primacy/docs/operations/backups.md#two-clusters-in-one-stanza
   - input_series:
       - series: 'primacy_backup_recent_gap{job="primacy",instance="db1:8008",scope="main",name="db1"}'
         values: 0x19 1x70
@@ -405,7 +405,7 @@ tests:
             exp_annotations:
               summary: "A recent period of cluster main cannot be recovered from its backups"
               description: "Run primacy doctor for the cause."
-              manual: docs/operations/backups.md#monitoring
+              manual: /usr/share/primacy/docs/operations/backups.md#monitoring
   - input_series:
       - series: 'primacy_backup_damaged{job="primacy",instance="db1:8008",scope="main",name="db1"}'
         values: 0x19 1x70
@@ -420,7 +420,7 @@ tests:
             exp_annotations:
               summary: "The backup repository of cluster main has damaged files"
               description: "Run primacy doctor for the cause."
-              manual: docs/operations/backups.md#monitoring
+              manual: /usr/share/primacy/docs/operations/backups.md#monitoring
   - input_series:
       - series: 'primacy_etcd_has_quorum{job="primacy",instance="db1:8008",scope="main",name="db1"}'
         values: 1x19 0x40
@@ -437,7 +437,7 @@ tests:
             exp_annotations:
               summary: "The etcd of cluster main has no quorum"
               description: "Start the missing hosts, or recover etcd."
-              manual: docs/operations/managed-etcd.md#recovering-from-a-lost-quorum
+              manual: /usr/share/primacy/docs/operations/managed-etcd.md#recovering-from-a-lost-quorum
   - input_series:
       - series: 'primacy_commits_reach_other_site{job="primacy",instance="db1:8008",scope="main",name="db1"}'
         values: 1x9 0x1 1x7 0x40
@@ -452,7 +452,7 @@ tests:
             exp_annotations:
               summary: "The commits of cluster main do not reach another site"
               description: "The loss of the primary's site would need an operator. Run primacy doctor."
-              manual: docs/operations/sites.md#when-the-other-sites-are-down
+              manual: /usr/share/primacy/docs/operations/sites.md#when-the-other-sites-are-down
   - input_series:
       - series: 'primacy_etcd_healthy{job="primacy",instance="db1:8008",scope="main",name="db1"}'
         values: 1x19 0x40
@@ -467,7 +467,7 @@ tests:
             exp_annotations:
               summary: "The etcd member on main/db1 is unhealthy"
               description: "Run primacy etcd status."
-              manual: docs/operations/managed-etcd.md#the-etcd-process
+              manual: /usr/share/primacy/docs/operations/managed-etcd.md#the-etcd-process
   - input_series:
       - series: 'primacy_etcd_alarm{job="primacy",instance="db1:8008",scope="main",name="db1"}'
         values: 0x19 1x40
@@ -482,7 +482,7 @@ tests:
             exp_annotations:
               summary: "An alarm blocks writes to the etcd of cluster main"
               description: "Run primacy etcd status."
-              manual: docs/operations/managed-etcd.md#automatic-maintenance
+              manual: /usr/share/primacy/docs/operations/managed-etcd.md#automatic-maintenance
   - input_series:
       - series: 'primacy_pgbouncer_failing{job="primacy",instance="db1:8008",scope="main",name="db1"}'
         values: 0x19 1x40
@@ -497,7 +497,7 @@ tests:
             exp_annotations:
               summary: "main/db1 cannot pause or repoint a PgBouncer"
               description: "Read the agent's log, which names the instance and the reason."
-              manual: docs/operations/pgbouncer.md#troubleshooting
+              manual: /usr/share/primacy/docs/operations/pgbouncer.md#troubleshooting
   - input_series:
       - series: 'primacy_pgbouncer_paused{job="primacy",instance="db1:8008",scope="main",name="db1"}'
         values: 0x19 1x40
@@ -512,7 +512,7 @@ tests:
             exp_annotations:
               summary: "A PgBouncer of cluster main has been paused for 2 minutes"
               description: "Resume it in its admin console."
-              manual: docs/operations/pgbouncer.md#troubleshooting
+              manual: /usr/share/primacy/docs/operations/pgbouncer.md#troubleshooting
   - input_series:
       - series: 'primacy_proxy_pooler_failing{job="primacy-proxy",instance="app1:8009",scope="main"}'
         values: 0x19 1x40
@@ -527,7 +527,7 @@ tests:
             exp_annotations:
               summary: "The pooler at app1:8009 does not run, or does not follow the cluster"
               description: "Run primacy doctor, and read the proxy's log."
-              manual: docs/operations/pooler.md#monitoring
+              manual: /usr/share/primacy/docs/operations/pooler.md#monitoring
   - input_series:
       - series: 'primacy_proxy_route_available{job="primacy-proxy",instance="app1:8009",scope="main",port="read_write"}'
         values: 1x19 0x40
@@ -544,7 +544,7 @@ tests:
             exp_annotations:
               summary: "The proxy at app1:8009 has no route to a primary"
               description: "Check that it reaches the members' REST API and PostgreSQL."
-              manual: docs/operations/proxy.md#running-it
+              manual: /usr/share/primacy/docs/operations/proxy.md#running-it
   - input_series:
       - series: 'primacy_proxy_sessions_refused_total{instance="app1:8009",port="read_write",reason="limit"}'
         values: 7x19 8+1x40
@@ -559,7 +559,7 @@ tests:
             exp_annotations:
               summary: "The proxy at app1:8009 has refused clients (limit)"
               description: "Raise max_connections or hold_timeout."
-              manual: docs/operations/proxy.md#settings
+              manual: /usr/share/primacy/docs/operations/proxy.md#settings
   - input_series:
       - series: 'primacy_proxy_sessions{job="primacy-proxy",instance="app1:8009",scope="main",port="read_write"}'
         values: 50x60
@@ -578,7 +578,7 @@ tests:
             exp_annotations:
               summary: "The proxy at app1:8009 uses more than 90% of its connection limit"
               description: "Raise max_connections."
-              manual: docs/operations/proxy.md#settings
+              manual: /usr/share/primacy/docs/operations/proxy.md#settings
   - input_series:
       - series: 'primacy_proxy_store_reachable{job="primacy-proxy",instance="app1:8009",scope="main"}'
         values: 1x19 0x40
@@ -593,7 +593,7 @@ tests:
             exp_annotations:
               summary: "The proxy at app1:8009 cannot reach etcd"
               description: "Restore its access to etcd. It follows the agents meanwhile."
-              manual: docs/operations/proxy.md#guarantees
+              manual: /usr/share/primacy/docs/operations/proxy.md#guarantees
   - input_series:
       - series: 'primacy_disk_headroom_bytes{job="primacy",instance="db1:8008",scope="main",name="db1"}'
         values: 500x19 99x40
@@ -610,7 +610,7 @@ tests:
             exp_annotations:
               summary: "A volume is nearly full on main/db1"
               description: "Enlarge it or delete data before writes stop."
-              manual: docs/operations/storage.md#full-volumes
+              manual: /usr/share/primacy/docs/operations/storage.md#full-volumes
   - input_series:
       - series: 'primacy_disk_full{job="primacy",instance="db1:8008",scope="main",name="db1"}'
         values: 0x19 1x40
@@ -625,7 +625,7 @@ tests:
             exp_annotations:
               summary: "A full volume stops writes on main/db1"
               description: "Enlarge it or delete data."
-              manual: docs/operations/runbook.md#disks-are-full
+              manual: /usr/share/primacy/docs/operations/runbook.md#disks-are-full
   - input_series:
       - series: 'primacy_standing_errors{job="primacy",instance="db1:8008",scope="main",name="db1"}'
         values: 0x19 1x40
@@ -640,4 +640,4 @@ tests:
             exp_annotations:
               summary: "The agent keeps reporting an error on main/db1"
               description: "Run primacy doctor."
-              manual: docs/operations/doctor.md#standing-errors
+              manual: /usr/share/primacy/docs/operations/doctor.md#standing-errors

@@ -1,13 +1,15 @@
-//! The only place in which the agent and its commands prepare other programs. `agent/clippy.toml` enforces that.
+//! The only place in which the agent and its commands prepare other programs, and start blocking work. `agent/clippy.toml` enforces that.
 //!
 //! Operators run commands as root. The agent's user can write the data directory, the files beside it and often the configuration,
 //! and those name programs and libraries. A program therefore keeps the privileges of root only if it is a [`system_command`] or
 //! [`this_program`].
 #![expect(clippy::disallowed_methods, reason = "this crate is the replacement")]
 
+mod blocking;
 mod ownership;
 mod user;
 
+pub use blocking::{Blocking, spawn_blocking};
 pub use ownership::{is_controlled_by_root, traverse};
 pub use user::User;
 

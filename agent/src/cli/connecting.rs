@@ -53,7 +53,7 @@ impl<'a> Routes<'a> {
         let pki = self.settings.pki.as_ref().ok_or_else(|| {
             Failure::not_done(
                 "this configuration has no cluster CA (primacy.tls). Run the command on a member of a cluster that `primacy init` \
-                 has created, or write the proxy's file as in docs/operations/proxy.md",
+                 has created, or write the proxy's file as in /usr/share/primacy/docs/operations/proxy.md",
             )
         })?;
         let agents: Vec<_> = self.addresses(|it| &it.api_url)?.iter().map(ToString::to_string).collect();

@@ -22,7 +22,8 @@ pub async fn run(args: &DsnArgs, client: Option<Client>) -> Result<(), Failure> 
     })?;
     if client == Client::Jdbc && std::io::stdout().is_terminal() {
         notify(
-            "pgJDBC needs the proxy or further settings to notice a lost host quickly; see docs/operations/connecting.md",
+            "pgJDBC needs the proxy or further settings to notice a lost host quickly; see \
+             /usr/share/primacy/docs/operations/connecting.md",
         );
     }
     Ok(())

@@ -98,7 +98,7 @@ fn confirmed_goal(args: &UpgradePostgresArgs, mut goal: Upgrade) -> Result<Upgra
 /// Tells the operator exactly what may be deleted on each member. The upgrade is complete, so this does not
 /// fail.
 async fn old_paths(settings: &Settings) -> String {
-    let see_manual = "see \"Deleting the old directories\" in docs/operations/upgrades.md";
+    let see_manual = "see \"Deleting the old directories\" in /usr/share/primacy/docs/operations/upgrades.md";
     let Ok(snapshot) = read_cluster(settings).await else {
         return format!("The members could not be asked for the old version's directories; {see_manual}.");
     };

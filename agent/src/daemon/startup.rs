@@ -41,7 +41,7 @@ impl HostResources {
         if !kernel::is_at_least(5, 8) {
             tracing::warn!(
                 "Linux before 5.8 limits fencing and the detection of mount points; see \
-                 docs/concepts/fencing.md"
+                 /usr/share/primacy/docs/concepts/fencing.md"
             );
         }
         let directories::Claim { data_dir, run_dir, lock } =
@@ -102,7 +102,7 @@ pub(super) fn log_config_warnings(settings: &Settings) {
         tracing::warn!(
             listen = %settings.rest.listen,
             "the REST API is unauthenticated: any client that reaches it can switch over, restart or \
-             re-clone; set restapi.authentication (docs/operations/tls.md)"
+             re-clone; set restapi.authentication (/usr/share/primacy/docs/operations/tls.md)"
         );
     }
     if !settings.ignored.is_empty() {

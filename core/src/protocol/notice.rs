@@ -140,7 +140,7 @@ impl fmt::Display for Notice {
             Notice::RevertedPrimary => f.write_str(
                 "PostgreSQL was started manually on an older copy of the data directory, such as a restored snapshot; \
                  stopping it, because it overwrites WAL that the standbys and the archive have. After `primacy resume`, a \
-                 standby takes over; see \"Data directory is an older copy\" in docs/operations/runbook.md",
+                 standby takes over; see \"Data directory is an older copy\" in /usr/share/primacy/docs/operations/runbook.md",
             ),
             Notice::StorageFailed => f.write_str(
                 "a volume of PostgreSQL is read-only or returns I/O errors; stopping PostgreSQL and releasing the leader \

@@ -110,7 +110,10 @@ mod tests {
         assert_eq!(rules.len(), manual.matches("\n| `Primacy").count());
         for rule in rules {
             let name = rule.lines().next().expect("a name");
-            let page = rule.lines().find_map(|line| line.trim().strip_prefix("manual: docs/")).expect(name);
+            let page = rule
+                .lines()
+                .find_map(|line| line.trim().strip_prefix("manual: /usr/share/primacy/docs/"))
+                .expect(name);
             let link = page.strip_prefix("operations/").map_or_else(|| format!("../{page}"), str::to_owned);
             let row = manual.lines().find(|line| line.starts_with(&format!("| `{name}` "))).expect(name);
             assert!(row.contains(&format!("]({link})")), "{name} does not link to {link}");

@@ -11,7 +11,6 @@
 //! | [`report`] | The result as text and JSON |
 //! | [`interrupt`] | Ends the run early on Ctrl-C |
 
-pub mod interrupt;
 pub mod life;
 mod losses;
 pub mod plan;
@@ -21,6 +20,8 @@ mod restore;
 mod run;
 mod soak;
 mod workload;
+
+pub use crate::lab::interrupt;
 
 pub use run::{Options, run, run_with};
 pub use workload::{Workload, WorkloadOptions};

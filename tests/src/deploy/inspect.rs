@@ -104,6 +104,7 @@ fn check_files(host: &Host, prefix: &str) -> Result<()> {
         zgrep --quiet switchover share/man/man1/primacy.1.gz
         source share/bash-completion/completions/primacy
         complete -p primacy
+        ls share/primacy/docs/operations/runbook.md share/doc/primacy/html/index.html
         ls share/zsh/*/_primacy share/fish/*/primacy.fish
         ls share/primacy/monitoring/alerts.yml share/primacy/monitoring/grafana-dashboard.json"
     ))?;

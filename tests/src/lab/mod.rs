@@ -3,6 +3,7 @@
 pub mod backup;
 mod etcd_options;
 mod handle;
+pub mod interrupt;
 pub mod journals;
 pub mod logs;
 pub mod program;

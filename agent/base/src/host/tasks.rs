@@ -1,5 +1,6 @@
 //! Helpers for tasks that share a thread, and the supervision of those that the agent cannot do without.
 
+use futures_util::future::BoxFuture;
 use std::cell::RefCell;
 use std::future::poll_fn;
 use std::panic::Location;
@@ -32,7 +33,13 @@ impl Drop for Permanent {
 /// Spawns a task that runs for as long as it has work. If it panics, its topics would keep their last values, so the agent exits.
 #[track_caller]
 pub fn spawn_permanent(task: impl Future<Output: Send> + Send + 'static) {
-    let permanent = Permanent::here();
+    let task = async move {
+        task.await;
+    };
+    spawn_boxed(Permanent::here(), Box::pin(task));
+}
+
+fn spawn_boxed(permanent: Permanent, task: BoxFuture<'static, ()>) {
     tokio::spawn(async move {
         let _permanent = permanent;
         task.await;
@@ -57,7 +64,7 @@ pub async fn failure() -> anyhow::Error {
 pub async fn blocking<T: Send + 'static, E: ToString>(
     work: impl FnOnce() -> Result<T, E> + Send + 'static,
 ) -> Result<T, String> {
-    let result = tokio::task::spawn_blocking(|| work().map_err(|error| error.to_string())).await;
+    let result = primacy_process::spawn_blocking(|| work().map_err(|error| error.to_string())).await;
     result.map_err(|error| error.to_string())?
 }
 
@@ -68,7 +75,7 @@ pub async fn blocking<T: Send + 'static, E: ToString>(
 pub async fn try_blocking<T: Send + 'static, E: Into<anyhow::Error>>(
     work: impl FnOnce() -> Result<T, E> + Send + 'static,
 ) -> anyhow::Result<T> {
-    tokio::task::spawn_blocking(|| work().map_err(Into::into)).await?
+    primacy_process::spawn_blocking(|| work().map_err(Into::into)).await?
 }
 
 /// Receives the next message without holding the borrow across polls. Never completes if the channel is closed.

@@ -36,7 +36,7 @@ impl Available {
             Available { etcd: false, .. } => (
                 [NEED_PRIMARY, NEED_ETCD].concat(),
                 match STORE.get() {
-                    "etcd" => "restore etcd before any other step (docs/operations/runbook.md, \"etcd has no quorum\")".to_owned(),
+                    "etcd" => "restore etcd before any other step (/usr/share/primacy/docs/operations/runbook.md, \"etcd has no quorum\")".to_owned(),
                     name => format!("restore {name} before any other step"),
                 },
             ),

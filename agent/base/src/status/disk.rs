@@ -57,7 +57,7 @@ impl DiskLimit {
             self.low_members.join(" and of ")
         };
         Some(format!(
-            "the volume of {place} is full, so {effect}. Enlarge it or free space until {} MB are available (docs/operations/runbook.md, \"Disks are full\")",
+            "the volume of {place} is full, so {effect}. Enlarge it or free space until {} MB are available (/usr/share/primacy/docs/operations/runbook.md, \"Disks are full\")",
             disk.needed >> 20
         ))
     }

@@ -34,7 +34,7 @@ pub async fn run_forwarding(log: PathBuf, forwards: impl Fn() -> bool) {
             let removed = rotated.as_ref().copied().unwrap_or(0);
             (position.map(|at: u64| at.saturating_sub(removed)), rotated)
         };
-        let Ok((next, rotated)) = tokio::task::spawn_blocking(work).await else { continue };
+        let Ok((next, rotated)) = primacy_process::spawn_blocking(work).await else { continue };
         position = next;
         if let Err(error) = rotated
             && warnings.is_due(now(), &error.to_string()).is_some()

@@ -9,6 +9,7 @@ use crate::host::tasks::spawn_permanent;
 use crate::store::directory::Directory;
 use anyhow::{Context as _, ensure};
 use primacy_postgres::files;
+use primacy_process::spawn_blocking;
 use std::collections::BTreeSet;
 use std::fs;
 use std::io::{ErrorKind, Write as _};
@@ -16,7 +17,6 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
-use tokio::task::spawn_blocking;
 
 /// How often the files are compared with renewed keys and with the members' addresses.
 const INTERVAL: Duration = Duration::from_secs(5);

@@ -10,11 +10,11 @@ use primacy_core::policy::former_primary::{Serving, Stage, Tracker};
 use primacy_core::policy::schedule::WallTime;
 use primacy_core::{Name, Node, Span};
 use primacy_postgres::{Error, format, names};
+use primacy_process::spawn_blocking;
 use serde::{Deserialize, Serialize};
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
-use tokio::task::spawn_blocking;
 
 /// The pause before the sessions that were in a transaction are examined again, and after an error.
 const INTERVAL: Span = Span::secs(1);

@@ -8,10 +8,10 @@ use crate::util::dirs::sibling_name;
 use crate::util::files;
 use crate::util::quoting::quoted;
 use crate::version::Feature;
+use primacy_process::spawn_blocking;
 use std::fs;
 use std::path::PathBuf;
 use std::time::SystemTime;
-use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
 /// The WAL archive of an instance, as configured at the time of [`Postgres::archive`].

@@ -10,13 +10,13 @@ use crate::error::Error;
 use crate::settings::{DesiredConfig, Setup};
 use crate::util::files;
 use crate::util::parser::parameters_in;
+use primacy_process::spawn_blocking;
 use std::fs;
 use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::{Duration, SystemTime, UNIX_EPOCH};
-use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
 /// The name by which `log.loggers` selects the messages of this module.

@@ -17,6 +17,7 @@ use crate::names::{
 use crate::settings::Setup;
 use crate::util::dirs::{CancelOnDrop, create_directory, entry_names, rename_durably};
 use crate::util::{files, layout};
+use primacy_process::spawn_blocking;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use std::collections::BTreeMap;
@@ -25,7 +26,6 @@ use std::os::unix::fs::{PermissionsExt as _, symlink};
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 use std::time::UNIX_EPOCH;
-use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
 /// The files that were replaced while the copy ran in isolation.

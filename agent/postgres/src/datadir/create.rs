@@ -15,12 +15,12 @@ use crate::settings::Setup;
 use crate::util::dirs::{entry_names, sibling_name};
 use crate::util::files::is_temporary;
 use crate::util::{files, layout};
+use primacy_process::spawn_blocking;
 use serde_json::Value;
 use std::fs::{self, DirBuilder};
 use std::io::ErrorKind;
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
-use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
 impl Postgres {

@@ -10,8 +10,8 @@ use crate::names::{MOVING_WAL, PARTIAL_SUFFIX, QUARANTINE_SUFFIX};
 use crate::util::dirs::{CancelOnDrop, copy_entry, remove_all, rename_durably};
 use crate::util::files;
 use crate::util::layout::with_suffix;
+use primacy_process::spawn_blocking;
 use std::path::{Path, PathBuf};
-use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
 impl Postgres {

@@ -27,10 +27,10 @@ use crate::names::{MOVING_WAL, PREVIOUS_WAL_DIR, QUARANTINE_SUFFIX, REMOVING_SUF
 use crate::settings::Settings;
 use crate::util::dirs::{CancelOnDrop, disk_usage, entry_names, rename_durably, sibling_name};
 use crate::util::files;
+use primacy_process::spawn_blocking;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
-use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
 /// The time limit for measuring the directory's size, which must not delay the re-clone for long.

@@ -67,7 +67,7 @@ impl Postgres {
         files::sync_parent(&dir.join(STANDBY_SIGNAL))?;
         Err(Error::Unfit(format!(
             "recovery for an abandoned rewind wrote local WAL after {received}, so this data directory cannot be a \
-             standby; it will be re-cloned once there is a leader. If it is the last one, see docs/operations/runbook.md"
+             standby; it will be re-cloned once there is a leader. If it is the last one, see /usr/share/primacy/docs/operations/runbook.md"
         )))
     }
 }

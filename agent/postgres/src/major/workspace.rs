@@ -8,11 +8,11 @@ use crate::settings::{Settings, Setup};
 use crate::util::dirs::{CancelOnDrop, entry_names};
 use crate::util::layout::side_path;
 use crate::version::Version;
+use primacy_process::spawn_blocking;
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
-use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
 /// Held while files of an upgrade change. The thread of a cancelled step may still be writing one.

@@ -16,11 +16,11 @@ use crate::util::child_process::Program;
 use crate::util::dirs::{entry_names, remove_all, sibling_name};
 use crate::util::progress::ProgressTracker;
 use crate::util::{files, permissions};
+use primacy_process::spawn_blocking;
 use std::collections::BTreeSet;
 use std::fs::{self, DirBuilder, File};
 use std::os::unix::fs::DirBuilderExt;
 use std::path::{Path, PathBuf};
-use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
 /// Obtains segments for one rewind.

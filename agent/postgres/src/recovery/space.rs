@@ -10,11 +10,11 @@ use crate::settings::Setup;
 use crate::settings::Upstream;
 use crate::util::dirs::{CancelOnDrop, Usage, usage_in};
 use crate::util::layout::is_mount_point;
+use primacy_process::spawn_blocking;
 use rustix::fs::statvfs;
 use std::collections::BTreeMap;
 use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
-use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
 /// The bytes that a base backup would contain, by tablespace location; the empty location is the data directory. It uses

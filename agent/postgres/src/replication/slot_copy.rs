@@ -19,11 +19,11 @@ use crate::util::dirs::{entry_names, remove_all};
 use crate::util::files;
 use crate::util::quoting::literal;
 use base64::Engine as _;
+use primacy_process::spawn_blocking;
 use rustix::fs::statvfs;
 use std::fs::{self, File};
 use std::io::{self, Write as _};
 use std::path::Path;
-use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
 /// The directory in `pg_wal` for fetched segments. In `pg_wal` itself a restartpoint would remove them before the slot exists.

@@ -7,13 +7,13 @@ use crate::names::SOURCES_CONF;
 use crate::util::files;
 use base64::Engine as _;
 use base64::prelude::BASE64_STANDARD;
+use primacy_process::spawn_blocking;
 use serde::{Deserialize, Serialize};
 use std::fs::File;
 use std::io;
 use std::ops::Range;
 use std::os::unix::fs::FileExt as _;
 use std::path::{Path, PathBuf};
-use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
 /// A range of WAL that is durable on the primary, so that crash recovery keeps it too.

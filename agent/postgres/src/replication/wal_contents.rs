@@ -6,8 +6,8 @@ use crate::lsn::{Position, segment_name, segment_suffix};
 use crate::settings::Upstream;
 use crate::util::files;
 use crate::util::quoting::literal;
+use primacy_process::spawn_blocking;
 use std::fs;
-use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
 const PAGE: usize = 8192;

@@ -3,6 +3,7 @@
 use crate::error::Error;
 use crate::util::files;
 use crate::util::layout::{is_reserved, side_path};
+use primacy_process::spawn_blocking;
 use rustix::fs::{CWD, RenameFlags, renameat_with};
 use rustix::io::Errno;
 use std::ffi::{OsStr, OsString};
@@ -12,7 +13,6 @@ use std::os::unix::fs::{DirBuilderExt, MetadataExt, symlink};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
-use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 
 pub(crate) fn entry_names(directory: &Path) -> Result<Vec<OsString>, Error> {

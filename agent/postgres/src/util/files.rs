@@ -3,13 +3,13 @@
 use crate::error::Error;
 use crate::names::TEMP_EXTENSION;
 use crate::util::permissions;
+use primacy_process::spawn_blocking;
 use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt};
 use std::path::{Path, PathBuf};
 use tokio::sync::Mutex;
-use tokio::task::spawn_blocking;
 
 /// Replaces a file atomically and durably. Only its owner can read it, except in a data directory with group
 /// access.

@@ -1,12 +1,12 @@
 //! Syncs whole file systems with `syncfs`, which is much faster than syncing a data directory file by file.
 
 use crate::error::Error;
+use primacy_process::spawn_blocking;
 use rustix::fs::syncfs;
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::io;
 use std::path::{Path, PathBuf};
-use tokio::task::spawn_blocking;
 
 /// Open handles to the file systems of some directories.
 #[derive(Debug)]

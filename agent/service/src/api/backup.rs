@@ -27,7 +27,7 @@ pub(super) async fn post(State(api): State<Api>, RequiredBody(body): RequiredBod
     let permit = REQUESTS
         .try_acquire()
         .map_err(|_| ApiResponse::unavailable("its earlier requests still wait for the repository"))?;
-    let served = tokio::task::spawn_blocking(move || (member.serve(request), permit).0).await;
+    let served = primacy_process::spawn_blocking(move || (member.serve(request), permit).0).await;
     match served.map_err(|_| ApiResponse::exiting())? {
         Ok(response) => Ok(ApiResponse::json(StatusCode::OK, &response)),
         Err(error) => Err(ApiResponse::text(StatusCode::CONFLICT, format!("{error:#}"))),

@@ -7,9 +7,9 @@ use crate::rotation::Rotator;
 use crate::rotation::protocol::Signed;
 use axum::extract::State;
 use axum::http::StatusCode;
+use primacy_process::spawn_blocking;
 use serde_json::json;
 use tokio::sync::Semaphore;
-use tokio::task::spawn_blocking;
 
 /// Limits the threads that unauthenticated requests can occupy.
 static VERIFICATIONS: Semaphore = Semaphore::const_new(1);

@@ -15,13 +15,13 @@ use primacy_core::effect::Reply;
 use primacy_core::policy::schedule::{CancelReason, Decision, Restart};
 use primacy_core::{Command, Node, Role};
 use primacy_postgres::{files, format};
+use primacy_process::spawn_blocking;
 use std::fs;
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::Mutex;
-use tokio::task::spawn_blocking;
 
 /// The file in the run directory that holds a scheduled restart.
 pub const FILE: &str = "restart.json";

@@ -107,7 +107,7 @@ pub(super) async fn request(
             let is_cut_off = |node: &Node| node.is_in_failsafe() || node.failsafe_leader(now()).is_some();
             if reply == Reply::Unknown && status.node_is(is_cut_off) {
                 answer.text += &format!(
-                    ". The leader cannot reach {STORE}; see \"When only the primary is cut off\" in docs/concepts/failsafe.md"
+                    ". The leader cannot reach {STORE}; see \"When only the primary is cut off\" in /usr/share/primacy/docs/concepts/failsafe.md"
                 );
             }
             answer

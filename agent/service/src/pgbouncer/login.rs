@@ -22,7 +22,7 @@ pub const ADMIN_DATABASE: &str = "pgbouncer";
 
 /// Runs `work` where TLS files and password hashing cannot delay a heartbeat or a health check.
 pub async fn on_own_thread<T: Send + 'static>(work: impl AsyncFnOnce() -> T + Send + 'static) -> Result<T> {
-    let thread = tokio::task::spawn_blocking(|| {
+    let thread = primacy_process::spawn_blocking(|| {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
         let result = runtime.block_on(work());
         // Do not wait for a name lookup.

@@ -14,13 +14,13 @@ use crate::host::tasks::spawn_permanent;
 use anyhow::Context as _;
 use jiff::{SignedDuration, Timestamp};
 use primacy_postgres::Postgres;
+use primacy_process::spawn_blocking;
 use rcgen::KeyPair;
 use rustix::process::geteuid;
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
-use tokio::task::spawn_blocking;
 
 /// The longest interval between two checks. It limits how long a certificate is wrong after the clock has been corrected.
 const CHECK_INTERVAL: Duration = Duration::from_secs(60);

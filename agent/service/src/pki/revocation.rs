@@ -11,9 +11,9 @@ use crate::store::{StoreClient, hosts};
 use crate::telemetry::rate_limit::LogRateLimiter;
 use anyhow::Context as _;
 use jiff::Timestamp;
+use primacy_process::spawn_blocking;
 use std::path::Path;
 use std::time::Duration;
-use tokio::task::spawn_blocking;
 
 const FILE: &str = "token-generation";
 

@@ -2,11 +2,11 @@
 
 use crate::host::clock::tick;
 use primacy_postgres::{Instant, Postgres};
+use primacy_process::spawn_blocking;
 use rustix::process::{Pid, Signal, kill_process};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::PathBuf;
 use std::time::Duration;
-use tokio::task::spawn_blocking;
 
 const INTERVAL: Duration = Duration::from_secs(5);
 

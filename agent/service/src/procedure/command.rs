@@ -74,7 +74,8 @@ pub fn unreadable() -> Failure {
     Failure::not_done(format!(
         "the record of the last procedure is of a later release, or damaged, so it counts as in progress and \
          nothing was done. Use the command of the newest agent's release. If that fails too, delete the \
-         cluster's key primacy/procedure in {STORE}; see \"Procedures\" in docs/operations/maintenance.md"
+         cluster's key primacy/procedure in {STORE}; see \"Procedures\" in \
+         /usr/share/primacy/docs/operations/maintenance.md"
     ))
 }
 
@@ -214,7 +215,7 @@ pub async fn abort(store: &StoreClient) -> Result<Procedure, Failure> {
         if !stored.may_abort() {
             return Err(Failure::not_done(format!(
                 "the {} has passed its point of no return ({}); see \"Procedures\" in \
-                 docs/operations/maintenance.md",
+                 /usr/share/primacy/docs/operations/maintenance.md",
                 title(&stored.goal),
                 describe(&stored)
             )));

@@ -81,7 +81,7 @@ fn report_unreadable(contents: &Contents) {
             standing = "procedure",
             "the record of the last procedure is damaged or of a later release. No other procedure can \
              begin, and members that were stopped for it stay stopped; see \"Procedures\" in \
-             docs/operations/maintenance.md"
+             /usr/share/primacy/docs/operations/maintenance.md"
         );
     }
 }

@@ -73,7 +73,7 @@ impl Rotator {
         ensure!(
             plan::may_enter(state.progress, step.target),
             "it takes part in another rotation. Unless a second `primacy rotate` is running, see \"A host is down\" in \
-             docs/operations/security.md"
+             /usr/share/primacy/docs/operations/security.md"
         );
         if stage == Stage::Prepared {
             self.configured()?;

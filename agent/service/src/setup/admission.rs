@@ -13,9 +13,9 @@ use crate::store::hosts::{self, Claim};
 use crate::store::snapshot::Snapshot;
 use crate::store::{StoreClient, addresses, managed, sites};
 use jiff::Timestamp;
+use primacy_process::spawn_blocking;
 use std::collections::BTreeSet;
 use std::fmt::Display;
-use tokio::task::spawn_blocking;
 
 /// Why a host is not admitted. The texts are shown to its operator.
 pub enum Denial {
@@ -204,7 +204,7 @@ async fn check_replacement(
         if snapshot.view.rule.as_ref().is_some_and(|active| active.leader.as_str() == name) {
             return Err(Denial::Conflict(format!(
                 "{name} is the last leader, and no other member has taken over, so it may have the only copy of some \
-                 commits. Start it, or wait for the failover; see \"No leader is elected\" in docs/operations/runbook.md"
+                 commits. Start it, or wait for the failover; see \"No leader is elected\" in /usr/share/primacy/docs/operations/runbook.md"
             )));
         }
         notes.push(contacts.to_string());

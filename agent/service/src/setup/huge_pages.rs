@@ -21,7 +21,7 @@ const CONTAINER: &str = "/run/systemd/container";
 const RESERVED: &str = "nr_hugepages";
 const ON_DEMAND: &str = "nr_overcommit_hugepages";
 
-const MANUAL: &str = "docs/operations/sizing.md";
+const MANUAL: &str = "/usr/share/primacy/docs/operations/sizing.md";
 
 /// The kernel's parameters for huge pages, on a host where Primacy manages them.
 #[derive(Debug)]

@@ -120,7 +120,7 @@ fn set_site(shared: &mut Section, site: Option<&str>) -> anyhow::Result<()> {
     if !has_sites {
         note!(
             "warning: the member that admits this host has no site. Set `site` on every host, and synchronous_cross_site; see \
-             docs/operations/sites.md"
+             /usr/share/primacy/docs/operations/sites.md"
         );
     }
     shared.insert("site".to_owned(), json!(site));
@@ -153,7 +153,7 @@ fn resume(installed: Installed, options: &Options, application: &Application) ->
         settings.pki.is_some() && installed.authority()?.pin() == application.token.pin,
         "{config} configures member {name} of another cluster, {scope}, and is left unchanged; for a second cluster on \
          this host, pass another file with -c. If this host has missed `primacy rotate`, see \"A host is down\" in \
-         docs/operations/security.md"
+         /usr/share/primacy/docs/operations/security.md"
     );
     installed.check_identity(options.name.as_deref(), options.address.as_deref())?;
     let kind = if settings.witness { "a witness" } else { "a database member" };

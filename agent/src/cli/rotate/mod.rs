@@ -40,7 +40,7 @@ pub async fn run(args: &RotateArgs) -> Result<(), Failure> {
     let pki = settings.pki.as_ref().filter(|_| !settings.witness).ok_or_else(|| {
         Failure::not_done(
             "run this command on a database member of a cluster that `primacy init` has created; for other clusters, see \
-             \"Changing passwords\" in docs/operations/access.md",
+             \"Changing passwords\" in /usr/share/primacy/docs/operations/access.md",
         )
     })?;
     let rotation = Rotation { args, settings: &settings, dir: &pki.dir };
@@ -91,7 +91,7 @@ async fn warn_of_poolers(cluster: &Cluster) {
     for seen in poolers.iter().filter(|seen| seen.key != KeyState::Current) {
         notify(&printable(&format!(
             "warning: the pooler {} has the old key. After the rotation, it cannot follow a switchover or start again; see \
-             \"Rotation\" in docs/operations/pooler.md",
+             \"Rotation\" in /usr/share/primacy/docs/operations/pooler.md",
             seen.report.name
         )));
     }
@@ -177,7 +177,8 @@ impl Rotation<'_> {
         notify(&format!("These hosts get the new credentials: {}.", survey.names().join(", ")));
         for name in self.args.exclude.iter().chain(&survey.absent) {
             notify(&format!(
-                "{name} is left out; before you start it, see \"A host is down\" in docs/operations/security.md."
+                "{name} is left out; before you start it, see \"A host is down\" in \
+                 /usr/share/primacy/docs/operations/security.md."
             ));
         }
         if let Some(passwords) = &secrets.passwords {

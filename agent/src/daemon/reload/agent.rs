@@ -11,12 +11,12 @@ use crate::status::StatusHandle;
 use crate::store::directory::Directory;
 use crate::telemetry;
 use primacy_core::Config;
+use primacy_process::spawn_blocking;
 use primacy_tls::Server;
 use serde_json::Value;
 use std::sync::Arc;
 use tokio::signal::unix::Signal;
 use tokio::sync::{mpsc, oneshot, watch};
-use tokio::task::spawn_blocking;
 
 /// A new configuration for the node.
 pub struct ConfigChange {

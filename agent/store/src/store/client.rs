@@ -8,6 +8,7 @@ use super::kubernetes::KubernetesKeys;
 use super::paths::Paths;
 use super::zookeeper::ZooKeeperNodes;
 use crate::config::{Settings, StoreKind};
+use futures_util::FutureExt as _;
 use primacy_core::Span;
 use std::path::Path;
 use std::time::Duration;
@@ -102,6 +103,7 @@ macro_rules! dispatch {
     };
 }
 
+// The futures are boxed in ordinary functions, because each crate that awaits an async function compiles it again.
 impl Backend for StoreClient {
     fn paths(&self) -> &Paths {
         dispatch!(self, it => it.paths())
@@ -127,30 +129,30 @@ impl Backend for StoreClient {
         dispatch!(self, await it => it.health(settings))
     }
 
-    async fn get(&self, key: String, timeout: Duration) -> Result<Option<Entry>, StoreError> {
-        dispatch!(self, await it => it.get(key, timeout))
+    fn get(&self, key: String, timeout: Duration) -> impl Future<Output = Result<Option<Entry>, StoreError>> {
+        dispatch!(self, it => it.get(key, timeout).boxed())
     }
 
-    async fn get_all(&self, timeout: Duration) -> Result<(Vec<Entry>, i64), StoreError> {
-        dispatch!(self, await it => it.get_all(timeout))
+    fn get_all(&self, timeout: Duration) -> impl Future<Output = Result<(Vec<Entry>, i64), StoreError>> {
+        dispatch!(self, it => it.get_all(timeout).boxed())
     }
 
-    async fn compare_and_swap(
+    fn compare_and_swap(
         &self,
         expected: Vec<(String, i64)>,
         writes: Vec<Write>,
         timeout: Duration,
-    ) -> Result<bool, StoreError> {
-        dispatch!(self, await it => it.compare_and_swap(expected, writes, timeout))
+    ) -> impl Future<Output = Result<bool, StoreError>> {
+        dispatch!(self, it => it.compare_and_swap(expected, writes, timeout).boxed())
     }
 
-    async fn transact(
+    fn transact(
         &self,
         expected: Vec<(String, i64)>,
         writes: Vec<Write>,
         timeout: Duration,
-    ) -> Result<Outcome, StoreError> {
-        dispatch!(self, await it => it.transact(expected, writes, timeout))
+    ) -> impl Future<Output = Result<Outcome, StoreError>> {
+        dispatch!(self, it => it.transact(expected, writes, timeout).boxed())
     }
 
     async fn watch(
@@ -163,12 +165,20 @@ impl Backend for StoreClient {
         dispatch!(self, await it => it.watch(position, quiet, timeout, report))
     }
 
-    async fn grant_lease(&self, ttl: Duration, timeout: Duration) -> Result<LeaseId, StoreError> {
-        dispatch!(self, await it => it.grant_lease(ttl, timeout))
+    fn grant_lease(
+        &self,
+        ttl: Duration,
+        timeout: Duration,
+    ) -> impl Future<Output = Result<LeaseId, StoreError>> {
+        dispatch!(self, it => it.grant_lease(ttl, timeout).boxed())
     }
 
-    async fn renew_lease(&self, lease: LeaseId, timeout: Duration) -> Result<bool, StoreError> {
-        dispatch!(self, await it => it.renew_lease(lease, timeout))
+    fn renew_lease(
+        &self,
+        lease: LeaseId,
+        timeout: Duration,
+    ) -> impl Future<Output = Result<bool, StoreError>> {
+        dispatch!(self, it => it.renew_lease(lease, timeout).boxed())
     }
 }
 

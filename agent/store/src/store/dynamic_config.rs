@@ -203,7 +203,10 @@ pub async fn save_patroni_copy(section: &Section, data_dir: &Path) -> anyhow::Re
     let path = data_dir.join(PATRONI_COPY_FILE);
     let text = encode(section);
     let existing = path.clone();
-    if tokio::task::spawn_blocking(move || fs::read(existing)).await?.is_ok_and(|existing| existing == text) {
+    if primacy_process::spawn_blocking(move || fs::read(existing))
+        .await?
+        .is_ok_and(|existing| existing == text)
+    {
         return Ok(());
     }
     Ok(files::write(path, text).await?)

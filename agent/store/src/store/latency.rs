@@ -35,7 +35,7 @@ pub(super) async fn recover(client: StoreClient, settings: LiveSettings, directo
                 target: "primacy::store::etcd::latency",
                 connect_and_read_ms = started.elapsed().as_millis(),
                 request_timeout_ms = limit.as_millis(),
-                "{} answers too slowly for this ttl; raise ttl (docs/operations/etcd.md, \"Slow etcd\")", client.name()
+                "{} answers too slowly for this ttl; raise ttl (/usr/share/primacy/docs/operations/etcd.md, \"Slow etcd\")", client.name()
             );
         }
     }

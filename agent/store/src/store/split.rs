@@ -12,7 +12,8 @@ use std::time::Duration;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// The end of a message about two clusters that have met.
-pub const HINT: &str = "see \"Two clusters after a recovery\" in docs/operations/managed-etcd.md";
+pub const HINT: &str =
+    "see \"Two clusters after a recovery\" in /usr/share/primacy/docs/operations/managed-etcd.md";
 
 /// What is known of such a member.
 pub const FINDING: &str = "it has run in a second cluster since `primacy etcd recover`. Both sides have accepted writes, so \

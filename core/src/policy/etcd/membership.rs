@@ -125,12 +125,12 @@ impl fmt::Display for Obstacle {
             Self::Unreachable => write!(
                 f,
                 "no etcd member answers; start the other hosts, and check etcd3.hosts and the firewall. If all hosts have lost \
-                 their etcd data, see \"Recovering from a lost quorum\" in docs/operations/managed-etcd.md"
+                 their etcd data, see \"Recovering from a lost quorum\" in /usr/share/primacy/docs/operations/managed-etcd.md"
             ),
             Self::NoQuorum => write!(
                 f,
                 "etcd has no quorum; start the agents on the other hosts, which loses nothing. If those hosts are lost for \
-                 good, see \"etcd has no quorum\" in docs/operations/runbook.md"
+                 good, see \"etcd has no quorum\" in /usr/share/primacy/docs/operations/runbook.md"
             ),
             Self::Unhealthy(name) => write!(
                 f,

@@ -1,4 +1,4 @@
-//! `cargo demo`: installs the packages, builds the agent and the lab, and runs `lab demo`.
+//! `cargo demo`: installs the packages, builds the agent and the lab, and runs `lab-demo`.
 //!
 //! This program is small so that one cargo command can compile the agent and the lab side by side.
 
@@ -35,9 +35,9 @@ fn demo(arguments: Arguments) -> Result<()> {
     if build::is_run_by_cargo() {
         println!("Building the agent and the lab. The first build takes a few minutes.");
         let has_agent = std::env::var_os("PRIMACY_LAB_AGENT").is_some();
-        build::update(if has_agent { &["lab"] } else { &["primacy", "lab"] })?;
+        build::update_minimal(if has_agent { &["lab-demo"] } else { &["primacy", "lab-demo"] })?;
     }
-    let lab = paths::executable("lab");
-    let error = Command::new(&lab).arg("demo").env_remove(build::RUN_BY_CARGO).exec();
+    let lab = paths::executable("lab-demo");
+    let error = Command::new(&lab).env_remove(build::RUN_BY_CARGO).exec();
     Err(error).with_context(|| format!("run {}", lab.display()))
 }

@@ -23,8 +23,20 @@ pub fn is_run_by_cargo() -> bool {
 /// # Errors
 /// The build fails.
 pub fn update(names: &[&str]) -> Result<()> {
+    update_with(&[], names)
+}
+
+/// Like [`update`], but without the default features.
+///
+/// # Errors
+/// The build fails.
+pub fn update_minimal(names: &[&str]) -> Result<()> {
+    update_with(&["--no-default-features"], names)
+}
+
+fn update_with(options: &[&str], names: &[&str]) -> Result<()> {
     let mut build = cargo();
-    build.args(["build", "--profile", paths::PROFILE]);
+    build.args(["build", "--profile", paths::PROFILE]).args(options);
     build.args(names.iter().flat_map(|name| ["--bin", name]));
     let status = build.current_dir(paths::repository()).stdin(Stdio::null()).status().context("run cargo")?;
     ensure!(status.success(), "could not build {}", names.join(" and "));

@@ -68,7 +68,9 @@ impl PoolerSettings {
         let settings = settings(&section["settings"], &mut keys.errors);
         let mut errors = keys.errors;
         for key in ["listen", "key_file"].into_iter().filter(|key| section[key].is_null()) {
-            errors.push(format!("proxy.pooler.{key}: missing; see docs/operations/pooler.md"));
+            errors.push(format!(
+                "proxy.pooler.{key}: missing; see /usr/share/primacy/docs/operations/pooler.md"
+            ));
         }
         if proxy["read_write"].is_null() {
             errors.push("proxy.pooler: PgBouncer connects to proxy.read_write; set that too".to_owned());

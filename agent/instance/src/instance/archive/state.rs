@@ -48,7 +48,7 @@ impl Persistent {
         let _writing = WRITING.lock().await;
         let path = postgres.current_settings().run_dir.join(FILE);
         let text = format::encode(self)?;
-        Ok(tokio::task::spawn_blocking(move || files::replace(&path, &text)).await??)
+        Ok(primacy_process::spawn_blocking(move || files::replace(&path, &text)).await??)
     }
 
     /// Records the progress of PostgreSQL's archiver on a timeline that the surveyed data directory wrote.

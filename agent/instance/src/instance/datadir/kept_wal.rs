@@ -81,7 +81,7 @@ fn report(ctx: &Context, contents: &str, is_demoted: bool) -> String {
         false => format!(
             "this member has WAL that the primary lacks, because the cluster was recovered from another member or \
              from a backup of {STORE}: {contents}. PostgreSQL stays stopped and its data is kept. To keep these commits, see \"Member has commits that a recovery left \
-             out\" in docs/operations/runbook.md"
+             out\" in /usr/share/primacy/docs/operations/runbook.md"
         ),
     };
     let reason =

@@ -5,10 +5,10 @@ use crate::host::clock::tick;
 use crate::host::tasks::spawn_permanent;
 use crate::instance::context::Context;
 use primacy_postgres::{Instant, Postgres};
+use primacy_process::spawn_blocking;
 use std::collections::BTreeSet;
 use std::time::Duration;
 use tokio::runtime::Handle;
-use tokio::task::spawn_blocking;
 
 /// The interval between two checks of the set-aside directories.
 const INTERVAL: Duration = Duration::from_secs(600);

@@ -15,8 +15,8 @@ use primacy_core::policy::reclone_space::{self, Consent, OldCopy, Plan, Volume};
 use primacy_core::store::View;
 use primacy_core::{Epoch, Lsn, Node, Position, Span, rejoin};
 use primacy_postgres::{Bytes, QuarantinedDir, SpaceSurvey, Upstream, VolumeSpace};
+use primacy_process::spawn_blocking;
 use std::path::PathBuf;
-use tokio::task::spawn_blocking;
 
 /// The time limit of a measurement. It must fit into a REST request, and into the operation that quarantines the data.
 const MEASURE_TIMEOUT: Span = Span::secs(15);

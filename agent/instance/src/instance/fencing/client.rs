@@ -316,7 +316,7 @@ impl GuardClient {
         if let Some(reason) = weak.as_ref().filter(|_| *self.degraded.borrow() != weak) {
             tracing::info!(
                 %reason,
-                "fencing is degraded and may miss PostgreSQL processes; see docs/concepts/fencing.md"
+                "fencing is degraded and may miss PostgreSQL processes; see /usr/share/primacy/docs/concepts/fencing.md"
             );
         }
         self.degraded.replace(weak);
@@ -370,7 +370,7 @@ impl GuardClient {
 
     async fn signal_directly(&self) -> bool {
         let processes = self.processes();
-        let sent = tokio::task::spawn_blocking(move || processes.fence()).await;
+        let sent = primacy_process::spawn_blocking(move || processes.fence()).await;
         let sent = sent.unwrap_or_else(|error| Err(error.to_string()));
         sent.inspect_err(|error| tracing::warn!(%error, "could not kill all PostgreSQL processes; retrying"))
             .is_ok()
@@ -394,7 +394,7 @@ impl GuardClient {
         }
         let processes = self.processes();
         // If the search fails, assume that processes remain.
-        tokio::task::spawn_blocking(move || processes.any_left()).await.unwrap_or(true)
+        primacy_process::spawn_blocking(move || processes.any_left()).await.unwrap_or(true)
     }
 
     /// Like [`has_processes`](Self::has_processes), without those whose memory the kernel is freeing.
@@ -411,7 +411,7 @@ impl GuardClient {
 
     async fn is_exiting(&self) -> bool {
         let processes = self.processes();
-        tokio::task::spawn_blocking(move || processes.is_exiting()).await.unwrap_or(false)
+        primacy_process::spawn_blocking(move || processes.is_exiting()).await.unwrap_or(false)
     }
 
     /// Waits until the kernel has freed the memory of a server that has ended. No other one can start before that.

@@ -11,11 +11,11 @@ use crate::instance::timing::probe_deadline;
 use primacy_core::instance::{Failure, Operation};
 use primacy_core::policy::reclone_space::Consent;
 use primacy_postgres::{Error, Instant, Upstream};
+use primacy_process::spawn_blocking;
 use serde_json::Value;
 use std::convert::Infallible;
 use std::time::Duration;
 use tokio::runtime::Handle;
-use tokio::task::spawn_blocking;
 
 /// The bytes that should be free after a clone for the standby to run.
 const RESERVE_BYTES: u64 = 128 << 20;

@@ -36,7 +36,7 @@ pub async fn install(ctx: &Context, operation: &Operation, leader: &Name) -> Res
         if leader.as_str() == RESTORED {
             let message = format!(
                 "the new version's data directory is not installed, because {error}. This member is cloned once another one leads; if \
-                 none can, see \"If the old directory has changed\" in docs/operations/upgrades.md"
+                 none can, see \"If the old directory has changed\" in /usr/share/primacy/docs/operations/upgrades.md"
             );
             return Err(Failure::Other(message.into()));
         }

@@ -62,7 +62,7 @@ pub async fn end_conflicts(ctx: Context) {
         let postgres = (details.replayed < details.received).then(|| ctx.postgres.clone());
         let is_cut = match postgres {
             Some(postgres) => {
-                tokio::task::spawn_blocking(move || postgres.has_cut_stream()).await.unwrap_or(false)
+                primacy_process::spawn_blocking(move || postgres.has_cut_stream()).await.unwrap_or(false)
             }
             None => false,
         };

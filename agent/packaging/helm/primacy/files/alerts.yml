@@ -11,7 +11,7 @@ groups:
         annotations:
           summary: "Cluster {{ $labels.scope }} has no primary"
           description: "Run primacy list, which gives the reason."
-          manual: docs/operations/runbook.md#no-leader-is-elected
+          manual: /usr/share/primacy/docs/operations/runbook.md#no-leader-is-elected
       - alert: PrimacyMultiplePrimaries
         expr: sum by (job, scope) (patroni_primary) > 1
         for: 1m
@@ -20,7 +20,7 @@ groups:
         annotations:
           summary: "Cluster {{ $labels.scope }} has more than one primary"
           description: "Stop one primary, save the logs and report a bug."
-          manual: docs/operations/runbook.md#two-primaries
+          manual: /usr/share/primacy/docs/operations/runbook.md#two-primaries
       - alert: PrimacyTargetDown
         expr: up{job=~"primacy.*"} == 0
         for: 1m
@@ -29,7 +29,7 @@ groups:
         annotations:
           summary: "The agent or proxy at {{ $labels.instance }} does not answer"
           description: "Check the host, and the log of its service."
-          manual: docs/operations/troubleshooting.md#the-agent-does-not-start
+          manual: /usr/share/primacy/docs/operations/troubleshooting.md#the-agent-does-not-start
       - alert: PrimacyNeedsOperator
         expr: primacy_needs_operator == 1
         labels:
@@ -37,7 +37,7 @@ groups:
         annotations:
           summary: "{{ $labels.scope }}/{{ $labels.name }} has stopped and needs an operator"
           description: "Run primacy list, which names the state."
-          manual: docs/operations/runbook.md
+          manual: /usr/share/primacy/docs/operations/runbook.md
       - alert: PrimacyMemberBlocked
         expr: primacy_waits == 1
         for: 1m
@@ -46,7 +46,7 @@ groups:
         annotations:
           summary: "{{ $labels.scope }}/{{ $labels.name }} waits for other members or for disk space"
           description: "Read waits in GET /patroni."
-          manual: docs/operations/runbook.md#primary-waits-for-synchronous-standbys
+          manual: /usr/share/primacy/docs/operations/runbook.md#primary-waits-for-synchronous-standbys
       - alert: PrimacyPostgresDown
         expr: patroni_postgres_running == 0 unless patroni_postgres_state == 4
         for: 5m
@@ -55,7 +55,7 @@ groups:
         annotations:
           summary: "PostgreSQL is not running on {{ $labels.scope }}/{{ $labels.name }}"
           description: "Read PostgreSQL's log."
-          manual: docs/operations/troubleshooting.md#postgresql-does-not-start
+          manual: /usr/share/primacy/docs/operations/troubleshooting.md#postgresql-does-not-start
       - alert: PrimacyLeaderChanged
         expr: |
           max by (job, scope) (patroni_postgres_timeline)
@@ -65,7 +65,7 @@ groups:
         annotations:
           summary: "Cluster {{ $labels.scope }} has had a failover or switchover in the last 10 minutes"
           description: "Run primacy history, which shows any data loss."
-          manual: docs/operations/troubleshooting.md#why-did-a-member-do-that
+          manual: /usr/share/primacy/docs/operations/troubleshooting.md#why-did-a-member-do-that
       - alert: PrimacyStandbyNotReplicating
         expr: |
           patroni_replica == 1
@@ -78,7 +78,7 @@ groups:
         annotations:
           summary: "The standby {{ $labels.scope }}/{{ $labels.name }} receives no WAL"
           description: "Read the standby's log."
-          manual: docs/operations/troubleshooting.md#a-standby-does-not-stream
+          manual: /usr/share/primacy/docs/operations/troubleshooting.md#a-standby-does-not-stream
       - alert: PrimacyStandbyLagging
         expr: primacy_lag_bytes > 1e9
         for: 5m
@@ -87,7 +87,7 @@ groups:
         annotations:
           summary: "The standby {{ $labels.scope }}/{{ $labels.name }} is more than 1 GB behind"
           description: "Check its network and disk. It cannot be promoted while it lags."
-          manual: docs/concepts/failover.md#which-standby-is-promoted
+          manual: /usr/share/primacy/docs/concepts/failover.md#which-standby-is-promoted
       - alert: PrimacyNoFailoverCandidate
         expr: |
           (sum by (job, scope) (patroni_primary) > 0)
@@ -98,7 +98,7 @@ groups:
         annotations:
           summary: "Cluster {{ $labels.scope }} has no streaming standby that can be promoted"
           description: "Repair a standby or add one."
-          manual: docs/operations/members.md
+          manual: /usr/share/primacy/docs/operations/members.md
       - alert: PrimacyEtcdUnreachable
         expr: timestamp(patroni_dcs_last_seen) - patroni_dcs_last_seen > 30
         for: 1m
@@ -107,7 +107,7 @@ groups:
         annotations:
           summary: "{{ $labels.scope }}/{{ $labels.name }} cannot reach etcd"
           description: "Run primacy doctor on that host."
-          manual: docs/operations/doctor.md
+          manual: /usr/share/primacy/docs/operations/doctor.md
       - alert: PrimacyFailsafeActive
         expr: patroni_failsafe_mode_is_active == 1
         for: 1m
@@ -116,7 +116,7 @@ groups:
         annotations:
           summary: "The primary {{ $labels.scope }}/{{ $labels.name }} runs without etcd, so failover is impossible"
           description: "Restore etcd."
-          manual: docs/concepts/failsafe.md#during-an-etcd-outage
+          manual: /usr/share/primacy/docs/concepts/failsafe.md#during-an-etcd-outage
       - alert: PrimacyMaintenanceMode
         expr: max by (job, scope) (patroni_is_paused) == 1
         for: 30m
@@ -125,7 +125,7 @@ groups:
         annotations:
           summary: "Cluster {{ $labels.scope }} is in maintenance mode, so failover is disabled"
           description: "Run primacy resume when the work is done."
-          manual: docs/operations/maintenance.md#maintenance-mode
+          manual: /usr/share/primacy/docs/operations/maintenance.md#maintenance-mode
       - alert: PrimacyRestartPending
         expr: patroni_pending_restart == 1
         for: 30m
@@ -134,7 +134,7 @@ groups:
         annotations:
           summary: "A changed parameter needs a restart of {{ $labels.scope }}/{{ $labels.name }}"
           description: "Run primacy restart --rolling --pending."
-          manual: docs/operations/maintenance.md#rolling-restart
+          manual: /usr/share/primacy/docs/operations/maintenance.md#rolling-restart
       - alert: PrimacyFencingDegraded
         expr: primacy_guard_weak == 1
         for: 5m
@@ -143,7 +143,7 @@ groups:
         annotations:
           summary: "Fencing is degraded on {{ $labels.scope }}/{{ $labels.name }}"
           description: "Read guard in GET /patroni."
-          manual: docs/concepts/fencing.md#degraded-fencing
+          manual: /usr/share/primacy/docs/concepts/fencing.md#degraded-fencing
       - alert: PrimacySynchronousCommitBypassed
         expr: primacy_opted_out > 0
         for: 5m
@@ -152,7 +152,7 @@ groups:
         annotations:
           summary: "Sessions or subscriptions on {{ $labels.scope }}/{{ $labels.name }} bypass synchronous replication"
           description: "Run primacy doctor for the remedy."
-          manual: docs/concepts/replication-modes.md#limits
+          manual: /usr/share/primacy/docs/concepts/replication-modes.md#limits
       - alert: PrimacyCommitsStayInSite
         expr: primacy_commits_reach_other_site == 0
         for: 2m
@@ -161,7 +161,7 @@ groups:
         annotations:
           summary: "The commits of cluster {{ $labels.scope }} do not reach another site"
           description: "The loss of the primary's site would need an operator. Run primacy doctor."
-          manual: docs/operations/sites.md#when-the-other-sites-are-down
+          manual: /usr/share/primacy/docs/operations/sites.md#when-the-other-sites-are-down
       - alert: PrimacyDiskLow
         expr: primacy_disk_headroom_bytes < clamp_max(primacy_disk_capacity_bytes / 10, 100 * 2^30)
         for: 1m
@@ -170,7 +170,7 @@ groups:
         annotations:
           summary: "A volume is nearly full on {{ $labels.scope }}/{{ $labels.name }}"
           description: "Enlarge it or delete data before writes stop."
-          manual: docs/operations/storage.md#full-volumes
+          manual: /usr/share/primacy/docs/operations/storage.md#full-volumes
       - alert: PrimacyDiskFull
         expr: primacy_disk_full == 1
         for: 1m
@@ -179,7 +179,7 @@ groups:
         annotations:
           summary: "A full volume stops writes on {{ $labels.scope }}/{{ $labels.name }}"
           description: "Enlarge it or delete data."
-          manual: docs/operations/runbook.md#disks-are-full
+          manual: /usr/share/primacy/docs/operations/runbook.md#disks-are-full
       - alert: PrimacyStandingError
         expr: primacy_standing_errors > 0
         for: 5m
@@ -188,7 +188,7 @@ groups:
         annotations:
           summary: "The agent keeps reporting an error on {{ $labels.scope }}/{{ $labels.name }}"
           description: "Run primacy doctor."
-          manual: docs/operations/doctor.md#standing-errors
+          manual: /usr/share/primacy/docs/operations/doctor.md#standing-errors
       - alert: PrimacyChecksumFailure
         expr: primacy_checksum_failures_total > 0
         labels:
@@ -196,7 +196,7 @@ groups:
         annotations:
           summary: "PostgreSQL has read a corrupted page on {{ $labels.scope }}/{{ $labels.name }}"
           description: "Run primacy doctor on that host."
-          manual: docs/operations/doctor.md
+          manual: /usr/share/primacy/docs/operations/doctor.md
       - alert: PrimacyArchiveFailing
         expr: primacy_archive_error == 1
         for: 5m
@@ -205,7 +205,7 @@ groups:
         annotations:
           summary: "WAL archiving fails on {{ $labels.scope }}/{{ $labels.name }}"
           description: "Read archive in GET /patroni."
-          manual: docs/operations/backups.md#monitoring
+          manual: /usr/share/primacy/docs/operations/backups.md#monitoring
       - alert: PrimacyBackupOverdue
         expr: min by (job, scope) (primacy_backup_overdue) == 1
         for: 1h
@@ -214,7 +214,7 @@ groups:
         annotations:
           summary: "Cluster {{ $labels.scope }} has no recent backup"
           description: "Run primacy backup run."
-          manual: docs/operations/backups.md#monitoring
+          manual: /usr/share/primacy/docs/operations/backups.md#monitoring
       - alert: PrimacyBackupFailing
         expr: max by (job, scope) (primacy_backup_failures) > 0
         for: 15m
@@ -223,7 +223,7 @@ groups:
         annotations:
           summary: "The last backup of cluster {{ $labels.scope }} has failed"
           description: "Run primacy doctor for the cause."
-          manual: docs/operations/backups.md#monitoring
+          manual: /usr/share/primacy/docs/operations/backups.md#monitoring
       - alert: PrimacyBackupRepositoryError
         expr: primacy_backup_repository_error == 1
         for: 15m
@@ -232,7 +232,7 @@ groups:
         annotations:
           summary: "{{ $labels.scope }}/{{ $labels.name }} cannot use the backup repository"
           description: "Mount the repository or repair the access."
-          manual: docs/operations/backups.md#monitoring
+          manual: /usr/share/primacy/docs/operations/backups.md#monitoring
       - alert: PrimacyBackupVerificationFailed
         expr: max by (job, scope) (primacy_backup_verification_failures) > 0
         for: 5m
@@ -241,7 +241,7 @@ groups:
         annotations:
           summary: "A test restore of cluster {{ $labels.scope }} has failed"
           description: "Run primacy doctor for the cause."
-          manual: docs/operations/backups.md#monitoring
+          manual: /usr/share/primacy/docs/operations/backups.md#monitoring
       - alert: PrimacyBackupGap
         expr: max by (job, scope) (primacy_backup_gap) == 1
         for: 1m
@@ -250,7 +250,7 @@ groups:
         annotations:
           summary: "The newest commits of cluster {{ $labels.scope }} cannot be recovered from its backups"
           description: "Run primacy doctor for the cause."
-          manual: docs/operations/backups.md#monitoring
+          manual: /usr/share/primacy/docs/operations/backups.md#monitoring
       - alert: PrimacyBackupRecentGap
         expr: max by (job, scope) (primacy_backup_recent_gap) == 1
         for: 1m
@@ -259,7 +259,7 @@ groups:
         annotations:
           summary: "A recent period of cluster {{ $labels.scope }} cannot be recovered from its backups"
           description: "Run primacy doctor for the cause."
-          manual: docs/operations/backups.md#monitoring
+          manual: /usr/share/primacy/docs/operations/backups.md#monitoring
       - alert: PrimacyBackupOtherWriter
         expr: max by (job, scope) (primacy_backup_other_writer) == 1
         for: 1m
@@ -268,7 +268,7 @@ groups:
         annotations:
           summary: "Another cluster writes to the backups of cluster {{ $labels.scope }}"
           description: "Move this cluster to a new stanza."
-          manual: docs/operations/backups.md#two-clusters-in-one-stanza
+          manual: /usr/share/primacy/docs/operations/backups.md#two-clusters-in-one-stanza
       - alert: PrimacyBackupDamaged
         expr: max by (job, scope) (primacy_backup_damaged) == 1
         for: 1m
@@ -277,7 +277,7 @@ groups:
         annotations:
           summary: "The backup repository of cluster {{ $labels.scope }} has damaged files"
           description: "Run primacy doctor for the cause."
-          manual: docs/operations/backups.md#monitoring
+          manual: /usr/share/primacy/docs/operations/backups.md#monitoring
   - name: primacy-managed-etcd
     rules:
       - alert: PrimacyEtcdNoQuorum
@@ -288,7 +288,7 @@ groups:
         annotations:
           summary: "The etcd of cluster {{ $labels.scope }} has no quorum"
           description: "Start the missing hosts, or recover etcd."
-          manual: docs/operations/managed-etcd.md#recovering-from-a-lost-quorum
+          manual: /usr/share/primacy/docs/operations/managed-etcd.md#recovering-from-a-lost-quorum
       - alert: PrimacyEtcdMemberUnhealthy
         expr: primacy_etcd_healthy == 0
         for: 5m
@@ -297,7 +297,7 @@ groups:
         annotations:
           summary: "The etcd member on {{ $labels.scope }}/{{ $labels.name }} is unhealthy"
           description: "Run primacy etcd status."
-          manual: docs/operations/managed-etcd.md#the-etcd-process
+          manual: /usr/share/primacy/docs/operations/managed-etcd.md#the-etcd-process
       - alert: PrimacyEtcdAlarm
         expr: max by (job, scope) (primacy_etcd_alarm) == 1
         for: 1m
@@ -306,7 +306,7 @@ groups:
         annotations:
           summary: "An alarm blocks writes to the etcd of cluster {{ $labels.scope }}"
           description: "Run primacy etcd status."
-          manual: docs/operations/managed-etcd.md#automatic-maintenance
+          manual: /usr/share/primacy/docs/operations/managed-etcd.md#automatic-maintenance
   - name: primacy-clients
     rules:
       - alert: PrimacyPgBouncerFailing
@@ -317,7 +317,7 @@ groups:
         annotations:
           summary: "{{ $labels.scope }}/{{ $labels.name }} cannot pause or repoint a PgBouncer"
           description: "Read the agent's log, which names the instance and the reason."
-          manual: docs/operations/pgbouncer.md#troubleshooting
+          manual: /usr/share/primacy/docs/operations/pgbouncer.md#troubleshooting
       - alert: PrimacyPgBouncerPaused
         expr: max by (job, scope) (primacy_pgbouncer_paused) > 0
         for: 2m
@@ -326,7 +326,7 @@ groups:
         annotations:
           summary: "A PgBouncer of cluster {{ $labels.scope }} has been paused for 2 minutes"
           description: "Resume it in its admin console."
-          manual: docs/operations/pgbouncer.md#troubleshooting
+          manual: /usr/share/primacy/docs/operations/pgbouncer.md#troubleshooting
       - alert: PrimacyPoolerFailing
         expr: primacy_proxy_pooler_failing == 1
         for: 1m
@@ -335,7 +335,7 @@ groups:
         annotations:
           summary: "The pooler at {{ $labels.instance }} does not run, or does not follow the cluster"
           description: "Run primacy doctor, and read the proxy's log."
-          manual: docs/operations/pooler.md#monitoring
+          manual: /usr/share/primacy/docs/operations/pooler.md#monitoring
       - alert: PrimacyProxyNoPrimary
         expr: primacy_proxy_route_available{port="read_write"} == 0
         for: 1m
@@ -344,7 +344,7 @@ groups:
         annotations:
           summary: "The proxy at {{ $labels.instance }} has no route to a primary"
           description: "Check that it reaches the members' REST API and PostgreSQL."
-          manual: docs/operations/proxy.md#running-it
+          manual: /usr/share/primacy/docs/operations/proxy.md#running-it
       - alert: PrimacyProxyRefusesClients
         expr: sum without (port) (increase(primacy_proxy_sessions_refused_total[5m])) > 0
         labels:
@@ -352,7 +352,7 @@ groups:
         annotations:
           summary: "The proxy at {{ $labels.instance }} has refused clients ({{ $labels.reason }})"
           description: "Raise max_connections or hold_timeout."
-          manual: docs/operations/proxy.md#settings
+          manual: /usr/share/primacy/docs/operations/proxy.md#settings
       - alert: PrimacyProxyNearLimit
         expr: sum without (port) (primacy_proxy_sessions) / primacy_proxy_max_connections > 0.9
         for: 5m
@@ -361,7 +361,7 @@ groups:
         annotations:
           summary: "The proxy at {{ $labels.instance }} uses more than 90% of its connection limit"
           description: "Raise max_connections."
-          manual: docs/operations/proxy.md#settings
+          manual: /usr/share/primacy/docs/operations/proxy.md#settings
       - alert: PrimacyProxyEtcdUnreachable
         expr: primacy_proxy_store_reachable == 0
         for: 5m
@@ -370,4 +370,4 @@ groups:
         annotations:
           summary: "The proxy at {{ $labels.instance }} cannot reach etcd"
           description: "Restore its access to etcd. It follows the agents meanwhile."
-          manual: docs/operations/proxy.md#guarantees
+          manual: /usr/share/primacy/docs/operations/proxy.md#guarantees

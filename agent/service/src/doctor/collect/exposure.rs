@@ -17,8 +17,7 @@ pub(super) async fn inspect(settings: &Settings) -> Vec<(String, String)> {
         read_files(move || Ok((shared_authority(&settings), unfinished_rotation(&settings))))
             .await
             .unwrap_or_default();
-    let remedy =
-        "issue client certificates from another CA than that of etcd3.cacert (docs/operations/security.md)";
+    let remedy = "issue client certificates from another CA than that of etcd3.cacert (/usr/share/primacy/docs/operations/security.md)";
     let findings =
         [(secret, masking::REMEDY), (shared, remedy), (rotation, "repeat the `primacy rotate` command")]
             .into_iter();

@@ -20,7 +20,7 @@ pub(super) async fn read_files<T: Send + 'static>(
     static THREADS: Semaphore = Semaphore::const_new(16);
     let task = async {
         let permit = THREADS.acquire().await;
-        let thread = tokio::task::spawn_blocking(move || (read(), permit));
+        let thread = primacy_process::spawn_blocking(move || (read(), permit));
         thread.await.map_err(|error| error.to_string())?.0
     };
     timeout(HOST_TIMEOUT, task)

@@ -6,8 +6,7 @@ use crate::doctor::outcome::Outcome;
 use crate::store::bootstrap_edits;
 
 pub(super) fn errors(facts: &Facts) -> Vec<Outcome> {
-    let remedy =
-        "correct the cause; the finding can outlast it (docs/operations/doctor.md, \"Standing errors\")";
+    let remedy = "correct the cause; the finding can outlast it (/usr/share/primacy/docs/operations/doctor.md, \"Standing errors\")";
     each_host(facts, |report| match report.errors.as_deref() {
         None => vec![Outcome::unknown("its agent does not answer, or is of an older release")],
         Some([]) => vec![Outcome::ok("its agent logs no error")],

@@ -104,7 +104,7 @@ pub(super) fn history(facts: &Facts) -> Vec<Outcome> {
         Some(evidence) => Outcome::critical(
             format!("another cluster writes to this cluster's stanza: {evidence}"),
             "move this cluster with `primacy backup setup --stanza NEW` before its next failover, which could otherwise end its \
-             archiving (docs/operations/backups.md#two-clusters-in-one-stanza)",
+             archiving (/usr/share/primacy/docs/operations/backups.md#two-clusters-in-one-stanza)",
         ),
         None if report.recoverable.is_empty() => Outcome::skipped(NOT_LISTED),
         None => Outcome::ok("only this cluster writes to its stanza"),
@@ -166,7 +166,7 @@ pub(super) fn repository(facts: &Facts) -> Vec<Outcome> {
         None => Outcome::skipped(NOT_SET_UP),
         Some(Report { repository_error: Some(error), .. }) => Outcome::critical(
             error,
-            "remove the cause; `primacy backup setup` checks all members (docs/operations/backups.md)",
+            "remove the cause; `primacy backup setup` checks all members (/usr/share/primacy/docs/operations/backups.md)",
         ),
         Some(Report { is_checked: false, .. }) => Outcome::unknown("the repository has not answered yet"),
         Some(_) => Outcome::ok("it can read the repository"),

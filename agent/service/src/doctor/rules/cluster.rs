@@ -63,18 +63,18 @@ fn no_primary(facts: &Facts) -> Outcome {
         };
         let remedy = format!(
             "start the {STORE} members that are down; the cluster then elects a leader by itself. If they are lost, see \
-             docs/operations/{page}"
+             /usr/share/primacy/docs/operations/{page}"
         );
         (Some(format!("{STORE} does not answer")), remedy)
     } else if let Some(error) = find(|status| &status.start_error) {
         (Some(format!("PostgreSQL does not start on {error}")), START_REMEDY.to_owned())
     } else if more_wal.is_some() {
-        let remedy = "decide whose WAL to keep before you start the last leader (docs/operations/runbook.md, \"No leader is elected\")";
+        let remedy = "decide whose WAL to keep before you start the last leader (/usr/share/primacy/docs/operations/runbook.md, \"No leader is elected\")";
         (more_wal, remedy.to_owned())
     } else if !down.is_empty() {
         let remedy = format!(
             "start {}, which loses nothing; only if that is impossible, run `primacy failover` \
-             (docs/operations/runbook.md, \"No leader is elected\")",
+             (/usr/share/primacy/docs/operations/runbook.md, \"No leader is elected\")",
             down.join(", ")
         );
         (find(|status| &status.waits), remedy)
@@ -85,7 +85,7 @@ fn no_primary(facts: &Facts) -> Outcome {
         let reason = find(|status| &status.needs_operator).or_else(|| find(|status| &status.waits));
         (
             reason,
-            "run this command again after `ttl`; then see `primacy events` and docs/operations/runbook.md"
+            "run this command again after `ttl`; then see `primacy events` and /usr/share/primacy/docs/operations/runbook.md"
                 .into(),
         )
     };
@@ -129,20 +129,28 @@ fn member(member: &Member) -> Outcome {
     };
     let events = format!("see `primacy events --member {name}`");
     if let Some(reason) = &status.needs_operator {
-        Outcome::critical(format!("it needs an operator: {reason}"), "follow docs/operations/runbook.md")
+        Outcome::critical(
+            format!("it needs an operator: {reason}"),
+            "follow /usr/share/primacy/docs/operations/runbook.md",
+        )
     } else if let Some(error) = &status.start_error {
         Outcome::warning(format!("PostgreSQL does not start: {error}"), START_REMEDY)
     } else if let Some(reason) = &status.waits {
-        Outcome::warning(reason, "provide what it waits for; see docs/operations/runbook.md")
-            .critical_if(status.role != "replica")
+        Outcome::warning(
+            reason,
+            "provide what it waits for; see /usr/share/primacy/docs/operations/runbook.md",
+        )
+        .critical_if(status.role != "replica")
     } else if status.state == "suspended" {
         Outcome::warning(
-            "PostgreSQL is suspended, because the leader lease was not renewed (docs/concepts/disturbances.md)",
+            "PostgreSQL is suspended, because the leader lease was not renewed (/usr/share/primacy/docs/concepts/disturbances.md)",
             format!("restore its access to {STORE} and to the other members"),
         )
     } else if status.failsafe_mode_is_active {
         Outcome::warning(
-            format!("it cannot reach {STORE} and runs in failsafe mode (docs/concepts/failsafe.md)"),
+            format!(
+                "it cannot reach {STORE} and runs in failsafe mode (/usr/share/primacy/docs/concepts/failsafe.md)"
+            ),
             format!("restore its access to {STORE}"),
         )
     } else if member.is_registered == Some(false) {
@@ -158,7 +166,7 @@ fn member(member: &Member) -> Outcome {
     } else if status.wal().paused == Some(true) {
         Outcome::warning("WAL replay is paused", "run `SELECT pg_wal_replay_resume()` on it")
     } else if let Some(error) = &status.topology_error {
-        Outcome::warning(error.clone(), "see docs/operations/topology.md")
+        Outcome::warning(error.clone(), "see /usr/share/primacy/docs/operations/topology.md")
     } else if status.following().is_some_and(|it| it.archive) {
         Outcome::ok("restoring from the archive (nostream)")
     } else if status.following().is_some_and(|it| it.awaits_replay) {
@@ -168,7 +176,9 @@ fn member(member: &Member) -> Outcome {
     } else {
         Outcome::warning(
             "it does not stream from a primary",
-            format!("{events} and docs/operations/troubleshooting.md, \"A standby does not stream\""),
+            format!(
+                "{events} and /usr/share/primacy/docs/operations/troubleshooting.md, \"A standby does not stream\""
+            ),
         )
     }
 }

@@ -42,7 +42,10 @@ fn obstacles(facts: &Facts, name: &str) -> Vec<Outcome> {
             "{IN_PLACE}, which takes longer than a failover: the standbys cannot get its last WAL, because {}",
             obstacle.cause
         );
-        let remedy = format!("{} (docs/concepts/failover.md, \"Crash of a busy primary\")", obstacle.remedy);
+        let remedy = format!(
+            "{} (/usr/share/primacy/docs/concepts/failover.md, \"Crash of a busy primary\")",
+            obstacle.remedy
+        );
         outcomes.push(Outcome::warning(message, remedy).about(name));
     }
     outcomes

@@ -83,10 +83,10 @@ pub(super) fn redundancy(facts: &Facts) -> Vec<Outcome> {
         let (add, recover) = if facts.etcd.is_managed {
             (
                 "add hosts or a witness (`primacy token` prints the command)",
-                "see docs/operations/runbook.md, \"etcd has no quorum\"",
+                "see /usr/share/primacy/docs/operations/runbook.md, \"etcd has no quorum\"",
             )
         } else {
-            ("add etcd members", "see docs/operations/runbook.md, \"etcd lost its data\"")
+            ("add etcd members", "see /usr/share/primacy/docs/operations/runbook.md, \"etcd lost its data\"")
         };
         vec![match working.checked_sub(total / 2 + 1) {
             // A successful linearizable read proves a quorum, whichever members this host reaches.
@@ -126,7 +126,7 @@ fn alarm(text: &str, is_managed: bool) -> Outcome {
     let remedy = match (text.contains("NOSPACE"), is_managed) {
         (true, true) => "run `primacy etcd defrag`, and see the agents' logs if the alarm stays",
         (true, false) => {
-            "run `etcdctl compact`, `etcdctl defrag` and `etcdctl alarm disarm` (docs/operations/etcd.md, \"etcd is \
+            "run `etcdctl compact`, `etcdctl defrag` and `etcdctl alarm disarm` (/usr/share/primacy/docs/operations/etcd.md, \"etcd is \
              full\")"
         }
         (false, _) => {
@@ -217,7 +217,13 @@ pub(super) fn versions(facts: &Facts) -> Vec<Outcome> {
             let found = Version::parse(&text.ok()?)?;
             let refusal = version::check(found, None, &[]).err().filter(|_| facts.etcd.is_managed);
             let why = found.warning().or(refusal)?;
-            Some(Outcome::warning(why, "see \"Versions\" in docs/operations/managed-etcd.md").about(name))
+            Some(
+                Outcome::warning(
+                    why,
+                    "see \"Versions\" in /usr/share/primacy/docs/operations/managed-etcd.md",
+                )
+                .about(name),
+            )
         });
         let remedy = "install one version on all hosts, and restart one etcd member at a time";
         unfit.chain(same_version("etcd", versions, remedy)).collect()

@@ -125,7 +125,7 @@ pub(super) fn quota(facts: &Facts) -> Vec<Outcome> {
         let remedy = if facts.etcd.is_managed {
             "run `primacy etcd defrag`"
         } else {
-            "compact it and defragment one member at a time (docs/operations/etcd.md, \"etcd is full\"), or raise \
+            "compact it and defragment one member at a time (/usr/share/primacy/docs/operations/etcd.md, \"etcd is full\"), or raise \
              --quota-backend-bytes"
         };
         Outcome::warning(message, remedy).critical_if(percent >= 90.0)

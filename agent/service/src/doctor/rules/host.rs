@@ -23,7 +23,7 @@ pub(super) fn rest(facts: &Facts) -> Vec<Outcome> {
         vec![if report.rest_is_open {
             Outcome::warning(
                 "the REST API is unauthenticated: any client that reaches it can switch over, restart or re-clone",
-                "set the same restapi.authentication on all members, and run `primacy reload` (docs/operations/tls.md)",
+                "set the same restapi.authentication on all members, and run `primacy reload` (/usr/share/primacy/docs/operations/tls.md)",
             )
         } else {
             Outcome::ok("changes need a password, a client certificate or an allowed address")
@@ -147,7 +147,7 @@ pub(super) fn reserve(facts: &Facts) -> Vec<Outcome> {
         vec![if report.lacks_reserve {
             Outcome::warning(
                 "etcd shares a volume with PostgreSQL and has no reserve, so a growing table can stop it on all hosts",
-                "set primacy.disk_reserve_mb to 256 in its file, and reload (docs/operations/storage.md, \"Full volumes\")",
+                "set primacy.disk_reserve_mb to 256 in its file, and reload (/usr/share/primacy/docs/operations/storage.md, \"Full volumes\")",
             )
         } else {
             Outcome::ok("it reports no managed etcd that PostgreSQL could leave without space")

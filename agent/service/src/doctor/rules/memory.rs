@@ -51,7 +51,7 @@ fn judge(memory: &ServerMemory) -> Outcome {
         format!("{tables}, which take memory from the cache and slow down every stop"),
         format!(
             "reserve {pages} with `sysctl vm.nr_hugepages={}` and in /etc/sysctl.d, leave huge_pages at `try`, and restart \
-             PostgreSQL; `primacy doctor -v` has the other members' numbers (docs/operations/sizing.md)",
+             PostgreSQL; `primacy doctor -v` has the other members' numbers (/usr/share/primacy/docs/operations/sizing.md)",
             memory.huge_pages_to_reserve().unwrap_or_default()
         ),
     )
@@ -70,7 +70,7 @@ fn used_pages(memory: &ServerMemory, tables: &str) -> Outcome {
     Outcome::warning(
         format!("{lack}, so PostgreSQL's next start may have to do without huge pages"),
         format!(
-            "run `sysctl vm.nr_hugepages={pages}`, and set that in /etc/sysctl.d (docs/operations/sizing.md)"
+            "run `sysctl vm.nr_hugepages={pages}`, and set that in /etc/sysctl.d (/usr/share/primacy/docs/operations/sizing.md)"
         ),
     )
 }
@@ -87,6 +87,6 @@ fn unused_pages(memory: &ServerMemory, bytes: u64) -> Outcome {
     }
     Outcome::warning(
         format!("{} of memory are reserved as huge pages that no program uses", Bytes(bytes)),
-        format!("{remedy} (docs/operations/sizing.md)"),
+        format!("{remedy} (/usr/share/primacy/docs/operations/sizing.md)"),
     )
 }

@@ -10,7 +10,7 @@ use serde::Deserialize as _;
 const WAIT_SECONDS_MAX: u64 = 2;
 
 const RENEW_KEY: &str = "run `primacy token --pooler` on a member, and its command with --update-ca on that host \
-                         (docs/operations/pooler.md, \"Rotation\")";
+                         (/usr/share/primacy/docs/operations/pooler.md, \"Rotation\")";
 
 /// Poolers report only to the leader. `route.proxy` finds a proxy that has stopped.
 pub(super) fn pooler(facts: &Facts) -> Vec<Outcome> {

@@ -39,7 +39,7 @@ pub(super) fn fencing(facts: &Facts) -> Vec<Outcome> {
         ];
         let mut remedies: Vec<_> =
             remedies.iter().filter(|it| reason.contains(it.0)).map(|it| it.1).collect();
-        remedies.push("see docs/concepts/fencing.md, \"Degraded fencing\"");
+        remedies.push("see /usr/share/primacy/docs/concepts/fencing.md, \"Degraded fencing\"");
         Outcome::warning(format!("fencing is degraded: {reason}"), remedies.join("; "))
     })
 }
@@ -56,7 +56,7 @@ pub(super) fn archive(facts: &Facts) -> Vec<Outcome> {
                 "this database was archived before, but archive_mode is now off or archive_command discards the WAL, so new \
                  commits cannot be restored from a backup",
                 format!(
-                    "set up archiving again, and take a base backup (docs/operations/backups.md). If no archive is wanted, run \
+                    "set up archiving again, and take a base backup (/usr/share/primacy/docs/operations/backups.md). If no archive is wanted, run \
                      `ALTER ROLE {role} RESET primacy.archived` on the primary"
                 ),
             );
@@ -79,7 +79,7 @@ pub(super) fn archive(facts: &Facts) -> Vec<Outcome> {
             Some(error) => Outcome::critical(
                 format!("{error} ({pending})"),
                 "remove the cause that the message names; the output of archive_command is in DATA_DIR.run/postgres.log. \
-                 After a gap, take a new base backup (docs/operations/backups.md)",
+                 After a gap, take a new base backup (/usr/share/primacy/docs/operations/backups.md)",
             ),
         }
     })
@@ -186,13 +186,13 @@ pub(super) fn software(facts: &Facts) -> Vec<Outcome> {
         if !own.indexes_to_rebuild.is_empty() && (super::cluster::is_primary(status) || primary.is_none()) {
             Outcome::warning(
                 [indexes_to_rebuild(&own)].into_iter().chain(found).collect::<Vec<_>>().join("; "),
-                "run REINDEX INDEX CONCURRENTLY for each one, or `reindexdb --concurrently DATABASE` (docs/operations/upgrades.md#collations)",
+                "run REINDEX INDEX CONCURRENTLY for each one, or `reindexdb --concurrently DATABASE` (/usr/share/primacy/docs/operations/upgrades.md#collations)",
             )
         } else if !found.is_empty() {
             Outcome::warning(
                 found.join("; "),
                 "install the same packages on all hosts, and restart PostgreSQL for a new locale; if all hosts have a new \
-                 collation version, run REINDEX and refresh the version (docs/operations/doctor.md)",
+                 collation version, run REINDEX and refresh the version (/usr/share/primacy/docs/operations/doctor.md)",
             )
         } else if own.unchecked.is_empty() {
             Outcome::ok("the host has the locales, collation versions and extensions of all databases")

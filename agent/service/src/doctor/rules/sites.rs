@@ -11,7 +11,7 @@ use primacy_core::policy::sites::{Cluster, CrossSite, Weakness};
 use serde::Deserialize as _;
 use std::collections::{BTreeMap, BTreeSet};
 
-const PAGE: &str = "docs/operations/sites.md";
+const PAGE: &str = "/usr/share/primacy/docs/operations/sites.md";
 
 pub(super) fn sites(facts: &Facts) -> Vec<Outcome> {
     let found = answering(facts)

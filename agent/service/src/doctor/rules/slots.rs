@@ -23,7 +23,7 @@ pub(super) fn slots(facts: &Facts) -> Vec<Outcome> {
                 format!(
                     "a failover or switchover loses the replication slots that only the primary has: {slots}"
                 ),
-                "add them to slots with `primacy edit-config` (docs/operations/slots.md), or drop those that are unused",
+                "add them to slots with `primacy edit-config` (/usr/share/primacy/docs/operations/slots.md), or drop those that are unused",
             );
             findings.push(finding.about(name));
         }
@@ -35,7 +35,7 @@ pub(super) fn slots(facts: &Facts) -> Vec<Outcome> {
 }
 
 fn permanent(name: &str, status: &MemberStatus, slot: &str, health: &str) -> Option<Outcome> {
-    let see_log = "see its agent's log, and docs/operations/slots.md, \"Errors\"";
+    let see_log = "see its agent's log, and /usr/share/primacy/docs/operations/slots.md, \"Errors\"";
     Some(match health {
         "ready" => return None,
         "awaits_restart" => Outcome::warning(

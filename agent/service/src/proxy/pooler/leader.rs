@@ -156,7 +156,10 @@ async fn ask(state: &State, connection: &mut Connection, seen: &str) -> Result<P
         return Err("proxy.pooler.key_file has not been read".to_owned());
     }
     if response.status() == StatusCode::FORBIDDEN {
-        return Err(format!("{}; see \"Rotation\" in docs/operations/pooler.md", response.body()));
+        return Err(format!(
+            "{}; see \"Rotation\" in /usr/share/primacy/docs/operations/pooler.md",
+            response.body()
+        ));
     }
     // An earlier release takes the request for a health check. The parser's message could quote a verifier.
     let answer = serde_json::from_str::<PoolerAnswer>(response.body()).ok();

@@ -32,7 +32,7 @@ const LARGE_DATABASE_BYTES: i64 = 1 << 30;
 
 /// The error message for a database that has reached its quota.
 pub(super) const QUOTA_EXCEEDED: &str = "etcd's database has reached its quota and rejects writes, so no leader can be \
-    elected; compact it, defragment each member and disarm the alarm (docs/operations/etcd.md, \"etcd is full\")";
+    elected; compact it, defragment each member and disarm the alarm (/usr/share/primacy/docs/operations/etcd.md, \"etcd is full\")";
 
 /// The ID of the etcd cluster that this member's agent last used, if it was saved.
 pub fn saved_cluster_id(run_dir: &Path) -> Option<u64> {
@@ -109,7 +109,8 @@ async fn reachable_members(client: &Client, id: u64) -> Vec<Endpoint> {
 async fn save_cluster_id(run_dir: &Path, id: u64) -> Option<u64> {
     let path = run_dir.join(CLUSTER_ID_FILE);
     let shown = path.display().to_string();
-    let written = tokio::task::spawn_blocking(move || files::replace(&path, format!("{id:x}\n").as_bytes()));
+    let written =
+        primacy_process::spawn_blocking(move || files::replace(&path, format!("{id:x}\n").as_bytes()));
     match written.await {
         Ok(Ok(())) => Some(id),
         Ok(Err(error)) => {
@@ -130,7 +131,7 @@ pub(super) fn report_database_size(endpoint: &Endpoint, status: &Status) {
             size_mib = status.db_size_bytes >> 20,
             in_use_mib = status.db_size_in_use_bytes >> 20,
             "etcd's database is large and will reject writes at its quota (2048 MiB by default); enable \
-             auto-compaction and defragment it (docs/operations/etcd.md, \"etcd is full\")"
+             auto-compaction and defragment it (/usr/share/primacy/docs/operations/etcd.md, \"etcd is full\")"
         );
     }
 }

@@ -88,7 +88,7 @@ pub(super) async fn follow(client: Client, srv: Srv, may_discover: bool, run_dir
     let mut last = None;
     loop {
         let wanted = srv.clone();
-        let result = tokio::task::spawn_blocking(move || lookup_blocking(&wanted, LOOKUP_TIMEOUT)).await;
+        let result = primacy_process::spawn_blocking(move || lookup_blocking(&wanted, LOOKUP_TIMEOUT)).await;
         match result.unwrap_or_else(|error| Err(error.into())) {
             Ok(found) => {
                 let endpoints: Vec<_> = found.endpoints.iter().filter_map(|text| text.parse().ok()).collect();
@@ -120,7 +120,7 @@ async fn save(run_dir: &Path, found: &Found) {
     let path = run_dir.join(SAVED_FILE);
     let content = format::encode(found).expect("a JSON object");
     // Not `files::write`: PostgreSQL's configuration files would wait behind this one.
-    if let Ok(Err(error)) = tokio::task::spawn_blocking(move || files::replace(&path, &content)).await {
+    if let Ok(Err(error)) = primacy_process::spawn_blocking(move || files::replace(&path, &content)).await {
         tracing::warn!(%error, "could not save etcd's endpoints; the next start needs DNS");
     }
 }

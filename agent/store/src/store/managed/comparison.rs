@@ -22,7 +22,7 @@ const TIMEOUT: Duration = Duration::from_secs(3);
 const PAGE_KEYS: u16 = 500;
 
 /// The end of a message about members that differ.
-pub const DAMAGE_HINT: &str = "see \"Damaged data\" in docs/operations/managed-etcd.md";
+pub const DAMAGE_HINT: &str = "see \"Damaged data\" in /usr/share/primacy/docs/operations/managed-etcd.md";
 
 /// An agent's progress through all keys.
 #[derive(Default)]

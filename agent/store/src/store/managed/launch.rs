@@ -292,12 +292,12 @@ impl Supervisor<'_> {
         match (obstacle, &seen.error) {
             (Obstacle::Unreachable, Some(error)) if error.to_string().to_lowercase().contains("certificate") => format!(
                 "the other etcd members and this host do not accept each other's certificates ({error}); if this host has \
-                 missed `primacy rotate`, see \"A host is down\" in docs/operations/security.md"
+                 missed `primacy rotate`, see \"A host is down\" in /usr/share/primacy/docs/operations/security.md"
             ),
             (Obstacle::Unreachable, Some(error)) => format!("{obstacle} ({error})"),
             (Obstacle::Unreachable, None) if last_used_cluster_id(&self.local.settings).is_some() => {
                 "this host has lost its etcd data and knows no other member; list the other hosts in etcd3.hosts and \
-                 restart the agent. If there are none, see \"etcd has no quorum\" in docs/operations/runbook.md"
+                 restart the agent. If there are none, see \"etcd has no quorum\" in /usr/share/primacy/docs/operations/runbook.md"
                     .to_owned()
             }
             (Obstacle::Unreachable, None) => format!(

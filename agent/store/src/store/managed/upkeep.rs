@@ -305,7 +305,7 @@ impl<'a> Upkeep<'a> {
         let problem = if let Err(error) = local.set_marker(BOOTSTRAP, false) {
             format!("{error:#}")
         } else if seen.has_alarm("CORRUPT") {
-            "etcd has found corrupt data and rejects writes; see docs/operations/managed-etcd.md".to_owned()
+            "etcd has found corrupt data and rejects writes; see /usr/share/primacy/docs/operations/managed-etcd.md".to_owned()
         } else if self.supervisor.has_old_address {
             format!(
                 "etcd still runs at its previous address; run `primacy etcd stop`, and the agent starts it at {}",
