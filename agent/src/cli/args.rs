@@ -11,8 +11,9 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 const AFTER_HELP: &str = "\
-`primacy help COMMAND` describes a command. The manual is /usr/share/doc/primacy/html/index.html,
-and the same pages are in /usr/share/primacy/docs/ as text.
+`primacy help COMMAND` describes a command. The manual is in
+  /usr/share/doc/primacy/html/index.html  as a site with search
+  /usr/share/primacy/docs/                as text
 
 Exit codes:
   0  success

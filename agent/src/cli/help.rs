@@ -51,25 +51,27 @@ Examples:
   # Use a directory that all members share
   primacy backup setup --repository /mnt/backups
   # Use S3, with encryption
-  primacy backup setup --repository s3://BUCKET/PATH --s3-endpoint s3.eu-central-1.amazonaws.com \\
-    --s3-region eu-central-1 --s3-credentials-file credentials --encryption-key-file backup.key
+  primacy backup setup --repository s3://BUCKET/PATH \\
+    --s3-endpoint s3.eu-central-1.amazonaws.com \\
+    --s3-region eu-central-1 --s3-credentials-file credentials \\
+    --encryption-key-file backup.key
   # Keep 30 days, and test a restore every week
   primacy backup setup --retention 30d --verify-every 7d";
 
 pub const RESTORE_EXAMPLES: &str = "\
 Examples:
-  # Restore a copy from just before a table was dropped; this prints the copy's name
+  # Restore a copy from before a mistake, and print its name
   primacy restore --to '2026-12-24 02:59+01'
   # Delete the copy
   primacy restore --discard COPY
-  # Or make the copy the data of the whole cluster, which discards all later commits
+  # Or make it the cluster's data, and discard all later commits
   primacy restore --accept COPY";
 
 pub const UPGRADE_EXAMPLES: &str = "\
 Examples:
-  # After installing a new version from the tarball; the packages run this themselves
+  # After installing a new tarball; packages run this themselves
   primacy upgrade
-  # For a minor upgrade of PostgreSQL, install it on all members, and restart them in turn
+  # After installing a minor release of PostgreSQL on all members
   primacy restart --rolling";
 
 pub const UPGRADE_POSTGRES_EXAMPLES: &str = "\
@@ -89,7 +91,7 @@ Examples:
   primacy edit-config --set ttl=10 --pg work_mem=
   # Edit the whole configuration in $EDITOR
   primacy edit-config
-  # Afterwards, restart the members on which a changed parameter requires it
+  # Afterwards, restart the members that need it
   primacy restart --rolling --pending";
 
 /// Groups the commands by task in the help of `root`. clap has only one heading for them.
@@ -126,12 +128,13 @@ mod tests {
     }
 
     #[test]
-    fn each_example_is_a_valid_command_line() {
+    fn each_example_is_a_valid_command_line_that_fits_a_man_page() {
         let mut commands = vec![Cli::command()];
         let mut count = 0;
         while let Some(current) = commands.pop() {
             commands.extend(current.get_subcommands().cloned());
             let text = current.get_after_help().map(ToString::to_string).unwrap_or_default();
+            assert!(text.lines().all(|line| line.len() <= 70), "{text}");
             for line in text.replace("\\\n", "").lines().filter(|line| line.starts_with("  primacy ")) {
                 let words = shlex::split(line).expect(line);
                 Cli::command().try_get_matches_from(words).expect(line);

@@ -72,12 +72,9 @@ fn no_primary(facts: &Facts) -> Outcome {
         let remedy = "decide whose WAL to keep before you start the last leader (/usr/share/primacy/docs/operations/runbook.md, \"No leader is elected\")";
         (more_wal, remedy.to_owned())
     } else if !down.is_empty() {
-        let remedy = format!(
-            "start {}, which loses nothing; only if that is impossible, run `primacy failover` \
-             (/usr/share/primacy/docs/operations/runbook.md, \"No leader is elected\")",
-            down.join(", ")
-        );
-        (find(|status| &status.waits), remedy)
+        let waits = find(|status| &status.waits);
+        let remedy = start_remedy(&down.join(", "), waits.is_some());
+        (waits, remedy)
     } else if facts.config.as_ref().is_ok_and(|config| config.maintenance.is_some()) {
         let remedy = "run `primacy resume`, after which the agents start PostgreSQL";
         (Some("maintenance mode is on".to_owned()), remedy.to_owned())
@@ -91,6 +88,21 @@ fn no_primary(facts: &Facts) -> Outcome {
     };
     let reason = reason.map(|reason| format!(": {reason}")).unwrap_or_default();
     Outcome::critical(format!("no member is the primary{reason}"), remedy)
+}
+
+/// The candidate of a forced failover completes that when it starts. The other members report only with `waits` whether they
+/// would lose WAL by it.
+fn start_remedy(down: &str, has_waiting_member: bool) -> String {
+    const PAGE: &str = "/usr/share/primacy/docs/operations/runbook.md, \"No leader is elected\"";
+    if has_waiting_member {
+        return format!(
+            "start {down}, which loses nothing; only if that is impossible, run `primacy failover` ({PAGE})"
+        );
+    }
+    format!(
+        "start {down}; only if that is impossible, run `primacy failover`. If a forced failover has already chosen a member \
+         that is down, start that one last, and first run this command again after `ttl` and 10 s more ({PAGE})"
+    )
 }
 
 pub(super) fn members(facts: &Facts) -> Vec<Outcome> {

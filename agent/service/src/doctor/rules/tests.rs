@@ -223,6 +223,21 @@ fn a_failover_is_recommended_only_if_nothing_less_harmful_fits() {
 }
 
 #[test]
+fn starting_a_member_is_called_lossless_only_after_the_others_have_compared_their_wal() {
+    let is_lossless = |waits: Option<&str>| {
+        let outcomes = after(|facts| {
+            facts.leader = Ok(None);
+            facts.members[0].status = missing();
+            status(facts, 1).waits = waits.map(str::to_owned);
+        });
+        format!("{:?}", outcomes[0]).contains("loses nothing")
+    };
+    assert!(!is_lossless(None));
+    assert!(!is_lossless(Some(crate::status::wait_reason::HAS_MORE_WAL)));
+    assert!(is_lossless(Some("there is no leader; waiting for the last leader a")));
+}
+
+#[test]
 fn no_command_is_recommended_that_would_fail() {
     let commands = |change: fn(&mut Facts)| {
         let outcomes = after(|facts| {

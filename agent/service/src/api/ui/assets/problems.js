@@ -13,12 +13,13 @@ export const ARCHIVE_LAG_MAX = 60;
 const SEVERITY = ["critical", "warning", "unknown", "info", "ok"];
 
 /**
- * Whether the member belongs to `primacy playground` and lacks a cgroup, which is normal for a program started from a shell.
+ * Whether the member belongs to `primacy playground` and lacks only a cgroup, which is normal for a program started from a shell.
  * @param {Member} member
  * @param {State} state
  */
 function isPlaygroundWithoutCgroup({ address, guard }, { scope }) {
-  return scope === "playground" && address?.startsWith("127.0.0.1:") && guard?.includes("cgroup");
+  const lacksOnlyCgroup = guard?.includes("cgroup") && !/inotify|started manually/.test(guard);
+  return scope === "playground" && address?.startsWith("127.0.0.1:") && lacksOnlyCgroup;
 }
 
 /**
