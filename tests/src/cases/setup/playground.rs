@@ -72,7 +72,9 @@ pub fn dashboard(cluster: &Cluster) -> Result<()> {
     browser.open(url)?;
     browser.wait_text("#verdict", &["Healthy", "db1 is the primary", "without a cgroup"])?;
     browser.screenshot("playground")?;
-    stop(&node, job, "INT")
+    node.sh("kill -INT $(cat playground.pid)")?;
+    job.wait(TIMEOUT)?.checked()?;
+    Ok(())
 }
 
 pub fn aborted(cluster: &Cluster) -> Result<()> {
