@@ -14,7 +14,7 @@ struct Rule {
     text: &'static str,
 }
 
-const RULES: [Rule; 9] = [
+const RULES: [Rule; 10] = [
     Rule {
         members: 1..=MEMBERS_MAX,
         restrict: restrict::no_repairs,
@@ -45,6 +45,11 @@ const RULES: [Rule; 9] = [
         members: 4..=MEMBERS_MAX,
         restrict: restrict::accurate_probes,
         text: "a standby's probe fails only if the leader is unreachable, and then at once, in the order of the members' names",
+    },
+    Rule {
+        members: 4..=5,
+        restrict: restrict::fixed_order_if_frozen_or_without_store,
+        text: "while an agent is frozen or etcd has no quorum, simultaneous timers and etcd requests of different members are explored in one order only",
     },
     Rule {
         members: 6..=MEMBERS_MAX,

@@ -4,7 +4,7 @@
 use crate::step::{Next, next};
 use primacy_sim::world::World;
 use primacy_sim::world::event::{Event, Fault, HostId};
-use primacy_sim::world::host::Message;
+use primacy_sim::world::host::{Agent, Message};
 
 /// No fault is repaired. The liveness check still repairs them in the states that it samples.
 pub fn no_repairs(_: &World, events: &mut Vec<Event>) {
@@ -80,6 +80,14 @@ pub fn fixed_order(world: &World, events: &mut Vec<Event>) {
     events.retain(|event| {
         !(is_prompt(event) || is_timer(event)) || request.iter().chain(&timer).any(|it| it == event)
     });
+}
+
+/// Applies [`fixed_order`] where the other orders would multiply the states. Each moment at which an agent freezes repeats the
+/// election that follows the loss of its host. Without the store, the members retry their requests independently.
+pub fn fixed_order_if_frozen_or_without_store(world: &World, events: &mut Vec<Event>) {
+    if !world.store.up || world.hosts.iter().any(|host| matches!(host.agent, Agent::Frozen(_))) {
+        fixed_order(world, events);
+    }
 }
 
 /// Standbys receive WAL in the reverse order of their names, so the one that would win a tie is the last to have a commit.
