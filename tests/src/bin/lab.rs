@@ -224,6 +224,9 @@ fn run(arguments: Arguments, args: &[String]) -> Result<bool> {
     if let LabCommand::Case { names, .. } = &arguments.run {
         cases::prepare(&cases::select(names)?)?;
     }
+    if let LabCommand::Kubernetes(arguments) = &arguments.run {
+        arguments.prepare()?;
+    }
     match arguments.run {
         LabCommand::Case { names, .. } if names.is_empty() => list_cases(),
         LabCommand::Fault { ids, .. } if ids.is_empty() => list(),

@@ -276,8 +276,14 @@ impl Hosts {
         self.import(&archive)
     }
 
-    /// Gives the nodes the image `localhost/primacy:TAG` from the Containerfile, with these build arguments.
-    pub(super) fn load_product_image(&self, tag: &str, agent: &Path, arguments: &[&str]) -> Result<()> {
+    /// Gives the nodes the image `localhost/primacy:TAG` from the Containerfile in `source`, with these build arguments.
+    pub(super) fn load_product_image(
+        &self,
+        tag: &str,
+        source: &Path,
+        agent: &Path,
+        arguments: &[&str],
+    ) -> Result<()> {
         let (archive, mut build) = (self.directory.join("image.tar"), Command::new("sh"));
         build
             .args(["-c", include_str!("containerfile.sh"), "containerfile.sh", IMAGE_CACHE])
@@ -285,7 +291,7 @@ impl Hosts {
         build
             .arg(format!("localhost/primacy:{tag}"))
             .args(arguments.iter().map(|it| format!("--build-arg={it}")));
-        build.current_dir(paths::repository());
+        build.current_dir(source);
         capture(build).with_context(|| format!("build the image primacy:{tag}"))?;
         self.import(&archive)
     }

@@ -9,6 +9,7 @@ mod mistakes;
 mod platforms;
 mod pooler;
 mod release;
+mod released_image;
 mod restore;
 mod updates;
 mod workload;
@@ -28,13 +29,17 @@ use crate::tally::Tally;
 type Check = (&'static str, fn(&Release) -> Result<String>);
 
 /// The number of [`CHECKS`] that install a release of their own, in a namespace of their name. The others share one in `default`.
-const SEPARATE: usize = 5;
+const SEPARATE: usize = 6;
+
+/// The check that needs a released agent.
+const RELEASED_IMAGE: &str = "released-image";
 
 /// The checks in their order. They end at the first failure, because each needs a healthy cluster.
-const CHECKS: [Check; 28] = [
+const CHECKS: [Check; 29] = [
     ("lifecycle", lifecycle::run),
     ("restricted-platform", platforms::restricted),
     ("released-chart", updates::released_chart),
+    (RELEASED_IMAGE, released_image::run),
     ("pooler", pooler::run),
     ("zones", platforms::zones),
     ("commands", faults::commands),
@@ -106,6 +111,21 @@ impl Arguments {
     pub fn loads_agent(&self) -> bool {
         matches!(self.action, None | Some(Action::Up))
     }
+
+    /// Builds the released agent if a check needs it. Call this before switching to root, whose `PATH` may lack cargo.
+    ///
+    /// # Errors
+    /// Fails if that commit cannot be built.
+    pub fn prepare(&self) -> Result<()> {
+        if self.action.is_none() && self.selects(RELEASED_IMAGE) {
+            released_image::RELEASED.agent()?;
+        }
+        Ok(())
+    }
+
+    fn selects(&self, check: &str) -> bool {
+        self.only.is_empty() || self.only.iter().any(|it| it == check)
+    }
 }
 
 /// Runs the subcommand as root, and returns whether it succeeded.
@@ -143,9 +163,10 @@ fn up(hosts: &Hosts, options: &Options) -> Result<()> {
         hosts.create()?;
     }
     let agent = std::path::absolute(&options.agent)?;
-    hosts.load_product_image("1", &agent, &[])?;
+    hosts.load_product_image("1", &paths::repository(), &agent, &[])?;
     hosts.load_product_image(
         "both",
+        &paths::repository(),
         &agent,
         &["POSTGRESQL=postgresql-15 postgresql-17", "EXTENSIONS=postgresql-17-pgvector"],
     )
@@ -153,8 +174,9 @@ fn up(hosts: &Hosts, options: &Options) -> Result<()> {
 
 fn check(hosts: &Hosts, arguments: &Arguments, lab: &str) -> bool {
     let mut tally = Tally::default();
-    let is_selected = |name: &str| arguments.only.is_empty() || arguments.only.iter().any(|it| it == name);
-    for (index, (name, check)) in CHECKS.into_iter().enumerate().filter(|(_, (name, _))| is_selected(name)) {
+    for (index, (name, check)) in
+        CHECKS.into_iter().enumerate().filter(|(_, (name, _))| arguments.selects(name))
+    {
         let release = Release(hosts, if index < SEPARATE { name } else { "default" });
         if tally.failed == 0 && index >= SEPARATE && hosts.sh("helm status shop").is_err() {
             tally.log("install", release.install().map(|()| "three members with quorum commit".to_owned()));

@@ -55,10 +55,13 @@ impl Shell {
         self.directory.with_file_name(ADDED_PROGRAMS)
     }
 
-    /// Makes all hosts of the lab use `program` in place of the installed one of that name.
+    /// Makes all hosts of the lab use `program` in place of any other of that name.
     pub fn add_program(&self, program: &Path) -> Result<()> {
         fs::create_dir_all(self.programs())?;
         let link = self.programs().join(program.file_name().context("no file name")?);
+        if link.is_symlink() {
+            fs::remove_file(&link)?;
+        }
         std::os::unix::fs::symlink(program, link).context("link a program")
     }
 

@@ -9,7 +9,7 @@ use crate::cases::procedures::deployment::refused;
 const SUM: &str = "SELECT sum(id) FROM orders";
 
 /// Adds a row, takes a backup with these options, and returns its label.
-fn back_up(node: &Node, id: u32, options: &[&str]) -> Result<String> {
+pub fn back_up(node: &Node, id: u32, options: &[&str]) -> Result<String> {
     node.sql(&format!("INSERT INTO orders VALUES ({id})"))?;
     node.cli(&[&["backup", "run"], options].concat())?.checked()?;
     let listing = fixture::list(node)?;
@@ -18,7 +18,7 @@ fn back_up(node: &Node, id: u32, options: &[&str]) -> Result<String> {
 }
 
 /// Checks that a restore with these `arguments` uses the backup `label`, and has rows with this `sum`.
-fn check(node: &Node, arguments: &[&str], label: &str, sum: &str) -> Result<()> {
+pub fn check(node: &Node, arguments: &[&str], label: &str, sum: &str) -> Result<()> {
     let copy = Copy::restore(node, arguments)?;
     ensure!(copy.fields["backup"] == label, "the copy is {}", copy.fields);
     ensure!(copy.sql(SUM)? == sum, "the copy has the sum {}", copy.sql(SUM)?);

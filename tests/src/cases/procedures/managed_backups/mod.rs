@@ -11,6 +11,7 @@ mod open_api;
 mod other_writer;
 mod privileges;
 mod recovery;
+mod retention;
 mod speed;
 mod unreadable;
 mod watching;
@@ -31,6 +32,7 @@ pub const CASES: &[Case] = &[
     Case::full("backup-directory", |cluster| run(cluster, |it| recovery::by_the_manual(it, false))),
     Case::full("backup-s3", |cluster| run(cluster, |it| recovery::by_the_manual(it, true))),
     Case::full("backup-schedule", |cluster| run(cluster, recovery::schedule)),
+    Case::full("backup-retention", |cluster| run(cluster, retention::by_days)),
     Case::full("backup-second-cluster", |cluster| run(cluster, recovery::second_cluster)),
     Case::full("backup-changed-stanza", |cluster| run(cluster, changes::stanza)),
     Case::full("backup-later-recovery", |cluster| run(cluster, changes::later_recovery)),
