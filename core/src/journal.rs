@@ -121,7 +121,7 @@ impl Start {
 }
 
 /// Identifies the core's behaviour. Increase it in a release whose core can react differently to the same inputs.
-pub const CORE_VERSION: u32 = 6;
+pub const CORE_VERSION: u32 = 7;
 
 /// The fields of a start or snapshot line that identify the writer, readable even if the rest of the line is not.
 #[derive(serde::Deserialize)]

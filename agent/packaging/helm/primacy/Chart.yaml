@@ -2,6 +2,6 @@ apiVersion: v2
 name: primacy
 description: A PostgreSQL cluster with automatic failover
 type: application
-version: 0.3.0
-appVersion: "0.3.0"
+version: 0.4.0
+appVersion: "0.4.0"
 kubeVersion: ">=1.27.0-0"
