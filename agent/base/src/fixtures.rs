@@ -26,6 +26,11 @@ pub fn release_0_3_fixture(name: &str) -> String {
     std::fs::read_to_string(init_path("../v1-0.3.0").join(name)).expect(name)
 }
 
+/// The text of a fixture that release 0.4.0 wrote.
+pub fn release_0_4_fixture(name: &str) -> String {
+    std::fs::read_to_string(init_path("../v1-0.4.0").join(name)).expect(name)
+}
+
 pub fn json(text: &str) -> Value {
     serde_json::from_str(text).expect(text)
 }

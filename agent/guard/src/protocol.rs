@@ -108,6 +108,15 @@ mod tests {
     }
 
     #[test]
+    fn requests_of_version_4_are_read_whole() {
+        for line in include_str!("../tests/fixtures/v4-agent.jsonl").lines() {
+            let message: AgentMessage = from_str(line).unwrap();
+            assert!(!matches!(message.request, Command::Unknown(_)), "{line}");
+            assert_eq!(to_string(&message).unwrap(), line);
+        }
+    }
+
+    #[test]
     fn replies_of_version_1_are_read_and_stay_readable_for_its_agents() {
         for line in include_str!("../tests/fixtures/v1-guard.jsonl").lines() {
             let message: GuardMessage = from_str(line).unwrap();

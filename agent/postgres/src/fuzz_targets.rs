@@ -1,8 +1,10 @@
-//! The checks of the fuzz targets `history_file`, `slot_file` and `upgrade_manifest`.
+//! The checks of the fuzz targets `history_file`, `recovery_log`, `slot_file` and `upgrade_manifest`.
 
 use crate::datadir::slot_file::SlotFile;
 use crate::datadir::timelines::{ancestors, history};
 use crate::major::bundle::Manifest;
+use crate::recovery::end_check::EndCheck;
+use std::collections::BTreeMap;
 use std::path::{Component, Path};
 
 /// Parses the input as a timeline history file. Each ancestor's file is a shorter prefix of it.
@@ -13,6 +15,18 @@ pub fn history_file(bytes: &[u8]) {
     for (ancestor, beginning) in ancestors(&text) {
         assert!(ancestor > 1 && text.starts_with(beginning) && beginning.len() < text.len());
     }
+}
+
+/// Parses the input, with `|` for a line break, as the name of the last archived segment and the log of a recovery. A recovery
+/// that has not asked for the next segment fails, whatever its log says.
+pub fn recovery_log(bytes: &[u8]) {
+    let text = String::from_utf8_lossy(bytes).replace('|', "\n");
+    let Some((segment, log)) = text.split_once('\n') else { return };
+    let mut parameters = BTreeMap::from([(EndCheck::PARAMETER.to_owned(), segment.to_owned())]);
+    let Ok(check) = EndCheck::prepare(&mut parameters, Path::new("/nonexistent"), 16 << 20) else { return };
+    let check = check.expect("the parameter is set");
+    assert!(check.obstacle(log).is_none_or(|text| text.contains("segment")));
+    check.verify(log).expect_err("an early end");
 }
 
 /// Parses the input as a slot's state file, and as the contents of one with a valid checksum. A changed file stays valid.
@@ -40,6 +54,9 @@ pub fn upgrade_manifest(bytes: &[u8]) {
 #[test]
 fn checks_hold_for_valid_files() {
     history_file(b"1\t0/3000000\tno recovery target specified\n\n2\t0/5000060\treason\n");
+    include_str!("../../../tests/fuzz/seeds/recovery_log")
+        .lines()
+        .for_each(|line| recovery_log(line.as_bytes()));
     let mut slot = [0; 192];
     slot[0] = 5;
     slot[72] = 1;

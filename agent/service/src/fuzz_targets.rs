@@ -1,37 +1,12 @@
-//! The checks of the fuzz targets `backup_catalog` and `page_list`.
+//! The checks of this crate's fuzz targets.
 
-use crate::backup::catalog::{Archive, Stanza, timeline_of};
-use crate::backup::plan::Lineage;
-use crate::backup::target::Target;
+pub use crate::backup::fuzz_targets::{backup_catalog, backup_output};
+
+use crate::api::pooler::{TEXT_CHARS_MAX, parse_report};
+use crate::poolers::keys;
+use crate::status::poolers::{PoolerAnswer, PoolerReport};
 use crate::warming::pages::PageList;
 use std::path::Component;
-
-/// Parses a stanza from `pgbackrest info`, and after each `|` a target, the name of a segment, or a history file with its name. A
-/// planned recovery begins with a backup before its target.
-pub fn backup_catalog(bytes: &[u8]) {
-    let text = String::from_utf8_lossy(bytes);
-    let mut parts = text.split('|');
-    let info = parts.next().and_then(|json| serde_json::from_str(json).ok());
-    let Some(stanza) = info.as_ref().and_then(Stanza::parse) else { return };
-    let mut archive = Archive::of(&stanza);
-    for (part, archived) in parts.clone().zip(1_800_000_000..) {
-        match timeline_of(part).zip(part.split_once(".history ")) {
-            Some((timeline, (_, history))) => {
-                archive.add_history(timeline, &history.replace(';', "\n"), archived)
-            }
-            None => archive.add_segment(part, archived),
-        }
-    }
-    for target in parts.filter_map(|part| part.parse().ok()) {
-        let lineage = Lineage::choose(&archive, &stanza.backups, None, &target);
-        assert!(lineage.ranges().iter().all(|range| range.from <= range.to));
-        match (lineage.plan(&target), target) {
-            (Ok(plan), Target::Time(time)) => assert!(plan.backup.ended < time.as_second()),
-            (Ok(plan), Target::Lsn(lsn)) => assert!(plan.backup.stop_lsn <= lsn),
-            _ => {}
-        }
-    }
-}
 
 /// Parses the input as a list of pages. It names only files inside the data directory, and no more bytes than its size.
 pub fn page_list(bytes: &[u8]) {
@@ -45,6 +20,27 @@ pub fn page_list(bytes: &[u8]) {
     assert!(listed <= list.size());
 }
 
+/// Parses the input as a pooler's key file, as its report and as the leader's answer. A key fits into a header. Any client can
+/// send a report, so that is small and has no control characters.
+pub fn pooler_message(bytes: &[u8]) {
+    let text = String::from_utf8_lossy(bytes);
+    for key in keys::lines(&text) {
+        hyper::header::HeaderValue::from_str(key).expect("a valid header");
+    }
+    if let Some(report) = parse_report(&text) {
+        assert!(report.open.len().max(report.pools.len()) <= PoolerReport::ENTRIES_MAX);
+        let names = report.pools.iter().flat_map(|pool| [&pool.database, &pool.user]);
+        for text in names.chain([&report.name, &report.roles]).chain(&report.problem) {
+            assert!(text.chars().count() <= TEXT_CHARS_MAX && !text.contains(char::is_control));
+        }
+    }
+    if let Ok(answer) = serde_json::from_str::<PoolerAnswer>(&text) {
+        let encoded = serde_json::json!(answer);
+        let again: PoolerAnswer = serde_json::from_value(encoded.clone()).expect("a valid answer");
+        assert_eq!(serde_json::json!(again), encoded);
+    }
+}
+
 #[test]
 fn checks_hold_for_the_seeds() {
     let seeds = |name| {
@@ -52,5 +48,7 @@ fn checks_hold_for_the_seeds() {
         std::fs::read_to_string(path).expect(name)
     };
     seeds("backup_catalog").lines().for_each(|line| backup_catalog(line.as_bytes()));
+    seeds("backup_output").lines().for_each(|line| backup_output(line.as_bytes()));
+    seeds("pooler_message").lines().for_each(|line| pooler_message(line.as_bytes()));
     seeds("page_list").lines().for_each(|line| page_list(line.as_bytes()));
 }

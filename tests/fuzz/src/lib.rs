@@ -9,7 +9,7 @@ use primacy_service::pki::Token;
 use primacy_store::store::directory::Contents;
 use primacy_store::store::paths::{Meaning, Paths};
 use primacy_store::store::records::{decode, encode};
-use primacy_store::store::{jobs, procedure};
+use primacy_store::store::{jobs, procedure, sites};
 use ring::digest::{SHA256, digest};
 
 /// Defines a program that passes each input to `$check`. Outside cargo-fuzz, the program only says how to run it.
@@ -58,8 +58,11 @@ pub fn store_record(bytes: &[u8]) {
     if let Some(found) = procedure::find(&contents) {
         assert_eq!(serde_json::from_value(serde_json::json!(found)).ok(), Some(found));
     }
-    let job = jobs::Queue::Backups.find(&contents.notes);
-    assert_eq!(serde_json::from_value(serde_json::json!(job)).ok(), Some(job));
+    for queue in [jobs::Queue::Backups, jobs::Queue::Verifications, jobs::Queue::Checks] {
+        let job = queue.find(&contents.notes);
+        assert_eq!(serde_json::from_value(serde_json::json!(job)).ok(), Some(job));
+    }
+    assert!(sites::in_store(&contents).len() <= 1);
     let shown = primacy_store::patroni::cluster("case", &contents, &Default::default(), None, None);
     assert_eq!(shown["members"].as_array().map(Vec::len), Some(contents.members.len()));
 }
@@ -91,7 +94,8 @@ mod tests {
     fn checks_hold_for_the_seeds() {
         let first = include_str!("../../../agent/fixtures/v1/etcd.tsv");
         let records = first.to_owned()
-            + &include_str!("../../../agent/fixtures/v1-0.3.0/etcd.tsv").replace("/lab/", "/case/");
+            + &include_str!("../../../agent/fixtures/v1-0.3.0/etcd.tsv").replace("/lab/", "/case/")
+            + &include_str!("../../../agent/fixtures/v1-0.4.0/etcd.tsv").replace("/lab/", "/case/");
         records.lines().for_each(|line| super::store_record(line.as_bytes()));
         super::join_token(include_bytes!("../../../agent/fixtures/v1-init/token"));
         super::join_token(&[7; 56]);

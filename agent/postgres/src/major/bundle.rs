@@ -198,8 +198,12 @@ mod tests {
     use serde_json::json;
 
     #[test]
-    fn reads_the_released_manifest() {
-        let line = include_str!("../../../fixtures/v1-0.3.0/data.upgrade/bundle");
+    fn reads_the_released_manifests() {
+        assert_read_whole(include_str!("../../../fixtures/v1-0.3.0/data.upgrade/bundle"));
+        assert_read_whole(include_str!("../../../fixtures/v1-0.4.0/data.upgrade/bundle"));
+    }
+
+    fn assert_read_whole(line: &str) {
         let manifest = Manifest::parse(line.as_bytes(), &["16396".to_owned()].into()).expect("a manifest");
         let expected: serde_json::Value = serde_json::from_str(line).expect("JSON");
         assert_eq!(serde_json::json!(format::versioned(&manifest)), expected);

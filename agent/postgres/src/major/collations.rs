@@ -172,3 +172,10 @@ impl Postgres {
         Ok(found)
     }
 }
+
+#[test]
+fn reads_the_released_list() {
+    let data_dir = Path::new(env!("CARGO_MANIFEST_DIR")).join("../fixtures/v1-0.4.0/data");
+    let list = Reindex::read(&data_dir).expect("a list");
+    assert_eq!(list.databases, BTreeMap::from([("5".to_owned(), BTreeSet::from([16391]))]));
+}

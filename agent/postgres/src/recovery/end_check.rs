@@ -42,13 +42,13 @@ impl EndCheck {
         segment_size: u64,
     ) -> Result<Option<EndCheck>, Error> {
         let Some(last_segment) = parameters.remove(EndCheck::PARAMETER) else { return Ok(None) };
-        let Some(start) = segment_start_lsn(&last_segment, segment_size) else {
+        let start = segment_start_lsn(&last_segment, segment_size);
+        let Some(end) = start.and_then(|start| start.checked_add(segment_size)) else {
             return Err(Error::Unfit(format!(
                 "{}: {last_segment:?} is not a WAL segment",
                 EndCheck::PARAMETER
             )));
         };
-        let end = start + segment_size;
         let mut action = format!("true >{REACHED_END}");
         // PostgreSQL would stop only after reading a record in the next segment, which may be missing or damaged.
         if parameters.get(TARGET_LSN).and_then(|lsn| parse_lsn(lsn)) == Some(end) {

@@ -17,7 +17,7 @@ mod failsafe;
 mod health;
 mod join;
 mod origin;
-mod pooler;
+pub(crate) mod pooler;
 mod reinitialize;
 mod reload;
 mod request;

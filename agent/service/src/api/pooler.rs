@@ -18,7 +18,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use tokio::time::sleep_until;
 
 /// The most characters of a text in a report that are kept.
-const TEXT_CHARS_MAX: usize = 330;
+pub(crate) const TEXT_CHARS_MAX: usize = 330;
 
 /// Exchanges a token for the key.
 pub(super) async fn post(State(api): State<Api>, RequiredBody(body): RequiredBody) -> ApiResult {
@@ -36,7 +36,7 @@ pub(super) async fn post(State(api): State<Api>, RequiredBody(body): RequiredBod
 pub(super) async fn get(State(api): State<Api>, Query(query): Params, headers: HeaderMap) -> ApiResult {
     let parameter = |name: &str| query.iter().find(|(key, _)| key == name).map(|(_, value)| value.as_str());
     let key = judge_key(&api, &headers).await?;
-    let report = parameter("pooler").and_then(|json| serde_json::from_str(json).ok()).map(bounded);
+    let report = parameter("pooler").and_then(parse_report);
     if let Some(report) = &report {
         api.status.poolers.record(report.clone(), key);
     }
@@ -101,13 +101,14 @@ fn current_answer(api: &Api, report: Option<&PoolerReport>) -> PoolerAnswer {
     answer
 }
 
-/// Limits the size of a report, and makes its texts safe for a terminal.
-fn bounded(mut report: PoolerReport) -> PoolerReport {
+/// Reads a report, limits its size, and makes its texts safe for a terminal.
+pub(crate) fn parse_report(json: &str) -> Option<PoolerReport> {
+    let mut report: PoolerReport = serde_json::from_str(json).ok()?;
     report.open.truncate(PoolerReport::ENTRIES_MAX);
     report.pools.truncate(PoolerReport::ENTRIES_MAX);
     let names = report.pools.iter_mut().flat_map(|pool| [&mut pool.database, &mut pool.user]);
     for text in names.chain([&mut report.name, &mut report.roles]).chain(&mut report.problem) {
         *text = printable(text).chars().take(TEXT_CHARS_MAX).collect();
     }
-    report
+    Some(report)
 }

@@ -59,7 +59,7 @@ impl PgBackRest {
 }
 
 /// Reads the output of `verify`, which succeeds even if it finds damage.
-fn find_damage(output: &str) -> anyhow::Result<Option<Damaged>> {
+pub(super) fn find_damage(output: &str) -> anyhow::Result<Option<Damaged>> {
     let status = output.lines().find_map(|line| line.strip_prefix("status: "));
     if status.context("the output of `pgbackrest verify` has an unknown format")? == "ok" {
         return Ok(None);

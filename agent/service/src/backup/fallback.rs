@@ -119,7 +119,7 @@ impl PgBackRest {
 
 /// The backup whose file has made the restore of `label` fail with `text`. `None` if an earlier backup would
 /// fail as well.
-fn find_holder(text: &str, stanza: &str, label: &str) -> Option<String> {
+pub(super) fn find_holder(text: &str, stanza: &str, label: &str) -> Option<String> {
     let error = text.split_once("ERROR: ")?.1.lines().next()?;
     if error.contains("unable to load info file") {
         return None;

@@ -22,6 +22,8 @@ pub mod copy;
 mod copy_settings;
 mod coverage;
 pub(crate) mod fallback;
+#[cfg(any(test, fuzzing))]
+pub(crate) mod fuzz_targets;
 mod labels;
 mod manifest;
 pub mod member;

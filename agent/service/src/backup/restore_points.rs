@@ -87,14 +87,14 @@ impl Search<'_> {
     }
 }
 
-struct RestorePoint {
+pub(super) struct RestorePoint {
     lsn: u64,
-    name: String,
+    pub name: String,
 }
 
 impl RestorePoint {
     /// Reads a line of `pg_waldump`.
-    fn parse(line: &str) -> Option<RestorePoint> {
+    pub fn parse(line: &str) -> Option<RestorePoint> {
         let (header, name) = line.split_once("desc: RESTORE_POINT ")?;
         let (_, rest) = header.split_once("lsn: ")?;
         let lsn = parse_lsn(rest.split(',').next()?)?;

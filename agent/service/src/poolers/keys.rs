@@ -136,6 +136,13 @@ fn derive(authority: &Authority) -> String {
 mod tests {
     use super::*;
 
+    /// The proxies store the key that release 0.4.0 has derived.
+    #[test]
+    fn the_key_of_a_ca_does_not_change() {
+        let authority = Authority::load(&primacy_base::fixtures::init_path("tls")).expect("the CA");
+        assert_eq!(derive(&authority), "HsEqVHHKru5UZQzZuyrd5CArug6epcYJofqTFKEXtN8");
+    }
+
     #[test]
     fn an_empty_or_short_line_is_no_key() {
         let configured = lines("\nshort\r\n 0123456789abcdef \r\n").map(str::to_owned).collect();

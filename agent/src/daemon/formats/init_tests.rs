@@ -1,20 +1,25 @@
 //! Reads the fixtures in `agent/fixtures/v1-init`, which commit `127d6a4e` wrote for a cluster made by
-//! `init`, and those of releases 0.2.0 and 0.3.0.
+//! `init`, and those of releases 0.2.0 to 0.4.0.
 
 use super::tests::read_all;
 use crate::config::Settings;
 use crate::pki::{Authority, Certificate, MEMBER_CERTIFICATE, Token};
 use crate::status::elections::Election;
+use crate::status::poolers::{PoolerAnswer, PoolerReport};
+use crate::store::directory::Contents;
 use crate::store::hosts::Claim;
-use crate::store::jobs;
 use crate::store::paths::{Meaning, Paths};
 use crate::store::records::{decode, encode};
+use crate::store::{jobs, sites};
 use jiff::SignedDuration;
-use primacy_base::fixtures::{init_fixture, init_path, release_0_3_fixture, release_fixture, round_trip};
+use primacy_base::fixtures::{
+    init_fixture, init_path, release_0_3_fixture, release_0_4_fixture, release_fixture, round_trip,
+};
 use primacy_core::policy::procedure::{Goal, Procedure, Stage};
 use primacy_core::rebuild::LastSeen;
 use primacy_postgres::AcceptedCopy;
 use primacy_service::backup::copy::Description;
+use serde::Deserialize;
 use serde_json::{Value, json};
 
 #[test]
@@ -44,12 +49,35 @@ fn records_and_notes_are_read_whole() {
     assert_eq!(read_keys("/service/main/", &init_fixture("etcd.tsv")), 19);
     assert_eq!(read_keys("/service/lab/", &release_fixture("etcd.tsv")), 19);
     assert_eq!(read_keys("/service/lab/", &release_0_3_fixture("etcd.tsv")), 25);
+    assert_eq!(read_keys("/service/lab/", &release_0_4_fixture("etcd.tsv")), 24);
+}
+
+#[test]
+fn the_sites_of_stopped_members_are_read_from_their_notes() {
+    let mut contents = Contents::default();
+    for line in release_0_4_fixture("etcd.tsv").lines() {
+        let (path, value) = line.split_once('\t').expect("a key and its value");
+        if let Some(name) = path.strip_prefix("/service/lab/primacy/") {
+            contents.update_note(name, value.as_bytes());
+        }
+    }
+    assert_eq!(json!(sites::in_store(&contents)), json!({"h1": "east", "h2": "west"}));
+    assert_eq!(contents.notes["sites/h1"], sites::note(Some("east")));
+}
+
+#[test]
+fn the_messages_of_a_pooler_are_read_whole() {
+    let report: Value = serde_json::from_str(&release_0_4_fixture("pooler-report.json")).expect("JSON");
+    assert_eq!(json!(PoolerReport::deserialize(&report).expect("a report")), report);
+    let answer: Value = serde_json::from_str(&release_0_4_fixture("pooler-answer.json")).expect("JSON");
+    assert_eq!(json!(PoolerAnswer::deserialize(&answer).expect("an answer")), answer);
 }
 
 #[test]
 fn each_stage_of_each_procedure_is_read_whole() {
-    let records: Vec<Procedure> = release_0_3_fixture("procedures.jsonl").lines().map(round_trip).collect();
-    assert_eq!(records.len(), 21);
+    let lines = release_0_3_fixture("procedures.jsonl") + &release_0_4_fixture("procedures.jsonl");
+    let records: Vec<Procedure> = lines.lines().map(round_trip).collect();
+    assert_eq!(records.len(), 35);
     assert!(records.iter().all(|it| it.goal != Goal::Unknown && it.stage != Stage::Unknown));
 }
 
@@ -60,6 +88,7 @@ fn the_files_of_copies_and_upgrades_are_read_whole() {
     let [restored, upgraded] = ["data.copies", "data.upgrade"]
         .map(|dir| round_trip::<AcceptedCopy>(&release_0_3_fixture(&format!("{dir}/accepted.json"))));
     assert!(restored.upgrade.is_none() && upgraded.upgrade.is_some());
+    round_trip::<AcceptedCopy>(&release_0_4_fixture("data.upgrade/accepted.json"));
     round_trip::<LastSeen>(&release_0_3_fixture("data/primacy.seen.json"));
 }
 
@@ -77,6 +106,7 @@ fn read_keys(prefix: &str, keys: &str) -> usize {
                 let election: Election = serde_json::from_str(value).expect(path);
                 assert_eq!(json!(election), serde_json::from_str::<Value>(value).expect(path));
             }
+            _ if value.contains(r#""cause":"upgrade""#) => drop(round_trip::<Election>(value)),
             _ if path.contains("/primacy/hosts/") => drop(round_trip::<Claim>(value)),
             _ if path.contains("/primacy/jobs/") => drop(round_trip::<jobs::Record>(value)),
             _ => continue,
@@ -88,8 +118,8 @@ fn read_keys(prefix: &str, keys: &str) -> usize {
 
 #[test]
 fn the_journal_is_read_whole() {
-    for journal in
-        [init_fixture, release_fixture, release_0_3_fixture].map(|read| read("data.run/journal.jsonl"))
+    for journal in [init_fixture, release_fixture, release_0_3_fixture, release_0_4_fixture]
+        .map(|read| read("data.run/journal.jsonl"))
     {
         let moment = read_all(&journal);
         assert_eq!(moment.events.len(), journal.matches(",\"event\":").count());

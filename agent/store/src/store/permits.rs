@@ -152,3 +152,14 @@ mod tests {
         assert_eq!(guessed.redeem(&store).await, Ok(false));
     }
 }
+
+/// A command and an agent of different releases must agree on both.
+#[test]
+fn the_record_and_the_digest_are_those_of_release_0_4() {
+    use primacy_base::fixtures::{release_0_4_fixture, round_trip};
+    let keys = release_0_4_fixture("etcd.tsv");
+    let value = keys.lines().find_map(|line| line.strip_prefix("/service/lab/primacy/permits\t"));
+    assert_eq!(round_trip::<Record>(value.expect("the key")).digests.len(), 1);
+    let permit = Permit::presented("Permit secret", "/backup", b"{}").expect("a permit");
+    assert_eq!(permit.digest, "DURP9PZYBYi8jMYHn34RJPSbUYosF0B2odqm/TG3tTw=");
+}

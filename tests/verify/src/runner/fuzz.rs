@@ -14,8 +14,8 @@ seed() { mkdir -p "$0/corpus/$1" && split --lines=1 - "$0/corpus/$1/${2:-seed}-"
 cat agent/guard/tests/fixtures/*.jsonl | seed guard_message
 cat agent/fixtures/*/etcd.tsv | sed 's,^/service/[a-z]*/,/service/case/,' | seed store_record
 for file in tests/fuzz/seeds/*; do seed "$(basename "$file")" < "$file"; done
-sed 's,^,/service/case/primacy/procedure\t,' agent/fixtures/v1-0.3.0/procedures.jsonl | seed store_record procedure
-seed upgrade_manifest < agent/fixtures/v1-0.3.0/data.upgrade/bundle
+sed 's,^,/service/case/primacy/procedure\t,' agent/fixtures/*/procedures.jsonl | seed store_record procedure
+cat agent/fixtures/*/data.upgrade/bundle | seed upgrade_manifest
 seed join_token < agent/fixtures/v1-init/token
 printf '1\t0/3000000\treason\n' | seed history_file
 for target in $(cargo fuzz list --fuzz-dir tests/fuzz); do

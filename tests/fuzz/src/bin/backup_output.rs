@@ -1,0 +1,5 @@
+//! Fuzzes the messages of pgBackRest and `pg_waldump`.
+
+#![cfg_attr(fuzzing, no_main)]
+
+primacy_fuzz::target!(primacy_service::fuzz_targets::backup_output);

@@ -1,0 +1,5 @@
+//! Fuzzes the messages between a pooler and the leader.
+
+#![cfg_attr(fuzzing, no_main)]
+
+primacy_fuzz::target!(primacy_service::fuzz_targets::pooler_message);
