@@ -82,8 +82,8 @@ pub fn fixed_order(world: &World, events: &mut Vec<Event>) {
     });
 }
 
-/// Applies [`fixed_order`] where the other orders would multiply the states. Each moment at which an agent freezes repeats the
-/// election that follows the loss of its host. Without the store, the members retry their requests independently.
+/// Applies [`fixed_order`] where the other orders would multiply the states. A frozen leader's lease expires for all standbys at once,
+/// and each moment of the freeze repeats that election. Without the store, the members retry their requests independently.
 pub fn fixed_order_if_frozen_or_without_store(world: &World, events: &mut Vec<Event>) {
     if !world.store.up || world.hosts.iter().any(|host| matches!(host.agent, Agent::Frozen(_))) {
         fixed_order(world, events);
