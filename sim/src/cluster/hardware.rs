@@ -95,13 +95,13 @@ impl Default for Durations {
     fn default() -> Durations {
         Durations {
             stop_replication: Interval::millis(20, 60),
-            promote: Interval::millis(80, 160),
+            promote: Interval::millis(60, 180),
             reload: Interval::millis(5, 25),
-            start_replication: Interval::millis(80, 200),
+            start_replication: Interval::millis(120, 420),
             checkpoint: Interval::millis(20, 100),
-            shutdown: Interval::millis(80, 200),
+            shutdown: Interval::millis(120, 280),
             start: Interval::millis(100, 300),
-            crash_recovery: Interval::millis(170, 270),
+            crash_recovery: Interval::millis(180, 340),
             replication_lag: Interval::millis(1, 3),
             etcd_write: Interval::millis(2, 8),
             etcd_election_timeout: Interval::millis(1_000, 1_000),

@@ -70,6 +70,11 @@ const SIMULATED_RUNS: u64 = 200;
 /// The time for which the cluster must be healthy before a fault.
 const HEALTHY: Duration = Duration::from_secs(1);
 
+/// The time after a change from which the agent probes PostgreSQL only at [`PROBE_INTERVAL`], as in the predicted cluster.
+const SETTLED: Duration = Duration::from_secs(6);
+
+const PROBE_INTERVAL: Duration = Duration::from_secs(1);
+
 /// The options of `cargo lab predict`.
 #[derive(Args, Debug)]
 pub struct Arguments {
@@ -135,13 +140,20 @@ fn measure_all(lab: &Lab, timing: &Timing, arguments: &Arguments) -> Result<Vec<
     let mut outages = vec![Vec::new(); FAULTS.len()];
     for round in 0..arguments.times {
         for (fault, outages) in FAULTS.into_iter().zip(&mut outages) {
-            let awaits_early_failover = fault == Fault::PrimaryHostLoss && timing.synchronous;
-            let healthy = if awaits_early_failover { early_failover_after } else { HEALTHY };
+            let healthy = match fault {
+                Fault::PrimaryHostLoss if timing.synchronous => early_failover_after,
+                Fault::PostgresFreeze => SETTLED,
+                _ => HEALTHY,
+            };
             wait_healthy(&clients, Timestamp::now(), Duration::ZERO)?;
             fill_segment(&clients, (f64::from(round) + 0.5) / f64::from(arguments.times))?;
             wait_healthy(&clients, Timestamp::now(), healthy)?;
-            // The rounds spread the fault evenly over the time between two heartbeats of the new leader.
-            std::thread::sleep(Duration::from_secs_f64(timing.heartbeat_seconds) * round / arguments.times);
+            // The rounds spread the fault evenly over the time between the two probes or heartbeats that would reveal it.
+            let interval = match fault {
+                Fault::PostgresFreeze => PROBE_INTERVAL,
+                _ => Duration::from_secs_f64(timing.heartbeat_seconds),
+            };
+            std::thread::sleep(interval * round / arguments.times);
             let mut ctx = FaultContext::new(&cluster, &clients);
             let seconds = measure(&mut ctx, fault, &delays).with_context(|| fault.name())?;
             println!("{:<20} {seconds:.3} s", fault.name());

@@ -30,6 +30,8 @@ pub(crate) struct Trial {
     pub(super) client: Client,
     /// The time up to which the workload has written WAL.
     pub(super) written_until: u64,
+    /// Whether a primary has prepared a planned shutdown, for which it leaves a well-filled WAL segment.
+    pub(super) has_switched_segment: bool,
     /// The trace, if it was requested, and the time from which it counts.
     pub(super) trace: Option<(String, u64)>,
     output: StepOutput,
@@ -98,6 +100,7 @@ impl Trial {
             hosts: vec![HostState::default(); cluster.members.len()],
             client: Client::default(),
             written_until: 0,
+            has_switched_segment: false,
             trace: None,
             output: StepOutput::default(),
         }

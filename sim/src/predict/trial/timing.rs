@@ -112,6 +112,10 @@ impl Trial {
         }
         let (op, timeout) = (operation.op.clone(), machine.clock.when(operation.until).saturating_sub(now));
         self.host(host).operated_at = now;
+        let node = self.run.world.hosts[usize::from(host)].node();
+        if op == Op::Checkpoint && node.is_some_and(|node| node.is_primary(local)) {
+            self.has_switched_segment = true;
+        }
         let takes = self.duration(host, &op);
         let event = if takes < timeout { Event::Perform(host, id) } else { Event::Fail(host, id) };
         self.after(takes.min(timeout).max(1), Step::World(event));

@@ -26,6 +26,9 @@ const TIMELINE_ROUND_TRIPS: u64 = 5;
 /// The size of a WAL segment, in units of TCP's initial window of 14.6 kB.
 const SEGMENT_WINDOWS: u64 = 1_150;
 
+/// The used part of a segment, in the same units, beyond which a planned shutdown begins with a new one.
+const SWITCH_WINDOWS: u64 = SEGMENT_WINDOWS / 8;
+
 /// Adds standbys to those that a primary reports.
 pub(super) fn add_followers(instance: &mut Instance, standbys: Vec<(Name, Lsn)>) {
     if let Instance::Primary { followers, .. } = instance {
@@ -148,7 +151,11 @@ impl Trial {
         let timeline =
             |host: HostId| self.run.world.hosts[usize::from(host)].postgres.data.as_ref()?.timeline();
         let switch = if timeline(host) == timeline(upstream) { 0 } else { TIMELINE_ROUND_TRIPS };
-        CONNECT_ROUND_TRIPS + switch + u64::from(self.rng.between(1, SEGMENT_WINDOWS).ilog2())
+        let mut windows = self.rng.between(1, SEGMENT_WINDOWS);
+        if self.has_switched_segment && windows > SWITCH_WINDOWS {
+            windows = 1;
+        }
+        CONNECT_ROUND_TRIPS + switch + u64::from(windows.ilog2())
     }
 
     /// Receives the first WAL, which the upstream's agent then sees.
