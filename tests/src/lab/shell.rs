@@ -80,7 +80,9 @@ impl Shell {
         );
         let child = Command::new("nsenter")
             .args(["--target", &init, "--mount", "--pid", "--net", "--uts", "--ipc"])
-            .args(["setpriv", "--reuid=postgres", "--regid=postgres", "--init-groups", "env", "--chdir"])
+            .args(["setpriv", "--reuid=postgres", "--regid=postgres", "--init-groups"])
+            // A lab that a script has started in the background ignores SIGINT, and its programs would inherit that.
+            .args(["env", "--default-signal", "--chdir"])
             .arg(self.home())
             .args(args)
             .env_clear()
