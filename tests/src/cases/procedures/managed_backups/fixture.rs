@@ -1,6 +1,7 @@
 //! A cluster from `init` and `join`, its repositories, and the commands that the cases share.
 
 use std::process::Command;
+use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use anyhow::{Context, Result, ensure};
 use serde_json::Value;
@@ -102,9 +103,13 @@ impl Repository {
         first.iter().copied().chain(own).chain(more.iter().copied()).collect()
     }
 
-    /// Runs `primacy backup setup`.
+    /// Runs `primacy backup setup`, and returns when the present time is a valid target.
     pub fn set_up(&self, node: &Node, more: &[&str]) -> Result<Output> {
-        node.cli(&self.words(&["backup", "setup", "--force", "--repository"], more))
+        let output = node.cli(&self.words(&["backup", "setup", "--force", "--repository"], more))?;
+        // pgBackRest records the end of a backup in whole seconds, so the earliest target is the next one.
+        let fraction = SystemTime::now().duration_since(UNIX_EPOCH)?.subsec_nanos();
+        std::thread::sleep(Duration::from_secs(1) - Duration::from_nanos(fraction.into()));
+        Ok(output)
     }
 
     /// Runs `primacy init --from-backup`.

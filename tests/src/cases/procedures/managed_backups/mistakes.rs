@@ -151,6 +151,8 @@ pub fn full_repository(cluster: &Cluster) -> Result<()> {
     let repository = Repository::directory(cluster)?;
     as_root(&a, &format!("mount -t tmpfs -o size=300m,mode=1777 tmpfs '{}'", repository.location))?;
     a.sql("CREATE TABLE noise AS SELECT gen_random_uuid() FROM generate_series(1, 1000000)")?;
+    // A later autovacuum would write the whole table to the WAL, which alone would fill the repository.
+    a.sql("VACUUM (FREEZE, ANALYZE) noise")?;
     repository.set_up(&a, &[])?.checked()?;
     let started = start_time(&a)?;
     wait_until(
