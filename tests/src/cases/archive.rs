@@ -9,8 +9,10 @@ use anyhow::Result;
 use serde_json::{Value, json};
 
 use super::harness::{Case, Cluster, Node, Tool};
+use super::procedures::upgrade::replace_agent;
 use crate::lab::backup::Archive;
 use crate::lab::shell::wait_until;
+use crate::system::released::{self, Release};
 
 pub const CASES: &[Case] = &[
     Case::quick("archive-lost-primary", lost_primary),
@@ -32,6 +34,10 @@ pub const CASES: &[Case] = &[
     Case::full("archive-always", always),
     Case::full("archive-always-refusing", always_refusing),
     Case::full("archive-upgrade", upgrade),
+    Case::full("upgrade-archive-127d6a4e", |cluster| upgrade_with_backlog(cluster, released::SECOND)),
+    Case::full("upgrade-archive-86845c0c", |cluster| upgrade_with_backlog(cluster, released::THIRD)),
+    Case::full("upgrade-archive-0cfd0059", |cluster| upgrade_with_backlog(cluster, released::FOURTH)),
+    Case::full("upgrade-archive-ac16c85d", |cluster| upgrade_with_backlog(cluster, released::FIFTH)),
     Case::full("restore-on-new-host", new_host),
     Case::full("archive-environment", environment::commands_can_use_pgdata),
 ];
@@ -142,7 +148,7 @@ fn switchovers(cluster: &Cluster) -> Result<()> {
 fn upgrade(cluster: &Cluster) -> Result<()> {
     anyhow::ensure!(crate::system::postgres::major()? <= 15, "the released agent needs --postgres 14 or 15");
     let archive = archive(cluster)?;
-    let released = crate::system::released::agent()?;
+    let released = released::agent()?;
     let [a, b] = cluster.nodes();
     a.install_agent(&released)?;
     b.install_agent(&released)?;
@@ -170,6 +176,30 @@ fn upgrade(cluster: &Cluster) -> Result<()> {
         cluster.wait_healthy()?;
     }
     assert_eq!(restored_rows(&archive, &backup, &[&cluster.wait_healthy()?, &a, &b])?, "5");
+    Ok(())
+}
+
+/// The upgraded agents complete the archive of a released one, whose backlog spans a switchover.
+fn upgrade_with_backlog(cluster: &Cluster, release: Release) -> Result<()> {
+    let archive = archive(cluster)?;
+    let released = release.agent()?;
+    cluster.nodes::<2>().iter().try_for_each(|node| node.install_agent(&released))?;
+    let [a, b] = cluster.start()?;
+    let backup = backup(&archive, &a)?;
+    write(&a, 2)?;
+    archive.flush(&a, TIMEOUT)?;
+    archive.set_failing(true)?;
+    write(&a, 3)?;
+    recycle(&a, &b)?;
+    cluster.switchover(&a, &b)?;
+    cluster.wait_healthy()?;
+    write(&b, 1)?;
+    replace_agent(&a, None)?;
+    replace_agent(&b, None)?;
+    write(&b, 1)?;
+    recycle(&b, &a)?;
+    archive.set_failing(false)?;
+    assert_eq!(restored_rows(&archive, &backup, &[&b, &a])?, "7");
     Ok(())
 }
 

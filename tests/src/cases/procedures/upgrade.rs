@@ -68,7 +68,7 @@ pub fn from_release(cluster: &Cluster, release: Release) -> Result<()> {
 }
 
 /// A live upgrade to the tested agent, or a live downgrade to `executable`.
-pub(super) fn replace_agent(node: &Node, executable: Option<&std::path::Path>) -> Result<()> {
+pub(in crate::cases) fn replace_agent(node: &Node, executable: Option<&std::path::Path>) -> Result<()> {
     let before = node.processes()?;
     executable.map_or_else(|| node.install_tested_agent(), |it| node.install_agent(it))?;
     let output = node.cli(&["upgrade"])?.checked()?;

@@ -20,7 +20,7 @@ const STAGES: [&str; 5] = [
 ];
 
 /// Commits some rows, and returns all rows and a time at which the primary had exactly those.
-fn moment(ledger: &Ledger, primary: &Node) -> Result<(Rows, String)> {
+pub(super) fn moment(ledger: &Ledger, primary: &Node) -> Result<(Rows, String)> {
     ledger.write(primary)?;
     Ok((ledger::rows(primary)?, now(primary)?))
 }
@@ -30,7 +30,7 @@ fn copy(node: &Node, target: &[&str]) -> Result<String> {
     Ok(Copy::restore(node, target)?.fields["copy"].as_str().context("no name")?.to_owned())
 }
 
-fn spawn_accept(node: &Node, name: &str) -> Result<Job> {
+pub(super) fn spawn_accept(node: &Node, name: &str) -> Result<Job> {
     node.spawn(&[&node.program(), "restore", "--accept", name, "--accept-loss", "-c", &node.config_file()])
 }
 
@@ -57,7 +57,7 @@ fn await_stage(node: &Node, offset: usize, stage: &str) -> Result<()> {
 }
 
 /// Checks that the primary has exactly the `expected` rows, and that all `nodes` get those and a new commit. Returns the primary.
-fn check(cluster: &Cluster, ledger: &Ledger, nodes: &[Node], expected: &Rows) -> Result<Node> {
+pub(super) fn check(cluster: &Cluster, ledger: &Ledger, nodes: &[Node], expected: &Rows) -> Result<Node> {
     let primary = cluster.wait_healthy()?;
     let found = ledger::rows(&primary)?;
     let (missing, extra) = ((expected - &found).len(), (&found - expected).len());
