@@ -63,6 +63,11 @@ impl Run {
             // The lease and one grant must expire, but not the suspension.
             let long = 2 * config.ttl.0 + HANDOVER_US;
             steps.push_back((Step::Fault(Fault::Cut(here, Site::Store)), long));
+            // A primary that commits alone has no successor, so it must serve again once it reaches the store.
+            let commits_alone = node.view().rule.as_ref().is_some_and(|record| record.quorum.acks == 0);
+            if commits_alone {
+                steps.push_back((Step::Fault(Fault::Heal(here, Site::Store)), HANDOVER_US));
+            }
             is_replaceable
         } else if config.health_age > Span::ZERO {
             let long = config.health_age.0 + HANDOVER_US;

@@ -1,5 +1,7 @@
 //! Cases in which a primary answers its agent, but cannot serve.
 
+use std::time::Duration;
+
 use anyhow::{Result, ensure};
 use serde_json::json;
 
@@ -10,6 +12,7 @@ use crate::network::Rule;
 pub const CASES: &[Case] = &[
     Case::full("cut-off-leader-hands-over", cut_off_leader),
     Case::full("cut-off-leader-switchover", cut_off_switchover),
+    Case::full("cut-off-leader-without-successor", cut_off_without_successor),
     Case::full("read-only-data-volume", |cluster| read_only_volume(cluster, "volume")),
     Case::full("read-only-tablespace", |cluster| read_only_volume(cluster, "space")),
 ];
@@ -42,6 +45,29 @@ fn cut_off_leader(cluster: &Cluster) -> Result<()> {
     cluster.lab().set_rules(Vec::new())?;
     cluster.wait_healthy()?;
     assert_eq!(cluster.wait_primary()?, standby);
+    Ok(())
+}
+
+/// With `local_only` and no local standby, the primary commits alone. Without failsafe mode, it stops until it reaches the store
+/// again, and the remote standby, which may lack commits, does not take over.
+fn cut_off_without_successor(cluster: &Cluster) -> Result<()> {
+    cluster.mode("quorum");
+    cluster.dcs(json!({ "failsafe_mode": false, "ttl": 5 }));
+    for (node, site) in cluster.nodes::<2>().iter().zip(["east", "west"]) {
+        node.configure(json!({ "site": site }));
+    }
+    let [primary, standby] = cluster.start()?;
+    primary.cli(&["edit-config", "--force", "-s", "synchronous_cross_site=local_only"])?.checked()?;
+    primary.wait_sql("SHOW synchronous_standby_names", "")?;
+    primary.sql("CREATE TABLE t AS SELECT 42")?;
+    cut_off_from_store(cluster, &primary)?;
+    wait_until("the primary stops serving", TIMEOUT, || Ok(!primary.is_ok("/primary")))?;
+    std::thread::sleep(Duration::from_secs(20));
+    ensure!(!primary.is_ok("/primary"), "the primary serves without its lease");
+    assert_eq!(standby.sql("SELECT pg_is_in_recovery()")?, "t");
+    cluster.lab().set_rules(Vec::new())?;
+    primary.wait_ok("/primary")?;
+    assert_eq!(primary.sql("INSERT INTO t TABLE t RETURNING *")?, "42");
     Ok(())
 }
 
