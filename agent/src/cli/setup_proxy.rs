@@ -90,8 +90,8 @@ pub async fn run(args: &SetupProxyArgs) -> Result<(), Failure> {
     let state = match &unit {
         Some(unit) => start(unit, &created, args.no_start).await?,
         None => format!(
-            "configured. A service needs root, systemd, and the file /etc/primacy/proxy.yml or proxy-NAME.yml. \
-             Start this proxy yourself:\n\n  primacy proxy {}",
+            "configured. A service needs root, the package's systemd unit primacy-proxy.service, and the file \
+             /etc/primacy/proxy.yml or proxy-NAME.yml. Start this proxy yourself:\n\n  primacy proxy {}",
             quoted(&config.to_string_lossy())
         ),
     };
