@@ -3,6 +3,7 @@
 mod copies;
 mod environment;
 
+use std::collections::BTreeMap;
 use std::fs;
 
 use anyhow::Result;
@@ -19,6 +20,8 @@ pub const CASES: &[Case] = &[
     Case::full("archive-switchovers", switchovers),
     Case::full("archive-rewind", |cluster| former_primary(cluster, false)),
     Case::full("archive-reclone", |cluster| former_primary(cluster, true)),
+    Case::full("archive-failback-rewind", |cluster| failback(cluster, true)),
+    Case::full("archive-failback-clean-stop", |cluster| failback(cluster, false)),
     Case::full("archive-rebuild-store", rebuild_store),
     Case::full("archive-duplicate", duplicate),
     Case::full("archive-restore-drill", restore_drill),
@@ -240,6 +243,56 @@ fn former_primary(cluster: &Cluster, reclone: bool) -> Result<()> {
     assert_eq!(restored_rows(&archive, &backup, &[&b, &a])?, "5");
     assert!(!archive.files().contains(&diverged));
     assert!(a.home().join("data.unarchived/diverged").join(diverged).exists());
+    Ok(())
+}
+
+/// A former primary leads again while it still has its timeline's last segment, which it must not archive.
+fn failback(cluster: &Cluster, diverges: bool) -> Result<()> {
+    let archive = archive(cluster)?;
+    let [a, b] = cluster.start()?;
+    let backup = backup(&archive, &a)?;
+    write(&a, 1)?;
+    a.sql("CHECKPOINT")?;
+    if diverges {
+        a.sql("INSERT INTO t VALUES (1)")?;
+        b.wait_sql("SELECT count(*) FROM t", "2")?;
+        cluster.wait_electable(&[&b])?;
+        b.crash()?;
+        a.sql("INSERT INTO t VALUES (2)")?;
+        a.crash()?;
+        b.start()?;
+        b.wait_ok("/primary")?;
+    } else {
+        // The former primary finds the new timeline in the archive, and so never streams the old one.
+        let recovery = json!({"restore_command": archive.restore_command()});
+        a.configure(json!({"postgresql": {"recovery_conf": recovery}, "tags": {"nostream": true}}));
+        a.stop()?;
+        b.wait_ok("/primary")?;
+        write(&b, 1)?;
+        archive.flush(&b, TIMEOUT)?;
+    }
+    a.start()?;
+    if !diverges {
+        a.wait_sql("SELECT count(*) FROM t", "2")?;
+        a.configure(json!({"tags": {"nostream": false}}));
+        a.cli(&["reload"])?.checked()?;
+    }
+    cluster.wait_healthy()?;
+    cluster.switchover(&b, &a)?;
+    cluster.wait_healthy()?;
+    let left = "SELECT count(*) FROM pg_ls_waldir() WHERE name ~ '^00000001[0-9A-F]{16}$'";
+    assert_ne!(a.sql(left)?, "0", "the first timeline's segments were removed before the second promotion");
+    wait_until("the checkpoints have removed the first timeline", TIMEOUT, || {
+        a.sql_in("postgres", &["SELECT pg_switch_wal()", "CHECKPOINT"])?;
+        Ok(a.sql(left)? == "0")
+    })?;
+    assert_eq!(restored_rows(&archive, &backup, &[&a, &b])?, "2");
+    let mut timelines = BTreeMap::new();
+    for name in archive.files().into_iter().filter(|name| name.len() == 24) {
+        let (timeline, number) = name.split_at(8);
+        let other = timelines.insert(number.to_owned(), timeline.to_owned());
+        assert_eq!(other, None, "the archive has {name} and that segment of another timeline");
+    }
     Ok(())
 }
 

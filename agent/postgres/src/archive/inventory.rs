@@ -138,6 +138,17 @@ impl Archive {
         .await
     }
 
+    /// Marks a file that has no status entry as archived. A primary would otherwise queue it at the checkpoint that
+    /// removes it.
+    ///
+    /// # Errors
+    /// If its status file cannot be written.
+    pub async fn exclude(&self, name: &str) -> Result<(), Error> {
+        let done = self.marker(name, "done");
+        let file = self.postgres.setup().wal_dir().join(name);
+        blocking(move || if files::exists(&file)? { files::replace(&done, b"") } else { Ok(()) }).await
+    }
+
     /// Adds a file to the queue of PostgreSQL's archiver if it is in `pg_wal`, even if it is marked as archived.
     ///
     /// # Errors

@@ -36,6 +36,8 @@ impl Archiver {
                 );
             }
             let wanted = Some((from, survey.current, survey.data_dir_id));
+            // This comes first, because a checkpoint can queue a segment as soon as the slot has released it.
+            let excluded = self.exclude_replaced(&survey).await;
             let mut result = Ok(());
             if self.accepts_sql() && (advanced != wanted || checked.elapsed() >= SLOT_CHECK) {
                 let retained = survey.archive.retain(from, survey.current, query_deadline()).await;
@@ -43,8 +45,10 @@ impl Archiver {
                 checked = Instant::now();
                 result = retained.map(|first| self.state().retained = Some((first, survey.data_dir_id)));
             }
-            if let Err(error) =
-                result.and(self.remove_archived(&survey).await).and(self.protect(&survey, from).await)
+            if let Err(error) = result
+                .and(excluded)
+                .and(self.remove_archived(&survey).await)
+                .and(self.protect(&survey, from).await)
                 && self.current().is_some()
                 && errors.is_due(now(), &error.to_string()).is_some()
             {
@@ -84,6 +88,21 @@ impl Archiver {
             if self.current().is_some() {
                 survey.archive.spool(&file.name).await?;
             }
+        }
+        Ok(())
+    }
+
+    /// Keeps PostgreSQL from archiving the old timeline's segment with a switch point. A former primary can
+    /// still have that file without a status entry. After `pg_rewind`, it continues with diverged WAL.
+    async fn exclude_replaced(&self, survey: &Survey) -> Result<(), Error> {
+        for file in &survey.inventory.files {
+            if file.marker != Marker::None || !survey.is_replaced(file) {
+                continue;
+            }
+            if self.current().is_none_or(|now| now.data_dir_id != survey.data_dir_id) {
+                break;
+            }
+            survey.archive.exclude(&file.name).await?;
         }
         Ok(())
     }

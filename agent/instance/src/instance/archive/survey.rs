@@ -90,6 +90,12 @@ impl Survey {
         }
     }
 
+    /// Whether `file` is a segment of an ended timeline, and this member has the segment that replaces it.
+    pub fn is_replaced(&self, file: &WalFile) -> bool {
+        let is_passed = number(file).is_some_and(|number| number < self.current);
+        is_passed && file.timeline < self.history.timeline().0 && !self.is_elected(file)
+    }
+
     pub fn file(&self, name: &str) -> Option<&WalFile> {
         let files = &self.inventory.files;
         files.binary_search_by(|file| file.name.as_str().cmp(name)).ok().map(|index| &files[index])
