@@ -88,10 +88,7 @@ impl Journal {
     /// Records a message. Periodically it also records a snapshot of `node` after that message, because rotation
     /// may have deleted the start line.
     pub fn message(&self, now: Time, message: &Message, node: &Node) {
-        let dropped = self.batch.writer.dropped();
-        if dropped != self.dropped.replace(dropped) {
-            self.write(&json!({"t": now, "dropped": dropped}));
-        }
+        self.mark_gap(now);
         match message {
             Message::Input(input) => self.collect(&InputLine { t: now, input }),
             Message::Configure(config, _) => {
@@ -110,11 +107,13 @@ impl Journal {
 
     /// Records an event.
     pub fn event(&self, now: Time, event: &Event) {
+        self.mark_gap(now);
         self.write(&json!({"t": now, "event": event}));
     }
 
     /// Records a notice.
     pub fn notice(&self, now: Time, notice: &Notice) {
+        self.mark_gap(now);
         self.write(&json!({"t": now, "notice": notice}));
     }
 
@@ -122,6 +121,14 @@ impl Journal {
     pub fn flush(&self) {
         self.batch.send();
         self.batch.writer.flush(Duration::from_millis(200));
+    }
+
+    /// Records that lines have been lost since the last call.
+    fn mark_gap(&self, now: Time) {
+        let dropped = self.batch.writer.dropped();
+        if dropped != self.dropped.replace(dropped) {
+            self.write(&json!({"t": now, "dropped": dropped}));
+        }
     }
 
     fn write(&self, line: &serde_json::Value) {
@@ -164,13 +171,15 @@ struct JournalFile {
     path: PathBuf,
     file: File,
     bytes: u64,
+    /// The writes that have failed since the last one that succeeded.
+    failures: u64,
 }
 
 impl JournalFile {
     fn open(path: &Path) -> std::io::Result<JournalFile> {
         let file = OpenOptions::new().create(true).append(true).open(path)?;
         let bytes = file.metadata()?.len();
-        Ok(JournalFile { path: path.to_owned(), file, bytes })
+        Ok(JournalFile { path: path.to_owned(), file, bytes, failures: 0 })
     }
 
     fn rotate(&mut self) -> std::io::Result<()> {
@@ -178,21 +187,41 @@ impl JournalFile {
         *self = JournalFile::open(&self.path)?;
         Ok(())
     }
-}
 
-impl Write for JournalFile {
     /// Writes whole lines or, on a full disk, nothing. A partial line would also corrupt the next one.
-    fn write(&mut self, line: &[u8]) -> std::io::Result<usize> {
+    fn append(&mut self, lines: &[u8]) -> std::io::Result<()> {
         if self.bytes >= FILE_BYTES_MAX {
             self.rotate()?;
         }
-        if let Err(error) = self.file.write_all(line) {
+        if let Err(error) = self.file.write_all(lines) {
             self.file.set_len(self.bytes)?;
             return Err(error);
         }
-        self.bytes += line.len() as u64;
-        Ok(line.len())
+        self.bytes += lines.len() as u64;
+        Ok(())
     }
+}
+
+/// `lines` behind a line that reports `failures` lost writes, and has the time of the line after it.
+fn after_gap(lines: &[u8], failures: u64) -> Vec<u8> {
+    let first = lines.split(|byte| *byte == b'\n').next().unwrap_or_default();
+    let first: serde_json::Value = serde_json::from_slice(first).unwrap_or_default();
+    let time = first["t"].as_u64().unwrap_or_default();
+    let mut marked = format!("{}\n", json!({"t": time, "dropped": failures})).into_bytes();
+    marked.extend_from_slice(lines);
+    marked
+}
+
+impl Write for JournalFile {
+    /// Marks a gap itself, because [`Journal`] learns of a failure only after it has queued further lines.
+    fn write(&mut self, lines: &[u8]) -> std::io::Result<usize> {
+        let failures = self.failures;
+        let result =
+            if failures == 0 { self.append(lines) } else { self.append(&after_gap(lines, failures)) };
+        self.failures = if result.is_ok() { 0 } else { failures + 1 };
+        result.map(|()| lines.len())
+    }
+
     fn flush(&mut self) -> std::io::Result<()> {
         Ok(())
     }
@@ -231,6 +260,22 @@ mod tests {
         journal.message(Time(2), &Input::Wake.into(), &node);
         tokio::time::sleep(WRITE_DELAY * 2).await;
         assert_eq!(written().len(), 3);
+    }
+
+    #[test]
+    fn a_gap_is_marked_before_the_first_line_that_fits_on_the_disk_again() {
+        let dir = tempfile::tempdir().expect("a directory");
+        let path = dir.path().join("journal.jsonl");
+        let mut journal = JournalFile::open(&path).expect("a file");
+        let line = |time: u64| format!("{}\n", json!({"t": time, "input": "wake"}));
+        let full = File::options().write(true).open("/dev/full").expect("Linux");
+        let file = std::mem::replace(&mut journal.file, full);
+        journal.write_all(line(1).as_bytes()).expect_err("the disk is full");
+        journal.file = file;
+        journal.write_all(line(2).as_bytes()).expect("written");
+        journal.write_all(line(3).as_bytes()).expect("written");
+        let expected = format!("{}\n{}{}", json!({"t": 2, "dropped": 1}), line(2), line(3));
+        assert_eq!(std::fs::read_to_string(&path).expect("the journal"), expected);
     }
 
     #[tokio::test(flavor = "current_thread")]
