@@ -51,10 +51,12 @@ pub(crate) fn store_access(state: &State, now: Time) -> Option<StoreAccess> {
         .then_some(StoreAccess { duration: now.since(since), votes, may_lead, is_requested })
 }
 
-/// Whether this primary would hand over if its standbys reached the store.
+/// Whether this primary would hand over if its standbys reached the store. Failsafe mode alone does not show that it is cut off,
+/// because that mode outlasts a heartbeat that was sent before the last grants and has committed after them.
 pub(crate) fn seeks_target(state: &State) -> bool {
     state.role.is_primary()
         && failsafe::is_active(state)
+        && state.lease.has_unconfirmed()
         && !state.maintenance.is_requested()
         && !state.requests.is_exiting()
         && state.store.quorum().is_some_and(|quorum| !quorum.members.is_empty())

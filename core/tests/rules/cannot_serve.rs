@@ -1,6 +1,6 @@
 //! A primary whose storage fails, or that alone is cut off from the store.
 
-use crate::failsafe::failsafe_leader;
+use crate::failsafe::{deliver_grant, failsafe_leader};
 use crate::health::{AGE, heartbeat_until, primary};
 use crate::host::*;
 use primacy_core::inquiry::{Answer, Question, Release};
@@ -25,6 +25,7 @@ struct Cut {
     a: Host,
     b: Host,
     accepts_writes: bool,
+    finishes_checkpoint: bool,
     release: Option<Release>,
 }
 
@@ -37,7 +38,7 @@ impl Cut {
         (saved.lineage, saved.highest) = (a.durable.lineage.clone(), a.durable.highest);
         let mut b = Host::started(config, saved, a.store.clone(), in_recovery(at(2, 200)));
         b.settle();
-        Cut { a, b: b.with_options(options), accepts_writes: true, release: None }
+        Cut { a, b: b.with_options(options), accepts_writes: true, finishes_checkpoint: true, release: None }
     }
 
     /// Lets time pass. The leader's shutdown does not finish.
@@ -51,7 +52,7 @@ impl Cut {
                 let is_served = self.accepts_writes || request.request == primacy_core::store::Request::Read;
                 drop(if is_served { b.respond(&request) } else { b.time_out(&request) });
             }
-            if a.op() == Some(&Op::Checkpoint) {
+            if self.finishes_checkpoint && a.op() == Some(&Op::Checkpoint) {
                 let checkpoint = a.take_operation();
                 a.complete(&checkpoint);
             }
@@ -101,6 +102,24 @@ fn late_release_does_not_apply_to_a_resumed_lease() {
     cut.b.write_watched([Record::Reign(resumed)]);
     cut.b.step(Message::Release(release));
     assert!(cut.b.requests.is_empty());
+}
+
+#[test]
+fn primary_stays_if_a_heartbeat_that_is_older_than_the_grants_commits() {
+    let mut cut = Cut { finishes_checkpoint: false, ..Cut::new() };
+    cut.run(secs(35));
+    let a = &mut cut.a;
+    let checkpoint = a.take_operation();
+    assert_eq!(checkpoint.operation.op, Op::Checkpoint);
+    a.pass_retry_delay();
+    let heartbeat = a.take_heartbeat();
+    let asked = a.now + ms(10);
+    a.now = asked;
+    deliver_grant(a, "b", asked);
+    deliver_grant(a, "c", asked);
+    a.respond(&heartbeat);
+    a.complete(&checkpoint);
+    assert_eq!((a.role(), a.op()), ("primary", None));
 }
 
 #[test]

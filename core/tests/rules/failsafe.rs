@@ -36,7 +36,7 @@ pub fn failsafe_leader(acks: usize) -> Host {
 }
 
 /// Delivers a grant from `member` in response to a request sent at `asked`.
-fn deliver_grant(a: &mut Host, member: &str, asked: Time) {
+pub fn deliver_grant(a: &mut Host, member: &str, asked: Time) {
     a.input(Input::Promised(FailsafeGrant { member: member.into(), epoch: Epoch(2), asked }));
 }
 
