@@ -59,6 +59,13 @@ impl Scan {
         self.left.len()
     }
 
+    /// Keeps the processes off one of the calling thread's CPUs.
+    pub(crate) fn leave_one_cpu(&self) {
+        for (pid, _) in &self.left {
+            primacy_process::leave_one_cpu(*pid);
+        }
+    }
+
     fn record<T>(&mut self, outcome: io::Result<T>) -> Option<T> {
         outcome.map_err(|error| self.error = Some(error)).ok()
     }

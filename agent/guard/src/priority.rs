@@ -59,6 +59,10 @@ impl Priority {
         realtime.apply().inspect_err(|_| self.favour())
     }
 
+    pub(crate) fn is_realtime(self) -> bool {
+        self.policy == libc::SCHED_FIFO
+    }
+
     fn favour(self) {
         let prompt = Priority { slice: SHORT_SLICE, ..self };
         // A thread that may do neither keeps its priority.

@@ -1,6 +1,7 @@
 //! Tests the guard as a real process. A copy of the shell named `postgres` stands in for PostgreSQL.
 #![allow(clippy::disallowed_methods, reason = "tests start their own programs")]
 
+mod cpus;
 mod margin;
 mod sessions;
 mod suspension;

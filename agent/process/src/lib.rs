@@ -6,10 +6,12 @@
 #![expect(clippy::disallowed_methods, reason = "this crate is the replacement")]
 
 mod blocking;
+mod cpus;
 mod ownership;
 mod user;
 
 pub use blocking::{Blocking, spawn_blocking};
+pub use cpus::leave_one_cpu;
 pub use ownership::{is_controlled_by_root, traverse};
 pub use user::User;
 

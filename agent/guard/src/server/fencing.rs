@@ -1,8 +1,9 @@
 //! The steps of fencing an instance: stop every process, kill them all, and wait until they have exited.
 
-use super::{Guard, RETRY_DELAY, Stage, State, WITHOUT_AGENT, reap};
+use super::{Guard, RETRY_DELAY, Stage, State, WITHOUT_AGENT, is_alive, reap};
 use crate::clock::now_us;
 use crate::log;
+use crate::priority::Priority;
 use crate::protocol::GuardMessage;
 use crate::silence::Silence;
 use crate::wire::{KillReason, Notification};
@@ -11,6 +12,9 @@ use std::time::{Duration, Instant};
 
 /// How long a request waits for killed processes to exit before it is answered.
 const EXIT_WAIT: Duration = Duration::from_millis(200);
+
+/// Fewer processes than this exit well within the timeout of a kill.
+const MANY_PROCESSES: usize = 100;
 
 const REQUESTED: &str = "killed PostgreSQL at the request of the agent, whose log has the reason";
 
@@ -68,6 +72,9 @@ impl Guard {
             // they exit, they can starve the watchdog thread of CPU time for seconds.
             self.watchdog.close();
         }
+        if self.needs_own_cpu(suspended.count()) {
+            suspended.leave_one_cpu();
+        }
         self.broadcast.iter().for_each(|broadcast| broadcast.kill());
         self.signal_postmaster(Signal::KILL);
         let count = suspended.count();
@@ -79,6 +86,13 @@ impl Guard {
         killed?;
         self.stage = Stage::Signalled;
         Ok(())
+    }
+
+    /// Whether the exit of `count` killed processes could starve the guard until the agent's kill has timed out. A free CPU prevents
+    /// that, but lengthens the exit. After a crash of the postmaster, the restart or failover waits for that exit, so it gets all CPUs.
+    fn needs_own_cpu(&self, count: usize) -> bool {
+        let has_crashed = self.postmaster.as_ref().is_some_and(|postmaster| !is_alive(postmaster));
+        count >= MANY_PROCESSES && !has_crashed && !Priority::current().is_realtime()
     }
 
     /// Stops the processes that need no search.

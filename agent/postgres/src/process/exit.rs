@@ -6,7 +6,6 @@
 use crate::process::Postmaster;
 use crate::process::children::{Process, children_of, field};
 use rustix::process::{Pid, PidfdFlags, PidfdGetfdFlags, pidfd_getfd, pidfd_open};
-use rustix::thread::{CpuSet, sched_getaffinity, sched_setaffinity};
 use std::fs;
 use std::net::TcpStream;
 use std::os::fd::OwnedFd;
@@ -52,18 +51,6 @@ impl Process {
             let unix = UnixStream::from(OwnedFd::from(tcp));
             unix.local_addr().ok()?.as_pathname()?.ends_with(&name).then(|| unix.into())
         })
-    }
-
-    /// Keeps the process off the last of its CPUs. Unlike a priority, that also works if the kernel divides the time among sessions.
-    pub fn leave_one_cpu(self) {
-        let Some(pid) = Pid::from_raw(self.pid.cast_signed()) else { return };
-        if let Ok(mut cpus) = sched_getaffinity(Some(pid))
-            && let Some(last) = (0..CpuSet::MAX_CPU).rfind(|cpu| cpus.is_set(*cpu))
-        {
-            cpus.unset(last);
-            // The kernel rejects an empty set.
-            sched_setaffinity(Some(pid), &cpus).unwrap_or_default();
-        }
     }
 }
 
