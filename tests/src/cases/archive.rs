@@ -6,7 +6,7 @@ mod environment;
 use std::collections::BTreeMap;
 use std::fs;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 
 use super::harness::{Case, Cluster, Node, Tool};
@@ -35,6 +35,7 @@ pub const CASES: &[Case] = &[
     Case::full("archive-copy-then-failover", |cluster| copies::copy_of_primary(cluster, false)),
     Case::full("archive-new-leader-stops", copies::new_leader_stops),
     Case::full("archive-always", always),
+    Case::full("archive-always-rewind", always_rewind),
     Case::full("archive-always-refusing", always_refusing),
     Case::full("archive-upgrade", upgrade),
     Case::full("upgrade-archive-127d6a4e", |cluster| upgrade_with_backlog(cluster, released::SECOND)),
@@ -461,6 +462,33 @@ fn always(cluster: &Cluster) -> Result<()> {
         let last = write(to, 3)?;
         wait_until("the new timeline is archived", TIMEOUT, || Ok(archive.files().contains(&last)))?;
     }
+    Ok(())
+}
+
+/// With `archive_mode = always`, a rewound primary does not archive its discarded WAL at a restartpoint during its start.
+fn always_rewind(cluster: &Cluster) -> Result<()> {
+    let archive = archive(cluster)?;
+    cluster.parameters(json!({"archive_mode": "always", "min_wal_size": "2MB", "max_wal_size": "8MB"}));
+    let [a, b] = cluster.start()?;
+    let backup = backup(&archive, &a)?;
+    write(&a, 1)?;
+    a.sql_in("postgres", &["CHECKPOINT", "INSERT INTO t VALUES (1)"])?;
+    b.wait_sql("SELECT count(*) FROM t", "2")?;
+    cluster.wait_electable(&[&b])?;
+    b.crash()?;
+    a.sql("INSERT INTO t VALUES (2)")?;
+    let diverged = a.sql("SELECT pg_walfile_name(pg_current_wal_lsn())")?;
+    a.crash()?;
+    b.start()?;
+    b.wait_ok("/primary")?;
+    b.sql("CREATE TABLE filler (n int)")?;
+    b.sql_in("postgres", &["INSERT INTO filler SELECT generate_series(1, 100000)", "CHECKPOINT"].repeat(6))?;
+    a.start()?;
+    cluster.wait_healthy()?;
+    ensure!(a.has_logged_event("rewound"), "the former primary was not rewound");
+    recycle(&b, &a)?;
+    assert_eq!(restored_rows(&archive, &backup, &[&b, &a])?, "2");
+    ensure!(!archive.files().contains(&diverged), "the archive has {diverged}, with discarded WAL");
     Ok(())
 }
 

@@ -3,8 +3,9 @@
 use super::archiver::{Archiver, query_deadline};
 use super::survey::{Survey, number};
 use crate::host::clock::now;
+use crate::instance::fencing::environment;
 use crate::telemetry::rate_limit::LogRateLimiter;
-use primacy_core::archive::retain_from;
+use primacy_core::archive::{History, retain_from};
 use primacy_core::instance::Instance;
 use primacy_postgres::archive::{Kind, Marker, WalFile};
 use primacy_postgres::{Error, Instant};
@@ -103,6 +104,32 @@ impl Archiver {
                 break;
             }
             survey.archive.exclude(&file.name).await?;
+        }
+        Ok(())
+    }
+
+    /// Does the same before a rewound server starts. With `archive_mode = always`, its first restartpoint can queue
+    /// that segment before the next survey.
+    pub async fn exclude_rewound(&self) {
+        if let Err(error) = self.try_exclude_rewound().await {
+            tracing::warn!(%error, "could not keep the WAL that the rewind has discarded out of the archive");
+        }
+    }
+
+    async fn try_exclude_rewound(&self) -> Result<(), Error> {
+        let Some(history) = self.status.node().and_then(|node| History::elected(node.view())) else {
+            return Ok(());
+        };
+        let archive = self.postgres.archive(environment(), query_deadline()).await?;
+        if !archive.is_always() {
+            return Ok(());
+        }
+        for file in archive.inventory(|_| false).await?.files {
+            let Some(number) = number(&file) else { continue };
+            let owner = history.owner(number, archive.segment_size());
+            if file.marker == Marker::None && file.timeline < owner.0 {
+                archive.exclude(&file.name).await?;
+            }
         }
         Ok(())
     }

@@ -203,7 +203,9 @@ impl Executor {
             }
             Op::Rewind(leader) => {
                 standby_cluster::check_rewind(ctx, leader, &self.monitor.last()).await?;
-                self.rewinder.rewind(leader, operation, &self.monitor.last()).await
+                self.rewinder.rewind(leader, operation, &self.monitor.last()).await?;
+                self.archiver.exclude_rewound().await;
+                Ok(())
             }
             Op::SetAside => {
                 standby_cluster::check_reclone(ctx).await?;
