@@ -44,11 +44,16 @@ impl Home<'_> {
         }
     }
 
-    /// The next step towards the lower count of `wanted`, with those of its members that are listed already. The record changes
-    /// before the local standby is removed, so that commits wait for a failed standby only between two reloads.
+    /// The next step towards the lower count of `wanted`, with those of its members that are listed already. If they are too few,
+    /// all listed remote standbys stay until the count has fallen. The record changes before the local standby is removed, so that
+    /// commits wait for a failed standby only between two reloads.
     fn lower(&self, current: &SyncStandbys, stored: &Quorum, wanted: &Quorum) -> Option<Step> {
         let mut goal = wanted.clone();
         goal.members.retain(|name, data_dir| stored.lists(name, *data_dir));
+        if goal.members.len() < goal.acks {
+            let remote = stored.members.iter().filter(|(name, _)| self.is_remote(name));
+            goal.members.extend(remote.map(|(name, data_dir)| (name.clone(), *data_dir)));
+        }
         if current.needed <= goal.acks || goal.members.len() < goal.acks || !self.survives_loss(&goal) {
             return None;
         }
@@ -59,8 +64,10 @@ impl Home<'_> {
             }
             if *current == narrowed { goal.sync_standbys() } else { narrowed }
         } else {
+            // With more local standbys than the count falls by, a commit could reach fewer remote ones than `goal` requires.
+            let local = current.members.iter().filter(|name| !self.is_remote(name));
             let mut with_local = narrowed;
-            with_local.members.extend(current.members.iter().filter(|name| !self.is_remote(name)).cloned());
+            with_local.members.extend(local.take(current.needed - goal.acks).cloned());
             with_local
         };
         (next != *current && is_safe(&current.during_change_to(&next), stored)).then_some(Step::Server(next))

@@ -91,12 +91,15 @@ fn keeps_rule(from: &Quorum, to: &Quorum) -> bool {
     has_survived
 }
 
-#[test]
-fn every_change_is_safe_and_ends() {
+fn all_quorums() -> Vec<Quorum> {
     let subsets = (1..32_usize)
         .map(|set| (0..5).filter(|at| set >> at & 1 == 1).map(|at| STANDBYS[at]).collect::<Vec<_>>());
-    let all: Vec<Quorum> =
-        subsets.flat_map(|set| (1..=set.len()).map(move |acks| quorum(&set.join(" "), acks))).collect();
+    subsets.flat_map(|set| (1..=set.len()).map(move |acks| quorum(&set.join(" "), acks))).collect()
+}
+
+#[test]
+fn every_change_is_safe_and_ends() {
+    let all = all_quorums();
     let kept = all.iter().flat_map(|from| all.iter().filter(|to| keeps_rule(from, to))).count();
     assert!(kept > all.len(), "{kept}");
 }
@@ -112,6 +115,24 @@ fn the_site_can_be_lost_while_the_local_standby_comes_and_goes() {
     }
     assert!(keeps_rule(&quorum("a2 b1", 2), &quorum("b1 b2", 2)));
     assert!(keeps_rule(&quorum("a2 b1 b2", 2), &quorum("a2 b1 c1", 2)));
+}
+
+/// As in I58, the record must already list as many remote standbys as commits will wait for.
+#[test]
+fn the_site_can_be_lost_during_every_change_to_remote_standbys() {
+    let sites = sites(CrossSite::PreferRemote);
+    let home = Home::of(&sites, &"a1".into()).unwrap();
+    let all = all_quorums();
+    let remote = |quorum: &Quorum| quorum.members.keys().filter(|name| home.is_remote(name)).count();
+    let mut broken = Vec::new();
+    for from in all.iter().filter(|quorum| home.survives_loss(quorum)) {
+        for to in all.iter().filter(|to| remote(to) == to.members.len() && to.acks <= remote(from)) {
+            if !keeps_rule(from, to) {
+                broken.push(alloc::format!("{} to {}", from.sync_standbys(), to.sync_standbys()));
+            }
+        }
+    }
+    assert!(broken.is_empty(), "{broken:#?}");
 }
 
 #[test]
