@@ -102,6 +102,8 @@ pub(crate) struct Reconfiguration {
     hosts: HostId,
     /// The highest number of synchronous standbys to configure. Strict mode must survive the loss of a host.
     max_standbys: usize,
+    /// The last change of the replication mode that was scheduled.
+    replication: Option<Change>,
     /// The remaining edits of configuration files with their true times in microseconds, latest first.
     edits: Vec<(u64, HostId, Change)>,
     /// The `retry_timeout` of all agents.
@@ -124,6 +126,7 @@ impl Reconfiguration {
             rng: Rng::new(seed.rotate_left(48)),
             hosts: knobs.hosts(),
             max_standbys: usize::from(knobs.hosts().saturating_sub(1 + u8::from(knobs.strict))),
+            replication: None,
             edits: Vec::new(),
             retry_timeout: Rng::new(seed.rotate_left(52)).permille(500).then_some(Span::secs(1)),
             unread: Default::default(),
@@ -148,6 +151,7 @@ impl Reconfiguration {
         let spread_us = if self.rng.permille(500) { 50_000 } else { 4_000_000 };
         if let Change::Replication { standbys, .. } = &mut change {
             *standbys = self.max_standbys.min(*standbys);
+            self.replication = Some(change);
         }
         let mut end = start;
         for host in 0..self.hosts {
@@ -166,6 +170,18 @@ impl Reconfiguration {
     pub(crate) fn finish(&mut self, now: u64) {
         self.edits.iter_mut().for_each(|(at, ..)| *at = now);
         self.edits.splice(0..0, (0..self.hosts).map(|host| (now, host, Change::Priority(1))));
+    }
+
+    /// Lowers the number of synchronous standbys to `limit` at `now`, as an operator must if strict mode blocks all commits. Later changes
+    /// stay within that limit.
+    pub(crate) fn limit_standbys(&mut self, now: u64, limit: usize) {
+        self.max_standbys = self.max_standbys.min(limit);
+        if let Some(Change::Replication { standbys, fixed }) = self.replication
+            && standbys > limit
+        {
+            let change = Change::Replication { standbys: limit, fixed };
+            self.edits.splice(0..0, (0..self.hosts).map(|host| (now, host, change)));
+        }
     }
 
     /// Removes the next edit if it is due by the time `until`.

@@ -1,6 +1,7 @@
 //! I10 (succession): if the last leader is lost permanently and another member is eligible, a member becomes
 //! primary without an operator's help.
 
+use super::topology::expected_upstream;
 use crate::world::World;
 use crate::world::event::HostId;
 use crate::world::host::Host;
@@ -26,9 +27,11 @@ pub(crate) fn lacks_strict_standbys(world: &World) -> bool {
     let Some(config) = world.hosts[usize::from(holder)].running().map(Node::config) else { return false };
     let is_up = |name| world.setup.host(name).is_some_and(|host| world.hosts[usize::from(host)].up);
     let others = view.members.values().filter(|member| member.name != config.me && is_up(&member.name));
-    let is_permitted =
-        |name| world.setup.host(name).is_some_and(|host| world.setup.site_permits(holder, host));
-    let usable = others.filter(|member| member.may_acknowledge() && is_permitted(&member.name));
+    let is_available =
+        |host| world.setup.site_permits(holder, host) && expected_upstream(world, host, holder) == holder;
+    let usable = others.filter(|member| {
+        member.may_acknowledge() && world.setup.host(&member.name).is_some_and(is_available)
+    });
     awaits_standby(world) && usable.count() < config.acks
 }
 

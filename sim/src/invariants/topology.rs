@@ -31,18 +31,26 @@ fn standbys(world: &World, primary: HostId) -> impl Iterator<Item = HostId> {
     (0..world.hosts.len() as HostId).filter(move |host| *host != primary && !world.is_remote(*host))
 }
 
+fn is_up(world: &World, host: HostId) -> bool {
+    world.hosts[usize::from(host)].up
+}
+
 fn may_acknowledge(world: &World, host: HostId, primary: HostId) -> bool {
     let config = &world.setup.configs[usize::from(host)];
     config.priority.min(config.sync_priority) > 0 && world.setup.site_permits(primary, host)
 }
 
-/// The host from which a standby of a healthy cluster streams. It is the primary if the tags would leave strict mode too few standbys.
+/// The host from which a standby streams once the running hosts have settled. It is the primary if the tags would leave too few
+/// standbys for strict mode, as that standby's own configuration has it.
 pub(super) fn expected_upstream(world: &World, host: HostId, primary: HostId) -> HostId {
-    let Some(named) = Some(tagged_upstream(world, host, primary)).filter(|named| *named != primary) else {
+    let named = tagged_upstream(world, host, primary);
+    if named == primary || !is_up(world, named) {
         return primary;
-    };
+    }
     let is_direct = |other: &HostId| {
-        tagged_upstream(world, *other, primary) == primary && may_acknowledge(world, *other, primary)
+        is_up(world, *other)
+            && tagged_upstream(world, *other, primary) == primary
+            && may_acknowledge(world, *other, primary)
     };
     let config = world.config_file(host);
     let is_needed = config.strict

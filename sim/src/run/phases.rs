@@ -220,6 +220,9 @@ impl Run {
         // function twice.
         if let Some(changes) = self.reconfiguration.as_mut().filter(|_| !self.schedule.calm) {
             changes.finish(self.world.now);
+            if self.plan.knobs.strict {
+                changes.limit_standbys(self.world.now, self.world.setup.fewest_permitted_standbys());
+            }
         }
         self.schedule.calm = true;
         // Drop the store's backup, so that a pending restore does nothing.

@@ -56,6 +56,14 @@ impl Setup {
         }
     }
 
+    /// The number of standbys that the mode permits to the primary for which it permits the fewest.
+    pub(crate) fn fewest_permitted_standbys(&self) -> usize {
+        let hosts = || 0..self.configs.len() as HostId;
+        let permitted =
+            |primary| hosts().filter(|host| *host != primary && self.site_permits(primary, *host)).count();
+        hosts().map(permitted).min().unwrap_or_default()
+    }
+
     /// The sites as the agents know them.
     pub(crate) fn sites(&self) -> Option<Sites> {
         let members = self
