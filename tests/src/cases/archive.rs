@@ -13,7 +13,7 @@ use super::harness::{Case, Cluster, Node, Tool};
 use super::procedures::upgrade::replace_agent;
 use crate::lab::backup::Archive;
 use crate::lab::shell::wait_until;
-use crate::system::released::{self, Release};
+use crate::system::released;
 
 pub const CASES: &[Case] = &[
     Case::quick("archive-lost-primary", lost_primary),
@@ -38,10 +38,7 @@ pub const CASES: &[Case] = &[
     Case::full("archive-always-rewind", always_rewind),
     Case::full("archive-always-refusing", always_refusing),
     Case::full("archive-upgrade", upgrade),
-    Case::full("upgrade-archive-127d6a4e", |cluster| upgrade_with_backlog(cluster, released::SECOND)),
-    Case::full("upgrade-archive-86845c0c", |cluster| upgrade_with_backlog(cluster, released::THIRD)),
-    Case::full("upgrade-archive-0cfd0059", |cluster| upgrade_with_backlog(cluster, released::FOURTH)),
-    Case::full("upgrade-archive-ac16c85d", |cluster| upgrade_with_backlog(cluster, released::FIFTH)),
+    Case::full("upgrade-archive", upgrade_with_backlog),
     Case::full("restore-on-new-host", new_host),
     Case::full("archive-environment", environment::commands_can_use_pgdata),
 ];
@@ -148,11 +145,12 @@ fn switchovers(cluster: &Cluster) -> Result<()> {
     Ok(())
 }
 
-/// The released agent leaves a gap and skips a timeline in a failed promotion. Both are repaired after the upgrade.
+/// The oldest release leaves a gap and skips a timeline in a failed promotion. Its cluster is stopped, and the tested agents
+/// start on its files and repair both.
 fn upgrade(cluster: &Cluster) -> Result<()> {
     anyhow::ensure!(crate::system::postgres::major()? <= 15, "the released agent needs --postgres 14 or 15");
     let archive = archive(cluster)?;
-    let released = released::agent()?;
+    let released = released::OLDEST.agent()?;
     let [a, b] = cluster.nodes();
     a.install_agent(&released)?;
     b.install_agent(&released)?;
@@ -173,20 +171,20 @@ fn upgrade(cluster: &Cluster) -> Result<()> {
     archive.flush(&b, TIMEOUT)?;
     recycle(&b, &a)?;
     assert_eq!(archive.restore(&backup)?.sql("SELECT count(*) FROM t")?, "0");
-    for node in [&a, &b] {
-        node.stop()?;
+    a.stop()?;
+    b.stop()?;
+    for node in [&b, &a] {
         node.install_tested_agent()?;
         node.start()?;
-        cluster.wait_healthy()?;
     }
     assert_eq!(restored_rows(&archive, &backup, &[&cluster.wait_healthy()?, &a, &b])?, "5");
     Ok(())
 }
 
 /// The upgraded agents complete the archive of a released one, whose backlog spans a switchover.
-fn upgrade_with_backlog(cluster: &Cluster, release: Release) -> Result<()> {
+fn upgrade_with_backlog(cluster: &Cluster) -> Result<()> {
     let archive = archive(cluster)?;
-    let released = release.agent()?;
+    let released = released::BASELINE.agent()?;
     cluster.nodes::<2>().iter().try_for_each(|node| node.install_agent(&released))?;
     let [a, b] = cluster.start()?;
     let backup = backup(&archive, &a)?;

@@ -150,9 +150,10 @@ pub fn select(names: &[String]) -> Result<Vec<Case>> {
 /// may lack cargo.
 pub fn prepare(cases: &[Case]) -> Result<()> {
     for name in cases.iter().map(|case| case.name) {
-        if name.starts_with("upgrade-") || name == "archive-upgrade" {
-            let named = released::ALL.iter().find(|release| name.ends_with(release.commit));
-            named.unwrap_or(&released::FIRST).agent()?;
+        if name.starts_with("upgrade-") {
+            released::BASELINE.agent()?;
+        } else if name == "archive-upgrade" {
+            released::OLDEST.agent()?;
         }
     }
     Ok(())

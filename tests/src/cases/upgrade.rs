@@ -10,31 +10,21 @@ use super::procedures::{sites, upgrade};
 use crate::analysis;
 use crate::client::Clients;
 use crate::network::CLIENT;
-use crate::system::released::Release;
+use crate::system::released::BASELINE;
 use crate::system::time::Timestamp;
-use crate::system::{postgres, released};
 
 pub const CASES: &[Case] = &[
     Case::full("upgrade-rolling", rolling),
-    Case::full("upgrade-paused", |cluster| paused(cluster, released::FIRST)),
-    Case::full("upgrade-paused-127d6a4e", |cluster| paused(cluster, released::SECOND)),
-    Case::full("upgrade-paused-86845c0c", |cluster| paused(cluster, released::THIRD)),
-    Case::full("upgrade-paused-0cfd0059", |cluster| paused(cluster, released::FOURTH)),
-    Case::full("upgrade-paused-ac16c85d", |cluster| paused(cluster, released::FIFTH)),
-    Case::full("upgrade-live-127d6a4e", |cluster| upgrade::from_release(cluster, released::SECOND)),
-    Case::full("upgrade-live-86845c0c", |cluster| upgrade::from_release(cluster, released::THIRD)),
-    Case::full("upgrade-live-0cfd0059", |cluster| upgrade::from_release(cluster, released::FOURTH)),
-    Case::full("upgrade-live-ac16c85d", |cluster| upgrade::from_release(cluster, released::FIFTH)),
-    Case::full("upgrade-sites-86845c0c", |cluster| sites::upgrade(cluster, released::THIRD)),
-    Case::full("upgrade-sites-0cfd0059", |cluster| sites::upgrade(cluster, released::FOURTH)),
-    Case::full("upgrade-sites-ac16c85d", |cluster| sites::upgrade(cluster, released::FIFTH)),
+    Case::full("upgrade-paused", paused),
+    Case::full("upgrade-live", upgrade::from_release),
+    Case::full("upgrade-sites", sites::upgrade),
 ];
 
 /// The lease duration in seconds.
 const TTL: u64 = 10;
 
 fn rolling(cluster: &Cluster) -> Result<()> {
-    let [old, new, third] = start_released(cluster, released::FIRST)?;
+    let [old, new, third] = start_released(cluster)?;
     let clients = Clients::start(cluster.lab())?;
     wait_for_writes(&clients, &old)?;
     restart_upgraded(cluster, &new)?;
@@ -52,12 +42,9 @@ fn rolling(cluster: &Cluster) -> Result<()> {
     println!("  the new agent takes over a running primary and its old guard");
     let before = old.processes()?;
     old.install_tested_agent()?;
-    refuses_live_upgrade(&old, "the running agent is of a release without live upgrades")?;
-    assert_eq!(old.processes()?.agent, before.agent);
     old.signal(&[Target::Agent], Signal::Kill)?;
     std::thread::sleep(Duration::from_secs(TTL + 1));
     assert_eq!(cluster.wait_healthy()?, old);
-    refuses_live_upgrade(&old, "did not upgrade the guard: it is of a release without live upgrades")?;
     let after = old.processes()?;
     assert_ne!(after.agent, before.agent);
     assert_eq!((after.guard, after.postmaster), (before.guard, before.postmaster));
@@ -73,8 +60,8 @@ fn rolling(cluster: &Cluster) -> Result<()> {
 }
 
 /// Upgrades and then downgrades all agents, without restarting PostgreSQL.
-fn paused(cluster: &Cluster, release: Release) -> Result<()> {
-    let nodes = start_released(cluster, release)?;
+fn paused(cluster: &Cluster) -> Result<()> {
+    let nodes = start_released(cluster)?;
     let clients = Clients::start(cluster.lab())?;
     let postmasters =
         || nodes.iter().map(|node| Ok(node.processes()?.postmaster)).collect::<Result<Vec<_>>>();
@@ -84,7 +71,7 @@ fn paused(cluster: &Cluster, release: Release) -> Result<()> {
         leader.cli(&["pause", "--wait"])?.checked()?;
         for node in &nodes {
             node.stop()?;
-            if upgrade { node.install_tested_agent() } else { node.install_agent(&release.agent()?) }?;
+            if upgrade { node.install_tested_agent() } else { node.install_agent(&BASELINE.agent()?) }?;
             node.start()?;
             node.wait_ok("/health")?;
         }
@@ -105,22 +92,12 @@ fn paused(cluster: &Cluster, release: Release) -> Result<()> {
 
 /// Starts three nodes with the released agent. The third cannot be elected, so each failover has a known
 /// target.
-fn start_released(cluster: &Cluster, release: Release) -> Result<[Node; 3]> {
-    if postgres::major()? > release.newest_postgres {
-        println!("  using PostgreSQL 15: the released agent does not run later versions");
-        cluster.configure(json!({ "postgresql": { "bin_dir": postgres::Choice::Major(15).provide()? } }));
-    }
+fn start_released(cluster: &Cluster) -> Result<[Node; 3]> {
     cluster.dcs(json!({ "synchronous_mode": "quorum", "failsafe_mode": true, "ttl": TTL }));
-    let (nodes, released) = (cluster.nodes::<3>(), release.agent()?);
+    let (nodes, released) = (cluster.nodes::<3>(), BASELINE.agent()?);
     nodes[2].configure(json!({ "tags": { "nofailover": true, "nosync": true } }));
     nodes.iter().try_for_each(|node| node.install_agent(&released))?;
     cluster.start()
-}
-
-fn refuses_live_upgrade(node: &Node, reason: &str) -> Result<()> {
-    let output = node.cli(&["upgrade"])?;
-    ensure!(!output.success && output.text.contains(reason), "{}", output.text);
-    Ok(())
 }
 
 fn restart_upgraded(cluster: &Cluster, node: &Node) -> Result<()> {

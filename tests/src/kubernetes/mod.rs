@@ -35,10 +35,9 @@ const SEPARATE: usize = 6;
 const RELEASED_IMAGE: &str = "released-image";
 
 /// The checks in their order. They end at the first failure, because each needs a healthy cluster.
-const CHECKS: [Check; 29] = [
+const CHECKS: [Check; 28] = [
     ("lifecycle", lifecycle::run),
     ("restricted-platform", platforms::restricted),
-    ("released-chart", updates::released_chart),
     (RELEASED_IMAGE, released_image::run),
     ("pooler", pooler::run),
     ("zones", platforms::zones),

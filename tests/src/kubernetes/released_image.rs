@@ -1,4 +1,4 @@
-//! Upgrades a release that runs the chart and the image of 0.3.0, with backups and under load, and rolls it back.
+//! Upgrades a release that runs the chart and the image of 0.4.0, with backups and under load, and rolls it back.
 
 use anyhow::{Result, ensure};
 use serde_json::Value;
@@ -11,10 +11,10 @@ use crate::lab::shell::retry;
 use crate::system::released;
 
 /// The commit of the chart, the Containerfile and the agent.
-pub(super) const RELEASED: released::Release = released::FIFTH;
+pub(super) const RELEASED: released::Release = released::BASELINE;
 
 /// The version of that agent, and the tag of its image.
-const VERSION: &str = "0.3.0";
+const VERSION: &str = "0.4.0";
 
 fn install(release: &Release, bucket: &Bucket) -> Result<()> {
     let source = release.0.home(CONTROL).join("released");

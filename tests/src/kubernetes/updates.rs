@@ -1,16 +1,12 @@
-//! Updates of a release that is degraded, or that an earlier chart has installed.
+//! Updates of a release that is degraded.
 
 use std::thread::sleep;
 use std::time::Duration;
 
 use anyhow::{Result, ensure};
 
-use super::hosts::{CONTROL, name};
-use super::release::{CHART, Release};
-use super::workload::HBA_LINE;
-
-/// The commit of the first released chart.
-const RELEASED: &str = "0cfd0059";
+use super::hosts::name;
+use super::release::Release;
 
 const STANDBYS_FIRST: &str = "--set updateStrategy=StandbysFirst";
 
@@ -18,31 +14,6 @@ const STANDBYS_FIRST: &str = "--set updateStrategy=StandbysFirst";
 fn epoch(release: &Release) -> Result<u32> {
     let slice = release.get("endpointslice shop-primary")?;
     Ok(slice["metadata"]["annotations"]["primacy/epoch"].as_str().unwrap_or_default().parse()?)
-}
-
-/// Upgrades with `--reuse-values`, which gives the templates none of the later defaults.
-pub(super) fn released_chart(release: &Release) -> Result<String> {
-    release.create_namespace()?;
-    release.sh(&format!(
-        "old='{}'; git -c safe.directory='*' archive {RELEASED} {CHART} | tar -xC \"$old\"
-         helm install shop \"$old/{CHART}\" --set image.repository=localhost/primacy,image.tag=1 \
-             --set 'configuration.bootstrap.dcs.postgresql.pg_hba={{local all all peer,{HBA_LINE},hostssl all all all scram-sha-256}}'",
-        release.0.home(CONTROL).display()
-    ))?;
-    release.prepare_workload()?;
-    let workload = release.workload()?;
-    release.sh(&format!("helm upgrade shop {CHART} --reuse-values"))?;
-    release.wait_healthy(3)?;
-    ensure!(release.get("secret shop-connection").is_err(), "a Secret names a database that does not exist");
-    let pooled = release.sh(&format!(
-        "helm upgrade shop {CHART} --reuse-values --set pooler.enabled=true --dry-run=server --hide-secret"
-    ))?;
-    ensure!(pooled.contains("kind: Deployment") && pooled.contains("replicas: 2"), "{pooled}");
-    release.helm("upgrade", &format!("{STANDBYS_FIRST},podLabels.update=second"))?;
-    release.wait_updated()?;
-    let report = workload.finish()?;
-    release.delete_namespace()?;
-    Ok(report.to_string())
 }
 
 /// The node of `shop-0` is drained, and `shop-2` leads, which a rolling update would stop first.

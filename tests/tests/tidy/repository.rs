@@ -4,7 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 /// Directories with version control data, build output or generated code.
-const SKIPPED: [&str; 4] = [".git", "target", "proto", "released_api"];
+const SKIPPED: [&str; 3] = [".git", "target", "proto"];
 
 pub fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("tests has a parent directory").to_path_buf()

@@ -357,8 +357,8 @@ pub fn late_demotion(cluster: &Cluster) -> Result<()> {
 }
 
 /// A released agent switches the sites. They are then upgraded, and switch back.
-pub fn upgrade(cluster: &Cluster, release: released::Release) -> Result<()> {
-    let old = release.agent()?;
+pub fn upgrade(cluster: &Cluster) -> Result<()> {
+    let old = released::BASELINE.agent()?;
     cluster.nodes::<3>().iter().try_for_each(|node| node.install_agent(&old))?;
     let sites = Sites::start(cluster, true)?;
     let ([a, b], west) = (&sites.east, &sites.west);

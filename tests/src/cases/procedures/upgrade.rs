@@ -6,14 +6,14 @@ use serde_json::json;
 use super::deployment::{self, Deployment};
 use super::ledger::Rows;
 use crate::cases::harness::{Cluster, Node, TIMEOUT, wait_until};
-use crate::system::released::Release;
+use crate::system::released;
 
 const SLOT_RECORD: &str = "SELECT setting FROM pg_db_role_setting, unnest(setconfig) setting WHERE setting LIKE 'primacy.logical_slots=%'";
 
 /// Managed etcd, the CA, a token, a logical slot, the archive and the journals stay in use through live upgrades, role
 /// changes in a mixed cluster, and a downgrade.
-pub fn from_release(cluster: &Cluster, release: Release) -> Result<()> {
-    let old = release.agent()?;
+pub fn from_release(cluster: &Cluster) -> Result<()> {
+    let old = released::BASELINE.agent()?;
     let [_, _, c] = cluster.nodes();
     cluster.nodes::<2>().iter().try_for_each(|node| node.install_agent(&old))?;
     let (site, [a, b]) = Deployment::start(cluster)?;
@@ -23,7 +23,7 @@ pub fn from_release(cluster: &Cluster, release: Release) -> Result<()> {
         a.cli(&["restart", "--pending", "--force"])?;
         Ok(a.sql("SHOW wal_level")? == "logical" && b.sql("SHOW wal_level")? == "logical")
     })?;
-    // From the third release on, the only synchronous standby does not restart by itself for the copy of the slot.
+    // The only synchronous standby does not restart by itself for the copy of the slot.
     wait_until("the standby has loaded the slot", TIMEOUT, || {
         let health = b.get("/patroni")?.body["logical_slots"]["cdc"].take();
         if health == "awaits_restart" {

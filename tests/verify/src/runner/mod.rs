@@ -11,11 +11,9 @@ mod javascript;
 mod manual;
 mod output;
 mod progress;
-mod released;
 mod results;
 mod schedule;
 mod scripts;
-mod semver;
 mod steps;
 
 pub use schedule::{resume, run};

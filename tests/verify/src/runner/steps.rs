@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use anyhow::{Result, bail};
 
-use super::{clients, fuzz, installed, javascript, manual, released, scripts, semver};
+use super::{clients, fuzz, installed, javascript, manual, scripts};
 use Lane::{Background, Foreground, Setup};
 use Mode::{Always, Ci, Full, Named};
 
@@ -133,7 +133,6 @@ const STEPS: &[Step] = &[
     step("dependencies", Full,  Setup,       10, "").action(Action::Prepare(scripts::dependencies)),
     step("build",       Always, Setup,       40, "cargo build --workspace --all-targets").required(),
     step("tidy",        Always, Setup,        5, "cargo test --workspace --test tidy"),
-    step("api",         Always, Setup,        5, "cargo build --workspace --test released_api"),
 
     step("quick-model", Named,  Background,  10, "@primacy-model check bootstrap sync-failover default-partition"),
     step("quick-seeds", Named,  Background,  15, "@primacy-sim sweep --seeds 0..200"),
@@ -144,13 +143,6 @@ const STEPS: &[Step] = &[
     step("new-seeds",   Full,   Background,  60, "@primacy-sim sweep --commit-seeds 5000"),
     step("clippy",      Always, Background,  30, "cargo clippy --workspace --all-targets -- -D warnings"),
     step("docs",        Always, Background,  20, r#"cargo doc --workspace --no-deps --config build.rustdocflags=["-D","warnings"]"#),
-    step("old-callers", Full,   Background,  20, "").action(Action::Prepare(released::check_first)).aliases(&["api"]),
-    step("callers-127d6a4e", Full, Background, 20, "").action(Action::Prepare(released::check_second)).aliases(&["api", "old-callers"]),
-    step("callers-86845c0c", Full, Background, 20, "").action(Action::Prepare(released::check_third)).aliases(&["api", "old-callers"]),
-    step("callers-0cfd0059", Full, Background, 20, "").action(Action::Prepare(released::check_fourth)).aliases(&["api", "old-callers"]),
-    step("callers-ac16c85d", Full, Background, 20, "").action(Action::Prepare(released::check_fifth)).aliases(&["api", "old-callers"]),
-    step("semver-latest", Named, Background, 90, "").action(Action::Prepare(semver::check_latest)),
-    step("semver",      Full,   Background,  90, "").action(Action::Prepare(semver::check)),
     step("installed",   Full,   Background,  30, "").action(Action::Prepare(installed::check)),
     step("fuzz",        Full,   Background,  90, "").action(Action::Prepare(fuzz::run)),
     step("exhaust",     Ci,     Background,  20, "@primacy-sim exhaust --every 15 switchover failover clean-stop"),

@@ -8,52 +8,28 @@ use anyhow::{Context, Result, ensure};
 use super::command::{capture, cargo};
 use super::paths;
 
-/// The environment variable that names an existing executable of [`FIRST`].
-pub const VARIABLE: &str = "PRIMACY_LAB_RELEASED";
-
-/// A commit whose interfaces and stored formats must keep working.
+/// A released commit.
 #[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
 pub struct Release {
     /// The abbreviated commit ID.
     pub commit: &'static str,
     /// The environment variable that names an existing executable of its agent.
     pub variable: &'static str,
-    /// The newest major version of PostgreSQL that its agent runs.
-    pub newest_postgres: u32,
 }
 
-/// Release 0.1.0.
-pub const FIRST: Release = Release { commit: "0fccca2", variable: VARIABLE, newest_postgres: 15 };
+/// Release 0.4.0, whose agents must work in one cluster with the current ones.
+pub const BASELINE: Release = Release { commit: "dbeaa543", variable: "PRIMACY_LAB_RELEASED" };
 
-/// The first release with `init`, managed etcd and live upgrades.
-pub const SECOND: Release =
-    Release { commit: "127d6a4e", variable: "PRIMACY_LAB_RELEASED_127D6A4E", newest_postgres: 18 };
+/// Release 0.1.0, whose stored data must stay readable. It runs PostgreSQL 14 and 15.
+pub const OLDEST: Release = Release { commit: "0fccca2", variable: "PRIMACY_LAB_OLDEST" };
 
-/// The first release with `Node::step` and PostgreSQL 19.
-pub const THIRD: Release =
-    Release { commit: "86845c0c", variable: "PRIMACY_LAB_RELEASED_86845C0C", newest_postgres: 19 };
-
-/// Release 0.2.0.
-pub const FOURTH: Release =
-    Release { commit: "0cfd0059", variable: "PRIMACY_LAB_RELEASED_0CFD0059", newest_postgres: 19 };
-
-/// Release 0.3.0.
-pub const FIFTH: Release =
-    Release { commit: "ac16c85d", variable: "PRIMACY_LAB_RELEASED_AC16C85D", newest_postgres: 19 };
-
-/// All releases, the oldest first.
-pub const ALL: &[Release] = &[FIRST, SECOND, THIRD, FOURTH, FIFTH];
-
-/// The agent of [`FIRST`].
-pub fn agent() -> Result<PathBuf> {
-    FIRST.agent()
-}
+/// The releases that the lab runs.
+pub const ALL: &[Release] = &[OLDEST, BASELINE];
 
 impl Release {
     /// The executable named by the release's variable, or else one built once from the repository's history.
     pub fn agent(&self) -> Result<PathBuf> {
-        let Release { commit, variable, .. } = self;
+        let Release { commit, variable } = self;
         if let Some(path) = std::env::var_os(variable) {
             return Ok(path.into());
         }

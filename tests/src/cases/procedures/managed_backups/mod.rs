@@ -20,7 +20,6 @@ mod whole_cluster;
 
 use crate::cases::harness::{Case, Cluster, Store};
 use crate::system::postgres;
-use crate::system::released::FIFTH;
 use anyhow::Result;
 
 pub const CASES: &[Case] = &[
@@ -54,7 +53,7 @@ pub const CASES: &[Case] = &[
     Case::full("backup-full-repository", |cluster| run(cluster, mistakes::full_repository)),
     Case::full("backup-s3-outage", |cluster| run(cluster, mistakes::s3_outage)),
     Case::full("backup-speed", |cluster| run(cluster, speed::compare)),
-    Case::full("upgrade-backups-ac16c85d", |cluster| run(cluster, |it| released::upgrade(it, FIFTH))),
+    Case::full("upgrade-backups", |cluster| run(cluster, released::upgrade)),
     Case::quick("restore-cluster", |cluster| run(cluster, whole_cluster::once)),
     Case::full("restore-cluster-consul", |cluster| run(cluster, whole_cluster::once)).on(Store::Consul),
     Case::full("restore-cluster-zookeeper", |cluster| run(cluster, whole_cluster::once)).on(Store::ZooKeeper),

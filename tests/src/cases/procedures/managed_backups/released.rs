@@ -7,10 +7,10 @@ use super::whole_cluster::{check, moment, spawn_accept};
 use crate::cases::harness::{Cluster, Node, TIMEOUT};
 use crate::cases::procedures::ledger::Rows;
 use crate::cases::procedures::upgrade::replace_agent;
-use crate::system::released::Release;
+use crate::system::released;
 
-pub fn upgrade(cluster: &Cluster, release: Release) -> Result<()> {
-    let old = release.agent()?;
+pub fn upgrade(cluster: &Cluster) -> Result<()> {
+    let old = released::BASELINE.agent()?;
     cluster.nodes::<2>().iter().try_for_each(|node| node.install_agent(&old))?;
     let (ledger, nodes) = fixture::start::<2>(cluster)?;
     Repository::directory(cluster)?.encrypted(cluster)?.set_up(&nodes[0], &[])?.checked()?;

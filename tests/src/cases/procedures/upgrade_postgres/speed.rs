@@ -1,4 +1,4 @@
-//! Compares the write pause with a stop, `pg_upgrade --link` and a start run directly, and with release 0.3.0. It prints the
+//! Compares the write pause with a stop, `pg_upgrade --link` and a start run directly. It prints the
 //! figures, and asserts only the results.
 
 use std::time::Instant;
@@ -6,11 +6,10 @@ use std::time::Instant;
 use anyhow::{Result, ensure};
 use serde_json::json;
 
-use super::fixture::{NEW, UPGRADE_TIMEOUT, check, is_linked, new_programs, remove, start, upgrade};
+use super::fixture::{NEW, UPGRADE_TIMEOUT, check, is_linked, new_programs, start, upgrade};
 use crate::cases::harness::{Cluster, Node};
 use crate::cases::pgbouncer::{Pooler, section};
 use crate::network::CLIENT;
-use crate::system::released;
 
 /// Starts a copy of the primary as a separate server, and creates the new data directory. `$0` is the directory of the new programs.
 const PREPARE: &str = r#"cd direct
@@ -38,21 +37,6 @@ pub fn compare(cluster: &Cluster, scale: u32, tables: u32) -> Result<()> {
     let pooler = Pooler::start(&cluster.client(), CLIENT, "query_wait_timeout = 900")?;
     cluster.configure(section(&[&pooler]));
     cluster.parameters(json!({"max_locks_per_transaction": 256}));
-    let nodes = cluster.nodes::<2>();
-    let earlier = released::FIFTH.agent()?;
-    nodes.iter().try_for_each(|node| node.install_agent(&earlier))?;
-    println!("  release 0.3.0");
-    let before = measure(cluster, &pooler, scale, tables)?;
-    remove(cluster, &nodes)?;
-    nodes.iter().try_for_each(Node::install_tested_agent)?;
-    println!("  this build");
-    let after = measure(cluster, &pooler, scale, tables)?;
-    println!("  the pause is {:.2} times that of release 0.3.0", after / before);
-    Ok(())
-}
-
-/// Creates and upgrades a cluster, and returns the pause in seconds.
-fn measure(cluster: &Cluster, pooler: &Pooler, scale: u32, tables: u32) -> Result<f64> {
     let (ledger, nodes) = start::<2>(cluster)?;
     let [a, b] = &nodes;
     let script =
@@ -93,5 +77,5 @@ fn measure(cluster: &Cluster, pooler: &Pooler, scale: u32, tables: u32) -> Resul
         is_linked(b)? && b.sql("SELECT count(*) FROM pgbench_accounts")? == (scale * 100_000).to_string(),
         "the standby was cloned, or differs"
     );
-    Ok(pause)
+    Ok(())
 }
