@@ -59,7 +59,7 @@ impl Archive {
     /// If the query fails.
     pub async fn stats(&self, deadline: Instant) -> Result<ArchiverStats, Error> {
         let row = self.postgres.sql.row("read pg_stat_archiver", STATS, deadline).await?;
-        let text = |column: usize| row.get(column).cloned().flatten();
+        let text = |column: usize| row.get(column).map(str::to_owned);
         let count = |column| text(column).and_then(|count| count.parse().ok()).unwrap_or(0);
         let enabled = text(0).as_deref() == Some("t");
         Ok(ArchiverStats { enabled, archived: count(1), failed: count(2), failing: text(3) })

@@ -50,7 +50,7 @@ impl Postgres {
     /// If a statement fails, or `pg_waldump` cannot be run.
     pub async fn archive_coverage(&self, previous: &Coverage, deadline: Instant) -> Result<Coverage, Error> {
         let row = self.sql.row("read the archive settings", QUERY, deadline).await?;
-        let text = |column: usize| row.get(column).and_then(Option::as_deref);
+        let text = |column: usize| row.get(column);
         let number = |column| text(column)?.parse::<u64>().ok();
         let command = text(1).unwrap_or_default().trim();
         let role = text(2);

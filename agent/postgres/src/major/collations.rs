@@ -159,8 +159,9 @@ impl Postgres {
         for (oid, files) in &list.databases {
             let Some(database) = names.get(oid) else { continue };
             let numbers: Vec<String> = files.iter().map(u32::to_string).collect();
+            // The operator passes these names to `REINDEX`, so the server converts them.
             let query = format!(
-                "SELECT to_json(ARRAY(SELECT oid::regclass::text FROM pg_class \
+                "SET client_encoding = UTF8; SELECT to_json(ARRAY(SELECT oid::regclass::text FROM pg_class \
                  WHERE relkind = 'i' AND relfilenode = ANY ('{{{}}}') ORDER BY 1))",
                 numbers.join(",")
             );

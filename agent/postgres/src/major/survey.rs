@@ -348,6 +348,12 @@ impl Postgres {
     async fn survey_databases(&self, deadline: Instant) -> Result<Survey, Error> {
         let mut survey: Survey = self.ask(&self.options.database, CLUSTER, deadline).await?;
         for (database, accepts_connections) in survey.databases.clone() {
+            if database.contains(char::REPLACEMENT_CHARACTER) {
+                return Err(Error::Unfit(format!(
+                    "the name of the database {database} is not UTF-8, so the agent cannot examine it; \
+                     use ALTER DATABASE ... RENAME in a session of the database in which it was created"
+                )));
+            }
             if !accepts_connections {
                 return Err(Error::Unfit(format!(
                     "the database {database} accepts no connections, which pg_upgrade needs; drop it, or use \

@@ -13,7 +13,8 @@ const WHAT: &str = "disable the subscriptions";
 /// No subscription can run in a database that accepts no connections.
 const ENABLED: &str = "\
 SELECT coalesce(json_agg(enabled), '[]') FROM (
-  SELECT datname AS database, quote_ident(subname) AS name FROM pg_subscription JOIN pg_database ON pg_database.oid = subdbid
+  SELECT datname AS database, quote_ident(subname) AS name, pg_subscription.oid::bigint
+    FROM pg_subscription JOIN pg_database ON pg_database.oid = subdbid
    WHERE subenabled AND datallowconn AND datconnlimit <> -2) AS enabled";
 
 #[derive(Deserialize)]
@@ -21,6 +22,7 @@ struct Subscription {
     database: String,
     /// An SQL identifier.
     name: String,
+    oid: u32,
 }
 
 impl Settings {
@@ -46,8 +48,16 @@ impl Settings {
         let enabled: Vec<Subscription> =
             serde_json::from_str(&enabled).map_err(|why| Error::io(WHAT)(why.into()))?;
         let mut warnings = Vec::new();
-        for Subscription { database, name } in enabled {
-            run(&database, &format!("ALTER SUBSCRIPTION {name} DISABLE")).await?;
+        for Subscription { database, name, oid } in enabled {
+            let mut statement = format!("ALTER SUBSCRIPTION {name} DISABLE");
+            if !name.is_ascii() {
+                // Only the server has the name in its database's encoding.
+                statement = format!(
+                    "DO $$BEGIN EXECUTE (SELECT format('ALTER SUBSCRIPTION %I DISABLE', subname) \
+                     FROM pg_subscription WHERE oid = {oid}); END$$"
+                );
+            }
+            run(&database, &statement).await?;
             warnings.push(format!(
                 "disabled the subscription {name} in database {database}, because its publisher would not send the changes after the \
                  recovery's end again; resynchronize it"

@@ -27,7 +27,7 @@ impl Postgres {
     /// If the server does not answer by the deadline.
     pub async fn delay_status(&self, deadline: Instant) -> Result<DelayStatus, Error> {
         let row = self.sql.row("query the replay delay", QUERY, self.sql.brief_deadline(deadline)).await?;
-        let column = |at: usize| row.get(at).and_then(Option::as_deref);
+        let column = |at: usize| row.get(at);
         Ok(DelayStatus {
             configured: column(0) == Some("t"),
             replayed: column(1).and_then(parse_lsn).unwrap_or_default(),

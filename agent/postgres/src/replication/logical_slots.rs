@@ -146,7 +146,7 @@ impl Postgres {
         deadline: Instant,
     ) -> Result<(), Error> {
         let mut config = session_config(&self.setup(), database, Libraries::Skip);
-        config.application_name(APPLICATION);
+        config.login.application_name(APPLICATION);
         let script = format!("SET lock_timeout = 0; SELECT {call}");
         Sessions::value_in(&config, what, &script, Repeat::Never, deadline).await.map(drop)
     }

@@ -36,8 +36,7 @@ impl Postgres {
         if is_long {
             let row =
                 self.sql.read_row("check the WAL receiver", QUERY, self.sql.brief_deadline(deadline)).await?;
-            let [streams, has_message, has_replayed] =
-                [0, 1, 2].map(|at| row.get(at).and_then(Option::as_deref) == Some("t"));
+            let [streams, has_message, has_replayed] = [0, 1, 2].map(|at| row.get(at) == Some("t"));
             // The timeout counts from the last message, so shortening it would end a stream that is merely idle.
             is_long = streams && (!has_replayed || was_long && !has_message && !self.has_cut_stream());
         }

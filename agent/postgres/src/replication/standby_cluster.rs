@@ -75,7 +75,7 @@ impl Postgres {
         while Instant::now() < deadline {
             let row =
                 self.sql.row("check for more WAL", SOURCES_QUERY, self.sql.brief_deadline(deadline)).await?;
-            let column = |at: usize| row.get(at).cloned().flatten();
+            let column = |at: usize| row.get(at).map(str::to_owned);
             if std::mem::replace(&mut position, column(0)) != column(0) {
                 advanced = Instant::now();
                 restores.clear();

@@ -153,7 +153,7 @@ async fn is_in_effect(
     let sql_deadline = if required.needed == 0 { sql.brief_deadline(deadline) } else { deadline };
     match sql.row("check synchronous_standby_names", query, sql_deadline).await {
         Ok(row) => {
-            let column = |at: usize| row.get(at).and_then(Option::as_deref).unwrap_or_default();
+            let column = |at: usize| row.get(at).unwrap_or_default();
             Ok(column(0) == required.text(form) && senders_agree(required, form, column(1)))
         }
         // If no standby is required, the WAL senders need not be checked, because no guarantee depends on

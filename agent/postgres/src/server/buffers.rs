@@ -74,7 +74,7 @@ impl Postgres {
     /// If the server does not answer by the deadline.
     pub async fn buffer_use(&self, deadline: Instant) -> Result<BufferUse, Error> {
         let row = self.sql.read_row("read the buffer statistics", USE_QUERY, deadline).await?;
-        let text = |column: usize| row.get(column).and_then(Option::as_deref).unwrap_or_default();
+        let text = |column: usize| row.get(column).unwrap_or_default();
         let [buffers, allocations, accesses] = [0, 1, 2].map(|column| text(column).parse().unwrap_or(0));
         Ok(BufferUse {
             buffers,

@@ -61,7 +61,7 @@ async fn check_databases(
     }
     let row = sql.read_row("list the databases", SESSIONS_QUERY, deadline).await.unwrap_or_default();
     let has_succeeded = !row.is_empty();
-    if row.get(1).and_then(Option::as_deref) == Some("t") || postmaster.is_stopping() {
+    if row.get(1) == Some("t") || postmaster.is_stopping() {
         sql.pool.clear();
     }
     let path = settings.run_dir.join(KNOWN_DATABASES);

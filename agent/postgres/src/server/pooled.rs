@@ -31,7 +31,7 @@ pub struct OpenTransaction {
 
 impl Postgres {
     /// The SCRAM verifier of each role that may log in through a pooler. That excludes superusers and their members, replication roles, the rewind
-    /// role, and expired passwords. An MD5 hash is left out too, because it suffices to log in.
+    /// role, and expired passwords. An MD5 hash is left out too, because it suffices to log in, and so is a name that is not UTF-8.
     ///
     /// # Errors
     /// If the server does not answer.
@@ -43,7 +43,10 @@ impl Postgres {
              AND starts_with(rolpassword, 'SCRAM-SHA-256$') AND (rolvaliduntil > now()) IS NOT FALSE",
             literal(&self.setup().rewind.name)
         );
-        self.read_json("read the roles for a pooler", &query, deadline).await
+        let mut roles: BTreeMap<String, String> =
+            self.read_json("read the roles for a pooler", &query, deadline).await?;
+        roles.retain(|name, _| !name.contains(char::REPLACEMENT_CHARACTER));
+        Ok(roles)
     }
 
     /// The transactions of the server processes `pids` that are older than `age`, the oldest first. A transaction that has

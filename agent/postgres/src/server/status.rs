@@ -112,8 +112,8 @@ impl Postgres {
     pub async fn probe(&self, deadline: Instant) -> Result<ServerStatus, Error> {
         self.sql.set_snapshot(None);
         let mut row = self.sql.read_frequent_row("query the server's status", STATUS_QUERY, deadline).await?;
-        self.sql.set_snapshot(row.pop().flatten());
-        let replies = row.pop().flatten().and_then(|replies| serde_json::from_str(&replies).ok());
+        self.sql.set_snapshot(row.pop());
+        let replies = row.pop().and_then(|replies| serde_json::from_str(&replies).ok());
         let lost = self.find_lost_standbys(replies.unwrap_or_default());
         let row: Vec<Option<&str>> = row.iter().map(Option::as_deref).collect();
         let row = row.try_into().map_err(|_| parse_error())?;

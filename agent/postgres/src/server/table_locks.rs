@@ -11,7 +11,6 @@ use crate::util::quoting::literal;
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
-use tokio_postgres::SimpleQueryMessage;
 
 const WHAT: &str = "stop the writers";
 
@@ -114,13 +113,10 @@ impl Postgres {
                 (Session::connect(&config).await.map_err(|error| error.during(WHAT))?, script, None)
             }
         };
-        let messages = session.run(&script, Repeat::Harmless, deadline).await.transpose();
+        let answer = session.run(&script, Repeat::Harmless, deadline).await.transpose();
         let closed = || Error::Sql { what: WHAT, why: "the connection was closed".to_owned(), state: None };
-        let messages = messages.map_err(|error| error.during(WHAT))?.ok_or_else(closed)?;
-        let first = messages.iter().find_map(|message| match message {
-            SimpleQueryMessage::Row(row) => Some((row.get(0)?.to_owned(), row.get(1)?.to_owned())),
-            _ => None,
-        });
+        let row = answer.map_err(|error| error.during(WHAT))?.ok_or_else(closed)?;
+        let first = row.and_then(|row| Some((row.get(0)?.to_owned(), row.get(1)?.to_owned())));
         let (pid, earlier_writes) = known.or(first).ok_or_else(closed)?;
         Ok(Holder { session, pid, earlier_writes })
     }

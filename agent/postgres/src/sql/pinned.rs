@@ -18,7 +18,7 @@ const ORDINARY: &[&str] = &[
     // A user's function or operator in another schema could be a better match than a built-in one.
     "search_path=pg_catalog",
     r"default_transaction_isolation=read\ committed",
-    // No conversion, which could fail for a name. A client that names its encoding overrides this, as the agent's driver does.
+    // No conversion, which could fail for a name. A client that names its encoding overrides this.
     "client_encoding=SQL_ASCII",
     "lock_timeout=0",
     "idle_session_timeout=0",

@@ -4,13 +4,13 @@
 //! abandoned, and there is at most one per database: a backend that waits for a lock does not notice that its client has left.
 
 use crate::error::Error;
-use crate::sql::session::{Libraries, Repeat, Session, SqlError};
+use crate::sql::row::Row;
+use crate::sql::session::{Libraries, Repeat, Session, SessionConfig, SqlError};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
-use tokio_postgres::{Config, SimpleQueryMessage};
 
 /// The default template of `CREATE DATABASE`.
 pub(crate) const TEMPLATE: &str = "template1";
@@ -39,7 +39,7 @@ pub(crate) trait Target {
     /// The databases to try, in order.
     fn databases(&self) -> Vec<String>;
     /// The parameters of a connection to `database`.
-    fn session_config(&self, database: &str, libraries: Libraries) -> Config;
+    fn session_config(&self, database: &str, libraries: Libraries) -> SessionConfig;
 }
 
 #[derive(Debug, Default)]
@@ -144,7 +144,7 @@ impl Pool {
         what: &'static str,
         (script, repeat): (&str, Repeat),
         deadline: Instant,
-    ) -> Result<Vec<SimpleQueryMessage>, Error> {
+    ) -> Result<Option<Row>, Error> {
         let acquire_deadline = deadline.min(Instant::now() + ACQUIRE_TIMEOUT);
         while Instant::now() < acquire_deadline {
             let Ok(acquired) = timeout_at(acquire_deadline, self.acquire(target)).await else { break };

@@ -1,12 +1,16 @@
 //! One connection to the local server, with settings that no default of the user's can override.
 
 use super::pinned::Purpose;
+use super::row::Row;
+use super::utf8_rows::Utf8Rows;
 use crate::error::Error;
 use crate::settings::Settings;
 use crate::util::layout::client_socket_dir;
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
+use tokio::net::UnixStream;
 use tokio::sync::Mutex;
 use tokio::task::JoinHandle;
 use tokio::time::Instant;
@@ -35,20 +39,27 @@ pub(crate) enum Repeat {
     Never,
 }
 
+/// The socket and the login of a session.
+pub(crate) struct SessionConfig {
+    socket: PathBuf,
+    pub login: Config,
+}
+
 /// The parameters of a superuser connection through the socket in the run directory.
-pub(crate) fn session_config(settings: &Settings, database: &str, libraries: Libraries) -> Config {
+pub(crate) fn session_config(settings: &Settings, database: &str, libraries: Libraries) -> SessionConfig {
     let purpose = match libraries {
         Libraries::Load => Purpose::SuperuserWithLibraries,
         Libraries::Skip => Purpose::Superuser,
     };
     let mut config = Config::new();
-    config.host_path(client_socket_dir(&settings.run_dir)).port(settings.port).dbname(database);
+    config.dbname(database);
     config.user(&settings.superuser.name).application_name("primacy");
     config.options(settings.session_options(purpose));
     if let Some(password) = &settings.superuser.password {
         config.password(password);
     }
-    config
+    let socket = client_socket_dir(&settings.run_dir).join(format!(".s.PGSQL.{}", settings.port));
+    SessionConfig { socket, login: config }
 }
 
 /// An error of the server or the driver.
@@ -89,8 +100,10 @@ pub(crate) struct Session {
 }
 
 impl Session {
-    pub async fn connect(config: &Config) -> Result<Session, SqlError> {
-        let (client, connection) = config.connect(NoTls).await?;
+    pub async fn connect(config: &SessionConfig) -> Result<Session, SqlError> {
+        let failed = |why| SqlError { message: format!("error connecting to server: {why}"), state: None };
+        let socket = UnixStream::connect(&config.socket).await.map_err(failed)?;
+        let (client, connection) = config.login.connect_raw(Utf8Rows::new(socket), NoTls).await?;
         let task = tokio::spawn(async move {
             if let Err(why) = connection.await {
                 tracing::debug!(%why, "connection ended");
@@ -103,29 +116,32 @@ impl Session {
         self.client.is_closed()
     }
 
-    /// Runs the script. Returns `None` if the session turns out to be unusable and the script can be sent to another one.
+    /// Runs the script, and returns its first row. Returns `None` if the session turns out to be unusable and the script can be sent to another one.
     pub async fn run(
         &self,
         script: &str,
         repeat: Repeat,
         deadline: Instant,
-    ) -> Option<Result<Vec<SimpleQueryMessage>, SqlError>> {
+    ) -> Option<Result<Option<Row>, SqlError>> {
         let left = deadline.saturating_duration_since(Instant::now()) + CANCEL_DELAY;
         let statement = i32::try_from(left.as_millis()).unwrap_or(i32::MAX);
         let lock = (left / 8).min(LOCK_TIMEOUT).as_millis();
-        let reset = format!("RESET ALL; SET statement_timeout = {statement}; SET lock_timeout = {lock}");
+        // The driver asks for UTF-8. The server would fail a whole query for one name that it cannot convert.
+        let reset = format!(
+            "RESET ALL; SET client_encoding = SQL_ASCII; SET statement_timeout = {statement}; SET lock_timeout = {lock}"
+        );
         let result = match repeat {
             Repeat::Harmless => self.client.simple_query(&format!("{reset}; {script}")).await,
             Repeat::Frequent => self.run_prepared(&reset, script).await,
             Repeat::Never => {
                 self.client.batch_execute(&reset).await.ok()?;
-                return Some(self.client.simple_query(script).await.map_err(SqlError::from));
+                return Some(first_row(self.client.simple_query(script).await));
             }
         };
         let is_fatal = |error: &DbError| error.parsed_severity() != Some(Severity::Error);
         match result {
             Err(error) if error.as_db_error().is_none_or(is_fatal) => None,
-            result => Some(result.map_err(SqlError::from)),
+            result => Some(first_row(result)),
         }
     }
 
@@ -145,6 +161,12 @@ impl Session {
         }
         self.client.simple_query(&format!("{reset}; {}", prepared[query])).await
     }
+}
+
+fn first_row(
+    answer: Result<Vec<SimpleQueryMessage>, tokio_postgres::Error>,
+) -> Result<Option<Row>, SqlError> {
+    Ok(Row::first(&answer?)?)
 }
 
 impl Drop for Session {

@@ -4,12 +4,12 @@ use crate::error::Error;
 use crate::names::KNOWN_DATABASES;
 use crate::setup::LiveSetup;
 use crate::sql::pool::{Pool, TEMPLATE, Target};
-use crate::sql::session::{Libraries, Repeat, Session, session_config};
+use crate::sql::row::Row;
+use crate::sql::session::{Libraries, Repeat, Session, SessionConfig, session_config};
 use crate::util::shared::Shared;
 use std::fs;
 use std::sync::Arc;
 use tokio::time::{Instant, timeout_at};
-use tokio_postgres::{Config, SimpleQueryMessage};
 
 /// The agent's sessions on the local server.
 #[derive(Clone, Debug)]
@@ -81,12 +81,7 @@ impl Sessions {
     }
 
     /// The first row of a query's result, as text.
-    pub(crate) async fn row(
-        &self,
-        what: &'static str,
-        query: &str,
-        deadline: Instant,
-    ) -> Result<Vec<Option<String>>, Error> {
+    pub(crate) async fn row(&self, what: &'static str, query: &str, deadline: Instant) -> Result<Row, Error> {
         row_of(what, self.pool.run(self, what, (query, Repeat::Never), deadline).await?)
     }
 
@@ -96,7 +91,7 @@ impl Sessions {
         what: &'static str,
         query: &str,
         deadline: Instant,
-    ) -> Result<Vec<Option<String>>, Error> {
+    ) -> Result<Row, Error> {
         row_of(what, self.pool.run(self, what, (query, Repeat::Harmless), deadline).await?)
     }
 
@@ -106,7 +101,7 @@ impl Sessions {
         what: &'static str,
         query: &'static str,
         deadline: Instant,
-    ) -> Result<Vec<Option<String>>, Error> {
+    ) -> Result<Row, Error> {
         row_of(what, self.pool.run(self, what, (query, Repeat::Frequent), deadline).await?)
     }
 
@@ -122,27 +117,21 @@ impl Sessions {
 
     /// Runs a script in a new session, and returns the first column of its first row.
     pub(crate) async fn value_in(
-        config: &Config,
+        config: &SessionConfig,
         what: &'static str,
         script: &str,
         repeat: Repeat,
         deadline: Instant,
     ) -> Result<String, Error> {
         let run = async { Session::connect(config).await?.run(script, repeat, deadline).await.transpose() };
-        let messages = timeout_at(deadline, run).await.map_err(|_| Error::TimedOut(what))?;
+        let answer = timeout_at(deadline, run).await.map_err(|_| Error::TimedOut(what))?;
         let closed = || Error::Sql { what, why: "the connection was closed".to_owned(), state: None };
-        let messages = messages.map_err(|error| error.during(what))?.ok_or_else(closed)?;
-        Ok(row_of(what, messages).unwrap_or_default().into_iter().next().flatten().unwrap_or_default())
+        let row = answer.map_err(|error| error.during(what))?.ok_or_else(closed)?;
+        Ok(row.unwrap_or_default().into_iter().next().flatten().unwrap_or_default())
     }
 }
 
-fn row_of(what: &'static str, messages: Vec<SimpleQueryMessage>) -> Result<Vec<Option<String>>, Error> {
-    let row = messages.into_iter().find_map(|message| match message {
-        SimpleQueryMessage::Row(row) => {
-            Some((0..row.len()).map(|at| row.get(at).map(str::to_owned)).collect())
-        }
-        _ => None,
-    });
+fn row_of(what: &'static str, row: Option<Row>) -> Result<Row, Error> {
     row.ok_or(Error::Sql { what, why: "the query returned no row".to_owned(), state: None })
 }
 
@@ -159,7 +148,7 @@ impl Target for Sessions {
         names
     }
 
-    fn session_config(&self, database: &str, libraries: Libraries) -> Config {
+    fn session_config(&self, database: &str, libraries: Libraries) -> SessionConfig {
         session_config(&self.setup.get(), database, libraries)
     }
 }

@@ -150,3 +150,36 @@ fn reports_too_many_connections() {
         });
     }
 }
+
+#[test]
+fn a_name_that_is_not_utf8_hides_no_other() {
+    if as_postgres("sessions::a_name_that_is_not_utf8_hides_no_other") {
+        runtime().block_on(async {
+            for encoding in ["--encoding=UTF8", "--encoding=SQL_ASCII", "--encoding=EUC_JP"] {
+                let a = start_new_primary(Node::with("enc", &[encoding, "--locale=C"], &[])).await;
+                a.query("CREATE DATABASE legacy ENCODING 'LATIN1' TEMPLATE template0");
+                a.query("CREATE ROLE app LOGIN PASSWORD 'secret'");
+                let mut psql = a.psql("\\connect legacy");
+                for statement in [
+                    r#"CREATE DATABASE U&"b\00FCcher""#,
+                    r#"CREATE ROLE U&"j\00FCrgen" LOGIN PASSWORD 'secret'"#,
+                    r#"ALTER ROLE U&"j\00FCrgen" SET synchronous_commit = off"#,
+                ] {
+                    psql.args(["-c", statement]);
+                }
+                assert!(psql.output().unwrap().status.success());
+
+                let mut databases = a.postgres.user_databases(soon()).await.unwrap();
+                databases.sort();
+                assert_eq!(databases, ["b\u{FFFD}cher", "legacy", "postgres"], "{encoding}");
+                let roles = a.postgres.pooled_roles(soon()).await.unwrap();
+                assert_eq!(roles.keys().collect::<Vec<_>>(), ["app"]);
+                let overrides = a.postgres.async_commit_overrides(soon()).await.unwrap();
+                assert_eq!(overrides, ["role j\u{FFFD}rgen: off"]);
+                let software = a.postgres.check_software(soon()).await.unwrap();
+                assert_eq!(software.unchecked, ["b\u{FFFD}cher"]);
+                assert!(software.problems.is_empty(), "{software:?}");
+            }
+        });
+    }
+}

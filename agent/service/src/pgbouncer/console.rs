@@ -102,7 +102,8 @@ impl Console {
                     columns = Some(body.fields().map(|field| Ok(field.name().to_owned())).collect()?);
                 }
                 (Message::DataRow(body), Some(columns)) => {
-                    let text = |range| String::from_utf8_lossy(&body.buffer()[range]).into_owned();
+                    let bytes = |range| body.buffer().get(range).unwrap_or_default();
+                    let text = |range| String::from_utf8_lossy(bytes(range)).into_owned();
                     let values: Vec<_> =
                         body.ranges().map(|it| Ok(it.map(text).unwrap_or_default())).collect()?;
                     rows.push(Row(columns.iter().cloned().zip(values).collect()));

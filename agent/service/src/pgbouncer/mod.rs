@@ -11,6 +11,7 @@
 //! | [`shared`] | the settings and this member's state |
 //! | [`commands`] | observations and steps as console commands |
 //! | [`console`], [`login`] | the wire protocol |
+#![warn(clippy::indexing_slicing, clippy::string_slice, reason = "no reply of a server may cause a panic")]
 
 mod commands;
 mod console;
