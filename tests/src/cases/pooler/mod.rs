@@ -2,6 +2,7 @@
 
 mod faults;
 mod planned;
+mod session_state;
 mod setup;
 mod speed;
 
@@ -18,6 +19,7 @@ pub const CASES: &[Case] = &[
     Case::quick("pooler-setup", setup::from_setup_to_switchover),
     Case::full("pooler-operation", setup::keys_settings_and_restarts),
     Case::full("pooler-password", setup::changed_verifier),
+    Case::full("pooler-session-state", session_state::ends_with_the_transaction),
     Case::full("pooler-tls", setup::client_tls),
     Case::full("pooler-planned", planned::with_newest_pgbouncer).with_spares(),
     Case::full("pooler-planned-installed", planned::with_installed_pgbouncer).with_spares(),

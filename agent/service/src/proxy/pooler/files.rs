@@ -27,14 +27,26 @@ const CLIENT_WAIT: Duration = Duration::from_secs(600);
 const CONNECT_MARGIN: Duration = Duration::from_secs(15);
 
 /// The settings that `proxy.pooler.settings` can override, besides those that depend on the proxy's.
-const DEFAULTS: [(&str, &str); 6] = [
+const DEFAULTS: [(&str, &str); 7] = [
     ("ignore_startup_parameters", "extra_float_digits"),
     ("log_connections", "0"),
     ("log_disconnections", "0"),
     ("log_stats", "0"),
     ("max_client_conn", "10000"),
     ("server_login_retry", "0.1"),
+    ("server_reset_query_always", "1"),
 ];
+
+/// Ends a session's state after each transaction, except for prepared statements. `DISCARD ALL` would also remove those that
+/// PgBouncer has prepared for its clients, which 1.21 does not notice.
+///
+/// PgBouncer ignores an error of this query, so an error ends the session. It sends the query from a buffer of 512 bytes.
+const RESET: &str = "SET LOCAL exit_on_error=on; SET SESSION AUTHORIZATION DEFAULT; RESET ROLE; RESET ALL; \
+    SET LOCAL exit_on_error=on; CLOSE ALL; UNLISTEN *; DISCARD TEMP; DISCARD SEQUENCES; SELECT pg_catalog.pg_advisory_unlock_all()";
+
+/// Removes the statements of SQL's `PREPARE`, and keeps those of the protocol.
+const DEALLOCATE_SQL: &str = "DO $$DECLARE n text; BEGIN FOR n IN SELECT name FROM pg_catalog.pg_prepared_statements WHERE from_sql \
+    LOOP EXECUTE pg_catalog.format('DEALLOCATE %I', n); END LOOP; END$$";
 
 /// Reads the first key in `path`.
 pub(super) fn read_key(path: &Path) -> anyhow::Result<String> {
@@ -120,6 +132,9 @@ impl Generator {
             values.insert("max_prepared_statements", "200".to_owned());
         }
         values.extend(pooler.settings.iter().map(|(name, value)| (name.as_str(), value.clone())));
+        let tracks_statements = values.get("max_prepared_statements").is_some_and(|count| count != "0");
+        let deallocate = if tracks_statements { DEALLOCATE_SQL } else { "DEALLOCATE ALL" };
+        values.entry("server_reset_query").or_insert(format!("{RESET}; {deallocate}"));
         values.extend([
             ("admin_users", self.admin.username.clone()),
             ("auth_file", ROLES_FILE.to_owned()),
