@@ -37,7 +37,7 @@ pub const MANAGED_SLOTS: &str = "primacy.slots.json";
 pub const POST_BOOTSTRAP_PENDING: &str = "primacy.unfilled";
 /// Marks a cluster whose `post_bootstrap` script was started and has not finished.
 pub const POST_BOOTSTRAP_RUNNING: &str = "primacy.filling";
-/// Marks a cluster that a bootstrap method has restored, until its record of the logical slots has been cleared.
+/// Marks restored or upgraded data, until its first leader has settled the record of the logical slots, or it follows a leader.
 pub const RESTORED: &str = "primacy.restored";
 /// Lists the indexes whose collation has changed in a major upgrade.
 pub(crate) const REINDEX: &str = "primacy.reindex.json";

@@ -79,7 +79,13 @@ pub async fn forget_logical_slots(ctx: &Context, by: Instant) -> Result<(), Fail
     if !marker.exists() {
         return Ok(());
     }
-    if restore::removed_cluster(ctx).elected.is_some() || awaited_source(&ctx.status.view()).is_some() {
+    let view = ctx.status.view();
+    let replaces_data = awaited_source(&view).is_some();
+    if view.rule.is_some() && !replaces_data {
+        // Another member has led the restored or upgraded cluster, and has settled the record.
+        return fs::remove_file(&marker).map_err(state_failure);
+    }
+    if replaces_data || restore::removed_cluster(ctx).elected.is_some() {
         let configured = ctx.settings().slots.logical.keys().cloned().collect();
         ctx.postgres.record_logical_slots(&configured, by).await.map_err(failure)?;
         return fs::remove_file(&marker).map_err(state_failure);
@@ -94,6 +100,15 @@ pub async fn forget_logical_slots(ctx: &Context, by: Instant) -> Result<(), Fail
     }
     ctx.postgres.record_logical_slots(&BTreeSet::new(), by).await.map_err(failure)?;
     fs::remove_file(&marker).map_err(state_failure)
+}
+
+/// Removes the mark of a restore or an upgrade from a standby. Its leader settles the record of the logical slots.
+pub fn remove_restored_marker(ctx: &Context) {
+    if let Err(error) = fs::remove_file(ctx.data_dir.join(RESTORED))
+        && error.kind() != std::io::ErrorKind::NotFound
+    {
+        tracing::warn!(%error, "could not remove {RESTORED} from the data directory");
+    }
 }
 
 /// Starts the script in the background if it is pending. No operation waits for it.

@@ -227,7 +227,10 @@ impl Executor {
                 postgres.start_primary(&runner, by).await.map_err(failure)?;
                 self.primary.initialize(operation).await
             }
-            Op::Follow(member) => self.follower.follow(member, operation.saved.highest, by).await,
+            Op::Follow(member) => {
+                bootstrap::remove_restored_marker(ctx);
+                self.follower.follow(member, operation.saved.highest, by).await
+            }
             Op::CloseSources => {
                 standby_cluster::close_sources(ctx, &self.follower, &self.archiver, &self.monitor.last(), by)
                     .await

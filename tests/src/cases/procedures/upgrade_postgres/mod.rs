@@ -24,6 +24,7 @@ pub const CASES: &[Case] = &[
     Case::full("major-upgrade-changed", |cluster| run(cluster, verification::changed_after_linking)),
     Case::full("major-upgrade-configuration", |cluster| run(cluster, verification::configuration)),
     Case::full("major-upgrade-unusual", |cluster| run(cluster, verification::unusual_cluster)),
+    Case::full("major-upgrade-lost-slot", |cluster| run(cluster, verification::lost_slot)),
     Case::full("major-upgrade-debian", |cluster| run(cluster, debian::registration)),
     Case::full("major-upgrade-kill-primary", |cluster| run(cluster, |it| faults::killed(it, 0))),
     Case::full("major-upgrade-kill-standby", |cluster| run(cluster, |it| faults::killed(it, 1))),

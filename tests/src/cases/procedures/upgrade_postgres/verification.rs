@@ -175,3 +175,37 @@ pub fn unusual_cluster(cluster: &Cluster) -> Result<()> {
     }
     Ok(())
 }
+
+/// A logical slot that the upgrade has lost is not created again by a later leader.
+pub fn lost_slot(cluster: &Cluster) -> Result<()> {
+    cluster.parameters(json!({ "wal_level": "logical" }));
+    let (ledger, nodes) = start::<2>(cluster)?;
+    let [a, b] = &nodes;
+    let wait_slot = |node: &Node, state: &str| {
+        wait_until(&format!("the slot is {state} on {node:?}"), TIMEOUT, || {
+            Ok(node.get("/patroni")?.body["logical_slots"]["cdc"] == state)
+        })
+    };
+    let slot = ["-s", "slots.cdc.database=postgres", "-s", "slots.cdc.plugin=test_decoding"];
+    a.cli(&[&["edit-config", "--force"], &slot[..]].concat())?.checked()?;
+    wait_slot(a, "ready")?;
+    a.cli(&["restart", "--force", &b.name()])?.checked()?;
+    cluster.wait_healthy()?;
+    upgrade(a, &["--force", "--no-rehearsal", "--accept-loss"])?.checked()?;
+    check(cluster, &ledger, &nodes, NEW)?;
+    wait_slot(a, "lost")?;
+    let has_marker = b.data().join("primacy.restored").exists();
+
+    // Release 0.4.0 has left this file on the standbys.
+    b.sh("touch data/primacy.restored")?;
+    cluster.wait_electable(&[b])?;
+    cluster.switchover(a, b)?;
+    cluster.wait_healthy()?;
+    wait_slot(b, "lost")?;
+    ensure!(
+        b.sql("SELECT count(*) FROM pg_replication_slots WHERE slot_name = 'cdc'")? == "0",
+        "the slot has returned"
+    );
+    ensure!(!has_marker, "the standby has kept the mark of the upgrade");
+    Ok(())
+}
