@@ -403,10 +403,11 @@ impl Options {
     }
 }
 
-/// Formats one option. Null and true enable a flag, and false omits it.
+/// Formats one option. Null and true enable a flag, and false omits it. Data checksums are on unless they are turned off.
 fn option(name: &str, value: &Value) -> Option<String> {
     match value {
         Value::Null | Value::Bool(true) => Some(name.to_owned()),
+        Value::Bool(false) if name == "data-checksums" => Some("no-data-checksums".to_owned()),
         Value::Bool(false) => None,
         Value::String(text) => Some(format!("{name}={text}")),
         other => Some(format!("{name}={other}")),

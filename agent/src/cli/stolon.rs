@@ -206,7 +206,10 @@ fn hba(spec: &mut Spec, keeper: &Keeper) -> anyhow::Result<Vec<String>> {
 fn initdb(spec: &mut Spec) -> anyhow::Result<Vec<Value>> {
     let new: Value = spec.take("newConfig")?.unwrap_or_default();
     let valued = ["locale", "encoding"].into_iter().filter_map(|key| Some(json!({key: new[key].as_str()?})));
-    Ok(valued.chain((new["dataChecksums"] == true).then(|| json!("data-checksums"))).collect())
+    let checksums = new["dataChecksums"]
+        .as_bool()
+        .map(|on| json!(if on { "data-checksums" } else { "no-data-checksums" }));
+    Ok(valued.chain(checksums).collect())
 }
 
 /// Why a key has no equivalent, or what to use instead.

@@ -317,6 +317,10 @@ fn initdb_options_accept_numbers_and_null() {
     let file = GOOD.replace("  initdb: [{encoding: UTF8}, data-checksums]", given);
     let settings = Settings::parse(&file).expect("a valid file");
     assert_eq!(settings.bootstrap.initdb, ["wal-segsize=64", "data-checksums", "locale=C", "no-sync"]);
+    let given = "  initdb: [{data-checksums: false}, {no-sync: false}]";
+    let file = GOOD.replace("  initdb: [{encoding: UTF8}, data-checksums]", given);
+    let settings = Settings::parse(&file).expect("a valid file");
+    assert_eq!(settings.bootstrap.initdb, ["no-data-checksums"]);
 }
 
 #[test]

@@ -15,6 +15,7 @@ use crate::settings::Setup;
 use crate::util::dirs::{entry_names, sibling_name};
 use crate::util::files::is_temporary;
 use crate::util::{files, layout};
+use crate::version::{Feature, Version};
 use primacy_process::spawn_blocking;
 use serde_json::Value;
 use std::fs::{self, DirBuilder};
@@ -31,6 +32,7 @@ impl Postgres {
     pub async fn initdb(&self, identity: &Value, deadline: Instant) -> Result<(), Error> {
         let new = self.create_staging_dir(deadline).await?;
         let options = self.setup().with_wal_dir(&self.setup().initdb, &self.setup().basebackup)?;
+        let options = with_checksums(options, Version::of_binaries(&self.setup().bin_dir, deadline).await?);
         let password = self.setup().run_dir.join(INITDB_PASSWORD);
         let superuser = &self.setup().superuser;
         let mut initdb = self.setup().program("initdb").arg("-D").arg(&new);
@@ -111,6 +113,21 @@ impl Postgres {
         }
         self.setup().quarantined().finish_removals(&mut PruneReport::default(), deadline).await
     }
+}
+
+/// Turns data checksums on, unless the `options` of `initdb` turn them off. Only PostgreSQL 18 and later have an option for that.
+fn with_checksums(mut options: Vec<String>, version: Version) -> Vec<String> {
+    const ON: &str = "--data-checksums";
+    const OFF: &str = "--no-data-checksums";
+    let is_choice = |option: &String| option == ON || option == OFF;
+    let is_off = options.iter().rfind(|option| is_choice(option)).is_some_and(|last| last == OFF);
+    options.retain(|option| !is_choice(option));
+    if !is_off {
+        options.insert(0, ON.to_owned());
+    } else if version.has(Feature::ChecksumsByDefault) {
+        options.push(OFF.to_owned());
+    }
+    options
 }
 
 impl Setup {

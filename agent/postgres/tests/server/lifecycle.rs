@@ -474,3 +474,17 @@ fn clone_of_a_standby_follows_the_primary() {
         });
     }
 }
+
+#[test]
+fn data_checksums_are_on_unless_they_are_turned_off() {
+    if as_postgres("lifecycle::data_checksums_are_on_unless_they_are_turned_off") {
+        runtime().block_on(async {
+            for (option, expected) in
+                [(None, "on"), (Some("--data-checksums"), "on"), (Some("--no-data-checksums"), "off")]
+            {
+                let a = start_new_primary(Node::with("sums", option.as_slice(), &[])).await;
+                assert_eq!(a.query("SHOW data_checksums"), expected, "{option:?}");
+            }
+        });
+    }
+}

@@ -203,12 +203,8 @@ fn rewind_refuses_an_unusable_source() {
 fn permanent_failures_are_reported_as_unrewindable() {
     if as_postgres("rejoin::permanent_failures_are_reported_as_unrewindable") {
         runtime().block_on(async {
-            let bin_dir = std::path::PathBuf::from(BIN.to_string());
-            let version = primacy_postgres::Version::of_binaries(&bin_dir, soon()).await.unwrap();
-            let no_checksums =
-                version.has(primacy_postgres::Feature::ChecksumsByDefault).then_some("--no-data-checksums");
             for (name, initdb, parameter, why) in [
-                ("k", no_checksums, ("wal_log_hints", "off"), Some("wal_log_hints")),
+                ("k", Some("--no-data-checksums"), ("wal_log_hints", "off"), Some("wal_log_hints")),
                 ("m", Some("--data-checksums"), ("wal_log_hints", "off"), None),
                 ("o", None, ("full_page_writes", "off"), Some("full_page_writes")),
             ] {
