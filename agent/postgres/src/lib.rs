@@ -66,6 +66,7 @@ pub use compat::*;
 pub use config::sockets::runs_as;
 pub use datadir::accepted::{AcceptedCopy, Upgraded};
 pub use datadir::backup::is_unidentified_backup;
+pub use datadir::discarded::SavedWal;
 pub use datadir::inspect::{DataDirInfo, DataDirState, ForeignData};
 pub use datadir::loss::{Commit, Gap, Loss};
 pub use datadir::manifest::{ExternalDir, Manifest, QuarantineInfo, QuarantinedDir, Uptime};

@@ -236,7 +236,7 @@ fn former_primary(cluster: &Cluster, reclone: bool) -> Result<()> {
     b.wait_ok("/primary")?;
     a.start()?;
     cluster.wait_healthy()?;
-    assert_eq!(a.sh("ls")?.contains("data.aside-"), reclone);
+    assert_eq!(a.log().contains("moved the data directory aside"), reclone);
     write(&b, 1)?;
     archive.set_failing(false)?;
     assert_eq!(restored_rows(&archive, &backup, &[&b, &a])?, "5");

@@ -1,7 +1,7 @@
 //! Cases for rewinds, clones and replication slots.
 
 use anyhow::{Result, ensure};
-use serde_json::json;
+use serde_json::{Value, json};
 
 use super::harness::{Case, Cluster, Node, TIMEOUT, wait_until};
 use crate::host::volume::Volume;
@@ -12,6 +12,9 @@ pub const CASES: &[Case] = &[
     Case::full("slot_space_bound", slot_space_bound),
     Case::full("rewind_other_database", rewind_other_database),
     Case::full("rewind_without_sql", rewind_without_sql),
+    Case::full("rewind_saves_commits", rewind_saves_commits),
+    Case::full("rewind_saves_unacknowledged_wal", rewind_saves_unacknowledged_wal),
+    Case::full("rewind_on_full_volume", rewind_on_full_volume),
     Case::full("abandoned_rewind", abandoned_rewind),
     Case::full("reclone_half_full", reclone_half_full),
     Case::full("reclone_keeps_unique_data", reclone_keeps_unique_data),
@@ -57,6 +60,66 @@ fn has_aside(node: &Node) -> Result<bool> {
     Ok(node.sh("ls")?.contains("data.aside-"))
 }
 
+fn was_recloned(node: &Node) -> bool {
+    node.log().contains("moved the data directory aside")
+}
+
+/// Checks that `pg_waldump` finds the reported commit in the WAL that the report names.
+fn check_saved_wal(node: &Node) -> Result<()> {
+    let report: Value = serde_json::from_str(&node.sh("cat $(ls data.losses/*.json | head -n 1)")?)?;
+    let dump = node.sh(&format!(
+        "pg_waldump --path {} --timeline {} --start {} --end {}",
+        report["saved_wal"]["path"], report["fork"]["timeline"], report["fork"]["lsn"], report["end"]["lsn"]
+    ))?;
+    let transaction = format!(" {}, lsn", report["listed"][0]["xid"]);
+    ensure!(dump.lines().any(|line| line.contains(&transaction) && line.contains("COMMIT")), "{dump}");
+    let history = node.cli(&["history"])?.checked()?;
+    ensure!(history.contains("data.losses/"), "{history}");
+    Ok(())
+}
+
+/// In asynchronous mode, the commit can still be read after the rewind, from its WAL and from a copy of the data directory.
+fn rewind_saves_commits(cluster: &Cluster) -> Result<()> {
+    cluster.dcs(json!({ "synchronous_mode": false }));
+    let [a, _] = failed_over(cluster)?;
+    a.start()?;
+    cluster.wait_healthy()?;
+    ensure!(!was_recloned(&a), "it was re-cloned");
+    check_saved_wal(&a)?;
+    let answer = a.sh("cd data.aside-*[0-9]; rm -f standby.signal postmaster.pid; \
+         echo 'SELECT count(*) AS found FROM lost' | postgres --single -D . postgres")?;
+    ensure!(answer.contains("found = \"0\""), "{answer}");
+    Ok(())
+}
+
+/// After an automatic failover in quorum mode, no copy of the data directory delays the rewind.
+fn rewind_saves_unacknowledged_wal(cluster: &Cluster) -> Result<()> {
+    cluster.mode("quorum");
+    let [a, b] = cluster.start()?;
+    cluster.wait_electable(&[&b])?;
+    a.sh("kill -STOP $(psql -XAtc 'SELECT pid FROM pg_stat_replication')")?;
+    let _commit = a.spawn_sql("postgres", &["CREATE TABLE lost ()"])?;
+    a.wait_sql("SELECT count(*) > 0 FROM pg_stat_activity WHERE wait_event = 'SyncRep'", "t")?;
+    a.crash()?;
+    b.wait_ok("/primary")?;
+    a.start()?;
+    cluster.wait_healthy()?;
+    ensure!(!has_aside(&a)?, "the data directory was copied");
+    check_saved_wal(&a)
+}
+
+/// Without space for a copy of the data directory, the member saves the WAL and rejoins.
+fn rewind_on_full_volume(cluster: &Cluster) -> Result<()> {
+    cluster.dcs(json!({ "synchronous_mode": false }));
+    let [a, _] = failed_over(cluster)?;
+    let _volume = small_volume(cluster, &a)?;
+    leave_free(&a, 40)?;
+    a.start()?;
+    cluster.wait_healthy()?;
+    ensure!(!has_aside(&a)? && a.log().contains("rewinding without a copy"), "the data directory was copied");
+    check_saved_wal(&a)
+}
+
 /// Moves a stopped node onto a volume with 256 MB of free space.
 fn small_volume(cluster: &Cluster, node: &Node) -> Result<Volume> {
     let volume = Volume::mount(&cluster.lab().name, node.host)?;
@@ -88,7 +151,7 @@ fn wal_reserved_before_promotion(cluster: &Cluster) -> Result<()> {
     for node in [&a, &c] {
         node.start()?;
         catch_up(node, &b)?;
-        ensure!(!has_aside(node)?, "{node:?} was re-cloned");
+        ensure!(!was_recloned(node), "{node:?} was re-cloned");
     }
     b.sql("CHECKPOINT")?;
     catch_up(&c, &b)?;
@@ -139,7 +202,7 @@ fn rewind_other_database(cluster: &Cluster) -> Result<()> {
     b.sql_in("template1", &["ALTER DATABASE postgres ALLOW_CONNECTIONS false"])?;
     a.start()?;
     cluster.wait_healthy()?;
-    ensure!(!has_aside(&a)?, "it was re-cloned");
+    ensure!(!was_recloned(&a), "it was re-cloned");
     Ok(())
 }
 
@@ -152,7 +215,7 @@ fn rewind_without_sql(cluster: &Cluster) -> Result<()> {
     drop(lock);
     b.sql("SELECT pg_terminate_backend(pid) FROM pg_stat_get_activity(NULL) WHERE wait_event = 'PgSleep'")?;
     cluster.wait_healthy()?;
-    ensure!(has_aside(&a)?, "the diverged data directory is gone");
+    ensure!(was_recloned(&a), "the diverged data directory is gone");
     Ok(())
 }
 
@@ -186,7 +249,7 @@ fn abandoned_rewind(cluster: &Cluster) -> Result<()> {
     })?;
     c.start()?;
     c.wait_sql("SELECT count(*) FROM t", "100")?;
-    ensure!(has_aside(&c)?, "it follows with WAL that is not the leader's");
+    ensure!(was_recloned(&c), "it follows with WAL that is not the leader's");
     Ok(())
 }
 

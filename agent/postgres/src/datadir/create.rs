@@ -104,6 +104,7 @@ impl Postgres {
             return Ok(());
         }
         remove_staging_dirs(&parent, &prefix, deadline).await?;
+        self.remove_partial_save(deadline).await?;
         let (_, aside) = sibling_name(&self.setup().data_dir, QUARANTINE_SUFFIX)?;
         for name in entry_names(&parent)?.iter().filter(|name| name.to_string_lossy().starts_with(&aside)) {
             // The manifest of a quarantine that failed.

@@ -77,7 +77,7 @@ impl Quarantine<'_> {
 }
 
 /// Copies a data directory so that it depends on no other directory.
-fn copy_data_dir(from: &Path, to: &Path, is_cancelled: &impl Fn() -> bool) -> Result<(), Error> {
+pub(super) fn copy_data_dir(from: &Path, to: &Path, is_cancelled: &impl Fn() -> bool) -> Result<(), Error> {
     let copy = |from: &Path, to: &Path| {
         let what = format!("copy {} to {}", from.display(), to.display());
         copy_entry(from, to, is_cancelled).map_err(Error::io(what))

@@ -70,6 +70,13 @@ pub struct Gap {
     pub to: u64,
 }
 
+impl Loss {
+    /// Whether the WAL has a committed or prepared transaction, or a part of it could not be examined.
+    pub fn may_have_commits(&self) -> bool {
+        self.transactions + self.prepared > 0 || !self.missing.is_empty()
+    }
+}
+
 impl fmt::Display for Loss {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let noun = if self.transactions == 1 { "transaction" } else { "transactions" };
@@ -102,9 +109,9 @@ fn range(from: Position, to: Position) -> String {
 
 /// A range of WAL on one timeline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-struct WalRange {
-    from: Position,
-    to: u64,
+pub(super) struct WalRange {
+    pub from: Position,
+    pub to: u64,
 }
 
 impl Postgres {
@@ -164,7 +171,7 @@ impl Postgres {
 
 impl Settings {
     /// The WAL between two positions, split by timeline, oldest first.
-    fn wal_ranges(&self, fork: Position, end: Position) -> Result<Vec<WalRange>, Error> {
+    pub(super) fn wal_ranges(&self, fork: Position, end: Position) -> Result<Vec<WalRange>, Error> {
         let forks = self.timeline_history(end.timeline)?;
         let foreign = || {
             Error::Unfit(format!("{fork} is not in the history of the data directory, which ends at {end}"))

@@ -6,6 +6,7 @@ pub(crate) mod commit_times;
 pub(crate) mod control;
 pub(crate) mod create;
 pub(crate) mod credentials;
+pub(crate) mod discarded;
 pub(crate) mod evacuate;
 pub(crate) mod external;
 pub(crate) mod host_files;

@@ -134,7 +134,7 @@ impl Postgres {
 impl Quarantine<'_> {
     /// An unused path for a quarantined directory, and its number. The number exceeds all existing ones, so
     /// that the newest directory can be identified even after the clock has gone back.
-    fn unused_path(&self, parts: &[(PathBuf, PathBuf)]) -> Result<(PathBuf, u64), Error> {
+    pub(super) fn unused_path(&self, parts: &[(PathBuf, PathBuf)]) -> Result<(PathBuf, u64), Error> {
         let (parent, prefix) = sibling_name(&self.settings.data_dir, QUARANTINE_SUFFIX)?;
         let (_, removing) = sibling_name(&self.settings.data_dir, REMOVING_SUFFIX)?;
         // A dangling symbolic link also occupies a name.

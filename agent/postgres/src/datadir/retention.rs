@@ -115,7 +115,7 @@ impl Postgres {
         Ok(Some(format!("a clone to {location} needs {needed}, but only {free} are free. {aside}")))
     }
 
-    /// Deletes the quarantined directories that the [policy](RetentionPolicy) does not keep, and finishes interrupted
+    /// Deletes the quarantined directories and the saved WAL that the [policy](RetentionPolicy) does not keep, and finishes interrupted
     /// deletions.
     ///
     /// # Errors
@@ -149,6 +149,7 @@ impl Postgres {
                 report.kept.push(quarantined);
             }
         }
+        report.removed.extend(self.prune_saved_wal(policy, needed, deadline).await?);
         report.short = self.space_shortage(needed)?;
         Ok(report)
     }

@@ -131,3 +131,39 @@ fn reports_missing_wal_and_ignores_an_incomplete_record() {
         });
     }
 }
+
+#[test]
+fn saved_wal_spans_segments_and_expires() {
+    if as_postgres("loss::saved_wal_spans_segments_and_expires") {
+        runtime().block_on(async {
+            let a = with_table(Node::with("ls", &["--wal-segsize=1"], &[])).await;
+            let fork = a.position().await;
+            commits(&a, 2).await;
+            a.run_sql("SELECT pg_switch_wal()").await;
+            commits(&a, 1).await;
+            a.runner.kill_all().await.unwrap();
+            let end = a.inspected().await.position;
+            let saved = a.postgres.save_diverged_wal(fork, end, soon()).await.unwrap();
+            assert_eq!(saved.omitted_segments, 0);
+            for lsn in [fork.lsn, end.lsn] {
+                let copy = saved.path.join(a.segment(lsn).file_name().unwrap());
+                assert!(fs::read(copy).unwrap() == fs::read(a.segment(lsn)).unwrap());
+            }
+
+            let earlier = |name: &str, days: u64| {
+                let path = saved.path.with_file_name(name);
+                fs::create_dir(&path).unwrap();
+                let time = std::time::SystemTime::now() - std::time::Duration::from_secs(days * 86_400);
+                fs::File::open(&path).unwrap().set_modified(time).unwrap();
+                path
+            };
+            let expired = earlier("1-A.wal", 30);
+            earlier("1-B.wal", 20);
+            earlier("1-C.wal", 10);
+            earlier("partial", 0);
+            let pruned = a.postgres.prune_quarantine(Default::default(), soon()).await.unwrap();
+            assert_eq!(pruned.removed, [expired]);
+            assert_eq!(fs::read_dir(saved.path.parent().unwrap()).unwrap().count(), 3);
+        });
+    }
+}

@@ -33,17 +33,25 @@ pub(super) fn fail_over(cluster: &Cluster, primary: &Node, successor: &Node) -> 
     successor.wait_ok("/primary")
 }
 
-/// Starts a diverged former primary, which must be rewound and not re-cloned.
+/// Starts a diverged former primary, which must be rewound and not re-cloned. If the rewind has quarantined a copy, that is
+/// checked and deleted.
 fn rewind(node: &Node, leader: &Node) -> Result<()> {
     let counts = || {
         let log = node.log();
         (events(&log).filter(|event| event.name == "rewound").count(), log.matches("clone finished").count())
     };
     let (rewinds, clones) = counts();
+    let offset = node.log().len();
     node.start()?;
     node.wait_ok("/replica")?;
     replicates(leader, node)?;
     ensure!(counts() == (rewinds + 1, clones), "{node:?} was not rewound");
+    if let Some((_, rest)) = node.log()[offset..].split_once("The data directory was copied to ") {
+        let copy = Path::new(rest.split([' ', '"', '\n']).next().unwrap_or_default());
+        let script = r#"set -e; test -d "$1/pg_wal/archive_status"; test ! -L "$1/pg_wal"
+            test -z "$(find "$1/pg_tblspc" -lname '/*')"; rm -r "$1" "$1.json""#;
+        as_root(node, script, &[copy])?;
+    }
     node.wait_sql("SELECT count(*) FROM t WHERE n < 0", "0")
 }
 

@@ -100,7 +100,7 @@ async fn commits(ctx: &Context, from: Option<Position>, end: Position) -> Option
     }
     let by = deadline(ctx.settings().core.clone_patience);
     match ctx.postgres.measure_loss(wal_position(from), wal_position(end), by).await {
-        Ok(loss) if loss.transactions + loss.prepared == 0 && loss.missing.is_empty() => None,
+        Ok(loss) if !loss.may_have_commits() => None,
         Ok(loss) => Some(loss.to_string()),
         Err(error) => Some(format!("the WAL from {from} to {end}, which could not be read ({error})")),
     }

@@ -46,7 +46,7 @@ pub async fn run(ctx: Context) {
         match pruned {
             Ok(pruned) => {
                 for path in &pruned.removed {
-                    tracing::info!(path = %path.display(), "deleted a set-aside data directory whose retention has expired");
+                    tracing::info!(path = %path.display(), "deleted a set-aside data directory or saved WAL whose retention has expired");
                 }
                 match &pruned.short {
                     None => {

@@ -3,7 +3,8 @@
 use crate::host::clock::{deadline, instant, now, sleep};
 use crate::instance::context::Context;
 use crate::instance::convert::{failure, state_failure};
-use crate::instance::datadir::{losses, state_file};
+use crate::instance::datadir::losses::{self, Disposal};
+use crate::instance::datadir::state_file;
 use crate::instance::timing::probe_deadline;
 use primacy_core::instance::{Failure, Instance, Operation, PersistentState};
 use primacy_core::policy::supervision::RewindRecovery;
@@ -47,7 +48,15 @@ impl Rewinder {
         let by = instant(operation.until);
         postgres.kill_orphans(by).await.map_err(failure)?;
         let reason = format!("rewound to the history of {leader}");
-        losses::describe(ctx, instance, &reason, operation.left, report_deadline(operation)).await;
+        losses::describe(
+            ctx,
+            instance,
+            Disposal::Rewind,
+            &reason,
+            operation.left,
+            report_deadline(operation),
+        )
+        .await;
         let begin = || state_file::begin_rewind(&ctx.data_dir, &operation.saved);
         let result = match discard_unreplayed(ctx, &source, operation).await? {
             true => Ok(()),

@@ -94,7 +94,15 @@ pub async fn set_aside(ctx: &Context, operation: &Operation, instance: &Instance
         (_, Some(position)) => format!("it diverged from the leader's history at {position}"),
         (_, None) => "a re-clone was requested, or WAL that it needs is no longer available".to_owned(),
     };
-    let mut aside = losses::describe(ctx, instance, &reason, diverged_at, report_deadline(operation)).await;
+    let mut aside = losses::describe(
+        ctx,
+        instance,
+        losses::Disposal::Quarantine,
+        &reason,
+        diverged_at,
+        report_deadline(operation),
+    )
+    .await;
     if !aside.partial
         && let Err(error) = postgres.spool_before_removal(aside.left_at).await
     {
