@@ -127,7 +127,7 @@ sections! {
     /// Settings that Patroni does not have.
     struct Primacy {
         pub Text: health_age, kill_budget;
-        pub Flag: early_failover = true;
+        pub Flag: early_failover = true, commit_library = true;
         pub Texts: source_addresses;
         pub Text.reload(Restart): run_dir;
         pub Flag.reload(Restart): witness;

@@ -272,6 +272,21 @@ tests:
               description: "Run primacy doctor for the remedy."
               manual: /usr/share/primacy/docs/concepts/replication-modes.md#limits
   - input_series:
+      - series: 'primacy_commit_library_missing{job="primacy",instance="db1:8008",scope="main",name="db1"}'
+        values: 0x19 1x40
+    interval: 1m
+    alert_rule_test:
+      - alertname: PrimacyCommitLibraryMissing
+        eval_time: 49m
+      - alertname: PrimacyCommitLibraryMissing
+        eval_time: 50m
+        exp_alerts:
+          - exp_labels: {job: primacy, instance: "db1:8008", scope: main, name: db1, severity: warning}
+            exp_annotations:
+              summary: "PostgreSQL runs without the commit library on main/db1"
+              description: "A cancelled commit can succeed before it is replicated. Run primacy doctor for the remedy."
+              manual: /usr/share/primacy/docs/concepts/replication-modes.md#the-commit-library
+  - input_series:
       - series: 'primacy_checksum_failures_total{job="primacy",instance="db1:8008",scope="main",name="db1"}'
         values: 0x19 1x40
     interval: 1m

@@ -14,6 +14,7 @@ const TARBALL: &[(&str, &str)] = &[
     ("primacy", "bin/primacy"),
     ("primacy-sim", "bin/primacy-sim"),
     ("primacy-model", "bin/primacy-model"),
+    ("libprimacy_commit.so", "lib/primacy/libprimacy_commit.so"),
     ("systemd", "lib/systemd/system"),
     ("monitoring/alerts.yml", "share/primacy/monitoring/alerts.yml"),
     ("monitoring/grafana-dashboard.json", "share/primacy/monitoring/grafana-dashboard.json"),

@@ -39,6 +39,7 @@ impl Stage {
         }
         run(stage.command(stage.path("primacy-sim")).args(["driver", "--seed=0", "--seconds=10"]))
             .context("the packages need a primacy-sim whose madsim engine works")?;
+        fs::write(stage.path(primacy_commit::FILE_NAME), primacy_commit::LIBRARY)?;
         let manifest = fs::read_to_string(sources().join("metadata.toml"))?;
         fs::write(stage.path("Cargo.toml"), manifest.replace("@VERSION@", version))?;
         run(stage.command(binary).args(["man", "man"]))?;

@@ -94,6 +94,7 @@ pub use replication::wal_contents::LocalSegment;
 pub use runner::Runner;
 pub use server::buffers::BufferUse;
 pub use server::checksums::ChecksumStatus;
+pub use server::commit_library::{CommitLibrary, LibraryState};
 pub use server::config::defaults::WALSENDER_DEFAULTS;
 pub use server::config::sources::slot_name;
 pub use server::config::sync_standbys::{PLACEHOLDER_STANDBY, SyncStandbys, requires_sync_standbys};

@@ -6,10 +6,11 @@ use std::path::PathBuf;
 /// Starts and kills PostgreSQL's processes. In the agent, the guard implements this.
 pub trait Runner {
     /// Starts the postmaster, and returns once it has been spawned. `primary` is true if it will accept
-    /// writes.
+    /// writes. `preload` replaces the value of `LD_PRELOAD`.
     fn start(
         &self,
         argv: Vec<OsString>,
+        preload: Option<String>,
         log: PathBuf,
         primary: bool,
     ) -> impl Future<Output = Result<(), String>>;

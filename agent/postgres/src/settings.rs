@@ -69,6 +69,8 @@ pub struct Settings {
     pub permanent_slots: BTreeSet<String>,
     /// The user's `restore_command`.
     pub restore_command: Option<String>,
+    /// The server is started with the commit library, if it can load it.
+    pub commit_library: bool,
 }
 
 /// How a server uses replication slots. Start from [`Default`].
@@ -107,6 +109,8 @@ pub struct Options {
     pub external_conf: Option<PathBuf>,
     /// The caller maintains the members' slots on a standby, so following a leader does not drop them.
     pub standby_slots: bool,
+    /// The copy of the commit library to use if the one in the run directory cannot be loaded. It need not exist.
+    pub packaged_library: Option<PathBuf>,
 }
 
 impl Default for Options {
@@ -116,8 +120,16 @@ impl Default for Options {
             bootstrap_hba: Vec::new(),
             external_conf: None,
             standby_slots: false,
+            packaged_library: packaged_library(),
         }
     }
+}
+
+/// The commit library under the installation prefix of the running program.
+fn packaged_library() -> Option<PathBuf> {
+    let program = std::env::current_exe().ok()?;
+    let prefix = program.parent()?.parent()?;
+    Some(prefix.join(primacy_commit::PACKAGE_DIR).join(primacy_commit::FILE_NAME))
 }
 
 /// A snapshot of an instance's configuration: its [`Settings`], reached by dereferencing, and its

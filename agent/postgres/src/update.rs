@@ -9,7 +9,7 @@ use tokio::time::Instant;
 
 impl Postgres {
     /// Takes over the reloadable fields of `new`: the passwords and connection options of the three roles,
-    /// `initdb`, `basebackup`, `stall`, `permanent_slots` and `restore_command`. It may be called during another
+    /// `initdb`, `basebackup`, `stall`, `commit_library`, `permanent_slots` and `restore_command`. It may be called during another
     /// operation.
     ///
     /// All other fields keep their values, and so does a role whose name differs. For the replication mode see
@@ -31,6 +31,7 @@ impl Postgres {
             settings.initdb.clone_from(&new.initdb);
             settings.basebackup.clone_from(&new.basebackup);
             settings.stall = new.stall;
+            settings.commit_library = new.commit_library;
             settings.permanent_slots.clone_from(&new.permanent_slots);
             settings.restore_command.clone_from(&new.restore_command);
         });

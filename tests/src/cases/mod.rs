@@ -4,6 +4,7 @@ mod access;
 mod archive;
 mod basics;
 mod clients;
+mod commit_library;
 mod config;
 mod container;
 mod dashboard;
@@ -107,6 +108,7 @@ pub const AREAS: &[(&str, &[Case])] = &[
     ("setup", setup::CASES),
     ("sql", sql::CASES),
     ("synchronous", synchronous::CASES),
+    ("commit-library", commit_library::CASES),
     ("member-name", member_name::CASES),
     ("formats", formats::CASES),
     ("upgrade", upgrade::CASES),

@@ -106,6 +106,7 @@ fn check_files(host: &Host, prefix: &str) -> Result<()> {
         complete -p primacy
         ls share/primacy/docs/operations/runbook.md share/doc/primacy/html/index.html
         ls share/zsh/*/_primacy share/fish/*/primacy.fish
+        ls lib/primacy/libprimacy_commit.so
         ls share/primacy/monitoring/alerts.yml share/primacy/monitoring/grafana-dashboard.json"
     ))?;
     let complaints = host.sh("systemd-analyze verify --man=no primacy{,-etcd,-proxy}{,@a}.service 2>&1")?;

@@ -46,6 +46,8 @@ pub struct Postgres {
     pub delete_for_space: Consent,
     /// `primacy.disk_reserve_mb`, in bytes.
     pub disk_reserve: u64,
+    /// PostgreSQL is started with the commit library.
+    pub commit_library: bool,
     /// The directory of PostgreSQL's programs; `None` to search for them.
     pub bin_dir: Option<PathBuf>,
     /// How those programs are run.
@@ -333,6 +335,7 @@ fn postgres(
         aside_dir: None,
         delete_for_space: Consent::Never,
         disk_reserve: 0,
+        commit_library: true,
         bin_dir: absolute(section.bin_dir),
         programs,
         database,

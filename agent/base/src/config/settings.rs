@@ -307,6 +307,7 @@ fn build(
     let mut methods = methods::config(document, &mut errors);
     let postgres = postgres::config(file.postgresql, &file.bootstrap, &mut errors, &mut notes);
     let mut postgres = storage::config(&file.primacy, postgres, &mut errors);
+    postgres.commit_library = file.primacy.commit_library();
     postgres.disk_reserve = storage::reserve(&document["primacy"]["disk_reserve_mb"], &mut errors);
     methods.forwards_log = super::tags::is_true(&document["primacy"]["forward_postgres_log"]);
     methods.pooler_key_file = document["primacy"]["pooler_key_file"].as_str().map(Into::into);

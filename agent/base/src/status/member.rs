@@ -34,6 +34,11 @@ pub struct MemberStatus {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub checksums: Option<Checksums>,
     #[serde(skip_serializing_if = "Option::is_none")]
+    pub commit_library: Option<primacy_postgres::CommitLibrary>,
+    /// The number of commits that wait for a synchronous standby; absent if there is none.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub waiting_commits: Option<std::num::NonZeroU64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub xlog: Option<Wal>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub timeline: Option<Epoch>,

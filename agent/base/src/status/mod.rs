@@ -36,7 +36,7 @@ use primacy_core::policy::reclone_space::Consent;
 use primacy_core::policy::slots::logical::SlotHealth;
 use primacy_core::policy::standby_cluster::Verdict;
 use primacy_core::{Command, DataDirId, Epoch, Lsn, Message, Node, Position, Status, Time};
-use primacy_postgres::{ChecksumStatus, Timestamp};
+use primacy_postgres::{ChecksumStatus, CommitLibrary, Timestamp};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
@@ -139,6 +139,8 @@ topics! {
     promoted_site: Option<archive::PromotedSite>,
     /// PostgreSQL reloader: its last query for parameters that need a restart; `None` before the first one.
     pending: Option<PendingRestart>,
+    /// PostgreSQL reloader: whether the server that it has last queried has the commit library.
+    commit_library: Option<CommitLibrary>,
     /// Restart scheduler: the scheduled restart, until it starts.
     scheduled_restart: Option<ScheduledRestart>,
     /// Demoter: `demote-cluster` was run while this member was stopped, and the node does not know of the demotion yet.
@@ -261,6 +263,12 @@ impl Overview {
         self.pending.as_ref().filter(|it| is_down || it.server == *started).map(|it| &it.parameters)
     }
 
+    /// Whether the running server has the commit library; `None` until it has been queried.
+    pub fn running_library(&self) -> Option<&CommitLibrary> {
+        let is_current = self.details.postmaster_start_time.is_some() && self.pending_restart().is_some();
+        if is_current { self.commit_library.as_ref() } else { None }
+    }
+
     /// The parameters that need a restart, if any are known to.
     pub fn waits_for_restart(&self) -> Option<&Value> {
         self.pending_restart().filter(|parameters| !parameters.is_null())
@@ -356,6 +364,8 @@ pub struct Details {
     pub guard_weak: Option<String>,
     /// A primary's rows of `pg_stat_replication`, in Patroni's format.
     pub replication: Vec<Value>,
+    /// The number of backends whose commit waits for a synchronous standby.
+    pub waiting_commits: u64,
 }
 
 /// The parameters of a request for a re-clone that the core does not need.

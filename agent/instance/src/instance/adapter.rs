@@ -149,6 +149,7 @@ fn convert(settings: &Settings, bin_dir: PathBuf, run_dir: PathBuf) -> primacy_p
         stall: primacy_postgres::STALL_TIMEOUT,
         permanent_slots: settings.slots.permanent.clone(),
         restore_command: postgres.restore_command.clone(),
+        commit_library: postgres.commit_library,
         custom_conf: postgres.own_conf(),
     }
 }

@@ -233,20 +233,21 @@ impl Real {
     }
 }
 
-/// Commits a row that needs a synchronous standby's acknowledgement, and cancels the wait for it.
+/// Commits a row that needs a synchronous standby's acknowledgement, and cancels it. The backend keeps waiting.
 async fn unconfirmed(node: &Node) {
+    let waits = "SELECT pid FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
+    let earlier = node.query(waits).lines().count();
     let mut client = node.psql("INSERT INTO t VALUES (1)");
     let client = client.stderr(Stdio::piped()).spawn().unwrap();
-    let waits = "SELECT pid FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
     let until = soon();
-    while node.query(waits).is_empty() {
+    while node.query(waits).lines().count() <= earlier {
         assert!(Instant::now() < until, "the commit does not wait for a standby");
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
     node.query(&format!("SELECT pg_cancel_backend(pid) FROM ({waits}) AS waits"));
     let done = client.wait_with_output().unwrap();
     let stderr = String::from_utf8_lossy(&done.stderr);
-    assert!(done.status.success() && stderr.contains("canceling wait"), "{stderr}");
+    assert!(!done.status.success() && stderr.contains("connection to server was lost"), "{stderr}");
 }
 
 async fn observe(node: &Node) -> Instance {

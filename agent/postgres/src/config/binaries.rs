@@ -13,6 +13,7 @@ use rustix::fs::{MemfdFlags, memfd_create};
 use std::collections::BTreeSet;
 use std::fs::{self, File};
 use std::io::Write as _;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 use tokio::time::Instant;
 
@@ -35,6 +36,8 @@ struct Answers {
     unknown: BTreeSet<String>,
     /// The result of [`Binaries::parameter_names`]; empty until it is needed.
     documented: Vec<String>,
+    /// The file from which it has loaded the commit library.
+    library: Option<PathBuf>,
 }
 
 impl Binaries {
@@ -64,6 +67,16 @@ impl Binaries {
         let major = Version::of_binaries(&self.setup.get().bin_dir, deadline).await?.to_string();
         *self.answers.lock() = Answers { major: Some(major.clone()), ..known };
         Ok(major)
+    }
+
+    /// Whether this program has loaded the commit library from `path` before. Another trial would delay a start.
+    pub(crate) fn has_loaded(&self, path: &Path) -> bool {
+        self.answers().library.as_deref() == Some(path)
+    }
+
+    pub(crate) fn note_loaded(&self, path: &Path) {
+        let known = self.answers();
+        *self.answers.lock() = Answers { library: Some(path.to_owned()), ..known };
     }
 
     /// The parameters of either role that this version of PostgreSQL does not have.

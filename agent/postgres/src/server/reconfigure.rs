@@ -5,6 +5,7 @@ use crate::error::Error;
 use crate::handle::Postgres;
 use crate::names::{CANDIDATE_CONF, SOURCES_CONF};
 use crate::process::Postmaster;
+use crate::server::commit_library::LibraryState;
 use crate::server::config::defaults::STANDBY_DEFAULTS;
 use crate::settings::DesiredConfig;
 use crate::settings::Setup;
@@ -13,13 +14,16 @@ use crate::util::files;
 use crate::util::parser::parameters_in;
 use crate::util::quoting::{literal, quoted};
 use crate::version::Feature;
-use serde_json::Value;
+use serde_json::{Value, json};
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::time::{Instant, timeout_at};
 
 /// A server that does not answer a query within this time is reconfigured without SQL.
 const SQL_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// The configuration key that turns the commit library on.
+const LIBRARY_KEY: &str = "primacy.commit_library";
 
 /// Lists the parameters that need a restart, with their old and new values in Patroni's format. It includes
 /// the [limits](crate::server::limits) that were raised on a standby's command line.
@@ -274,13 +278,19 @@ impl Postgres {
     }
 
     /// The parameters that need a restart, as a JSON object with `old_value` and `new_value` for each; null
-    /// if there are none.
+    /// if there are none. They include `primacy.commit_library` if a restart would change the state of `library`.
     ///
     /// # Errors
     /// If the server does not answer by the deadline.
-    pub async fn pending_restart(&self, deadline: Instant) -> Result<Value, Error> {
+    pub async fn pending_restart(&self, library: LibraryState, deadline: Instant) -> Result<Value, Error> {
         let pending = self.sql.value("list the parameters that need a restart", PENDING_RESTART, deadline);
-        Ok(serde_json::from_str(&pending.await?).unwrap_or_default())
+        let mut pending: Value = serde_json::from_str(&pending.await?).unwrap_or_default();
+        if library == LibraryState::PendingRestart {
+            pending[LIBRARY_KEY] = json!({"old_value": "off", "new_value": "on"});
+        } else if library == LibraryState::Active && !self.setup().commit_library {
+            pending[LIBRARY_KEY] = json!({"old_value": "on", "new_value": "off"});
+        }
+        Ok(pending)
     }
 }
 

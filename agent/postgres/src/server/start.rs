@@ -102,7 +102,8 @@ impl Postgres {
         if !primary {
             argv.extend(self.setup().raised_limits(&control.limits, deadline).await?);
         }
-        runner.start(argv, log, primary).await.map_err(Error::runner("start PostgreSQL"))?;
+        let preload = self.preload(deadline).await;
+        runner.start(argv, preload, log, primary).await.map_err(Error::runner("start PostgreSQL"))?;
         let mut title = (None, Instant::now());
         loop {
             if self.postmaster.is_ready() {

@@ -40,6 +40,8 @@ pub struct ServerStatus {
     pub followers: BTreeMap<String, u64>,
     /// All WAL senders, in the format of Patroni's `replication` field.
     pub senders: Vec<Value>,
+    /// The number of backends whose commit waits for a synchronous standby.
+    pub waiting_commits: u64,
     /// The value of `server_version_num`: 150018 for 15.18.
     pub server_version: u32,
     /// When the postmaster started.
@@ -96,6 +98,7 @@ SELECT (SELECT system_identifier FROM pg_control_system()),
                                           'client_addr', client_addr, 'state', state, 'sync_state', sync_state,
                                           'sync_priority', sync_priority))
           FROM senders),
+       (SELECT count(*) FROM pg_stat_get_activity(NULL) WHERE wait_event = 'SyncRep' AND wait_event_type = 'IPC'),
        (SELECT json_agg(json_build_object('pid', pid, 'name', application_name, 'time', reply_time,
                                           'has_replayed', replay_lsn >= write_lsn))
           FROM senders WHERE datid IS NULL AND (reply_time, replay_lsn, write_lsn) IS NOT NULL),
@@ -164,7 +167,7 @@ async fn standby_wal_end(
 
 async fn parse_status(
     settings: &Setup,
-    row: [Option<&str>; 16],
+    row: [Option<&str>; 17],
     deadline: Instant,
 ) -> Result<ServerStatus, Error> {
     let [
@@ -184,6 +187,7 @@ async fn parse_status(
         paused,
         acks,
         senders,
+        waiting_commits,
     ] = row;
     let in_recovery = recovery.ok_or_else(parse_error)? == "t";
     let replayed = replayed.and_then(parse_lsn).ok_or_else(parse_error)?;
@@ -208,6 +212,7 @@ async fn parse_status(
         streaming: streams == Some("t"),
         followers: parse_named_lsns(followers.unwrap_or_default()),
         senders: senders.and_then(|senders| serde_json::from_str(senders).ok()).unwrap_or_default(),
+        waiting_commits: number(waiting_commits)?,
         server_version: number(version)?,
         started: started.and_then(Timestamp::read).ok_or_else(parse_error)?,
         archives: archives.ok_or_else(parse_error)? == "t",

@@ -76,6 +76,10 @@ pub(crate) fn options(purpose: Purpose, has: impl Fn(Feature) -> bool) -> String
         settings.extend(PRIVILEGED);
         settings.extend(has(Feature::LoginTriggers).then_some("event_triggers=off"));
     }
+    if purpose != Purpose::OtherRole {
+        // Only a superuser may set it. The agent's own commits must not wait for a standby.
+        settings.push("primacy.enforce_synchronous_commit=off");
+    }
     match purpose {
         Purpose::Superuser => settings.extend(["session_preload_libraries=", "local_preload_libraries="]),
         Purpose::OtherRole => settings.push("local_preload_libraries="),

@@ -96,12 +96,19 @@ impl DirectRunner {
 }
 
 impl Runner for DirectRunner {
-    async fn start(&self, argv: Vec<OsString>, log: PathBuf, _: bool) -> Result<(), String> {
+    async fn start(
+        &self,
+        argv: Vec<OsString>,
+        preload: Option<String>,
+        log: PathBuf,
+        _: bool,
+    ) -> Result<(), String> {
         let log = fs::File::options().create(true).append(true).open(log).unwrap();
         let mut command = Command::new(&argv[0]);
         command.args(&argv[1..]).current_dir(&self.data_dir).process_group(0);
         // libpq would look for certificates in root's home directory, which this user cannot read.
         command.env_remove("HOME");
+        command.envs(preload.map(|value| ("LD_PRELOAD", value)));
         let child = command.stdin(Stdio::null()).stdout(log.try_clone().unwrap()).stderr(log).spawn();
         *self.child.lock().unwrap() = Some(child.map_err(|e| e.to_string())?);
         Ok(())
@@ -169,6 +176,7 @@ impl Node {
             },
             permanent_slots: BTreeSet::new(),
             restore_command: None,
+            commit_library: true,
             custom_conf: None,
             initdb: ["--encoding=UTF8", "--no-sync"].iter().chain(initdb).map(ToString::to_string).collect(),
             basebackup: vec!["--max-rate=1000M".into(), "--verbose".into()],

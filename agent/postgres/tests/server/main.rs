@@ -6,6 +6,7 @@ mod access;
 mod admission;
 mod archive;
 mod clone;
+mod commit_library;
 mod common;
 mod defaults;
 mod hooks;

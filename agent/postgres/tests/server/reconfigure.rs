@@ -1,7 +1,7 @@
 //! Changing the configuration of a running server.
 
 use crate::common::{Node, SECRET, as_postgres, primary, runtime, soon, standby, start_new_primary};
-use primacy_postgres::{DesiredConfig, Error, Instant};
+use primacy_postgres::{DesiredConfig, Error, Instant, LibraryState};
 use serde_json::json;
 use std::sync::Arc;
 
@@ -32,10 +32,10 @@ fn new_configuration_applies_immediately_and_after_a_restart() {
                 a.query("SELECT user_name[1] FROM pg_hba_file_rules WHERE auth_method = 'reject'"),
                 "bob"
             );
-            assert!(a.postgres.pending_restart(soon()).await.unwrap().is_null());
+            assert!(a.postgres.pending_restart(LibraryState::Active, soon()).await.unwrap().is_null());
 
             a.reconfigure_with(&[few, ("work_mem", "8MB"), ("max_connections", "33")], &[]).await.unwrap();
-            let pending = a.postgres.pending_restart(soon()).await.unwrap();
+            let pending = a.postgres.pending_restart(LibraryState::Active, soon()).await.unwrap();
             assert_eq!(pending, json!({"max_connections": {"old_value": "100", "new_value": "33"}}));
             a.postgres.stop(&a.runner, soon()).await.unwrap();
             assert!(
@@ -48,7 +48,7 @@ fn new_configuration_applies_immediately_and_after_a_restart() {
                 (a.query("SHOW work_mem"), a.query("SHOW max_connections")),
                 ("9MB".into(), "33".into())
             );
-            assert!(a.postgres.pending_restart(soon()).await.unwrap().is_null());
+            assert!(a.postgres.pending_restart(LibraryState::Active, soon()).await.unwrap().is_null());
         });
     }
 }

@@ -1,7 +1,7 @@
 //! Standbys that have received WAL but cannot replay it, because replay is paused or conflicts with a query.
 
 use crate::common::{Node, as_postgres, join_as_standby, primary, process, runtime, standby};
-use primacy_postgres::{Instant, TimelineHistory};
+use primacy_postgres::{Instant, LibraryState, TimelineHistory};
 use rustix::process::{Signal, kill_process};
 use std::time::Duration;
 
@@ -95,7 +95,7 @@ fn a_standby_with_lower_limits_than_its_primary_starts_and_can_lead() {
                 (b.query("SHOW max_connections"), b.query("SHOW max_worker_processes")),
                 ("100".into(), "8".into())
             );
-            let pending = b.postgres.pending_restart(promptly()).await.unwrap();
+            let pending = b.postgres.pending_restart(LibraryState::Active, promptly()).await.unwrap();
             assert_eq!(
                 pending["max_connections"],
                 serde_json::json!({"old_value": "100", "new_value": "20"})

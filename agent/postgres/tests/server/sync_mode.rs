@@ -204,11 +204,14 @@ fn lists_roles_and_databases_with_asynchronous_commit() {
 }
 
 #[test]
-fn a_wait_that_is_cancelled_has_committed_and_warns() {
-    if as_postgres("sync_mode::a_wait_that_is_cancelled_has_committed_and_warns") {
+fn without_the_commit_library_a_cancelled_wait_succeeds() {
+    if as_postgres("sync_mode::without_the_commit_library_a_cancelled_wait_succeeds") {
         runtime().block_on(async {
-            let a =
-                start_new_primary(Node::new("ha").reconfigured(|settings| settings.synchronous = true)).await;
+            let a = Node::new("ha").reconfigured(|settings| {
+                settings.synchronous = true;
+                settings.commit_library = false;
+            });
+            let a = start_new_primary(a).await;
             a.query("SET synchronous_commit = off; CREATE TABLE rows ()");
             let waits = "SELECT pid FROM pg_stat_activity WHERE wait_event = 'SyncRep'";
             let mut client = a.psql("INSERT INTO rows DEFAULT VALUES");

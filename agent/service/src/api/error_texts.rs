@@ -12,8 +12,9 @@ use tokio::time::timeout;
 const HIDDEN: &str = "(hidden without REST credentials; run `primacy doctor`, or see the agent's log)";
 
 /// The fields of a member's description that hold such a text.
-const FIELDS: [&str; 8] = [
+const FIELDS: [&str; 9] = [
     "/start_error",
+    "/commit_library/error",
     "/archive/error",
     "/primacy/backup/repository_error",
     "/primacy/backup/listing_error",

@@ -91,6 +91,7 @@ pub struct MemberStatus {
     pub logical_slots: BTreeMap<String, String>,
     pub archive: Option<Archive>,
     pub checksums: Option<Checksums>,
+    pub commit_library: Option<primacy_postgres::CommitLibrary>,
     pub tags: serde_json::Value,
     pub upstream: serde_json::Value,
     pub topology_error: Option<String>,

@@ -13,7 +13,7 @@ use crate::status::StatusHandle;
 use crate::status::restart::PendingRestart;
 use crate::store::directory::Directory;
 use crate::store::dynamic_config::{save_copy, save_patroni_copy};
-use primacy_postgres::{DesiredConfig, Error, Instant, Postgres};
+use primacy_postgres::{CommitLibrary, DesiredConfig, Error, Instant, Postgres};
 use serde_json::{Value, json};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -92,6 +92,7 @@ impl PostgresReloader {
     /// Runs until the agent exits.
     pub async fn run(mut self, mut jobs: UnboundedReceiver<Job>, directory: Directory) {
         let pending = self.status.pending.writer();
+        let commit_library = self.status.commit_library.writer();
         let mut request = 0;
         let mut revision = 0;
         let mut last_round = Instant::now();
@@ -123,7 +124,14 @@ impl PostgresReloader {
             self.follow_hba().await;
             let server = self.status.details.get().postmaster_start_time.clone();
             // An error means that PostgreSQL is down or busy. The last known value then stays.
-            let pending_restart = self.postgres.pending_restart(deadline()).await;
+            let pending_restart = match self.postgres.commit_library(deadline()).await {
+                Ok(library) => {
+                    let state = library.state;
+                    commit_library.set(Some(library));
+                    self.postgres.pending_restart(state, deadline()).await
+                }
+                Err(error) => Err(error),
+            };
             if let Ok(parameters) = &pending_restart {
                 pending.set(Some(PendingRestart { parameters: parameters.clone(), revision, server }));
             }
@@ -327,6 +335,9 @@ impl PostgresReloader {
         }
         self.skipped = skipped_by(&self.postgres).await;
         warnings.extend(self.skipped.iter().map(|parameter| format!("ignoring {parameter}")));
+        if let Some(CommitLibrary { error: Some(error), .. }) = &*self.status.commit_library.get() {
+            warnings.push(format!("PostgreSQL runs without the commit library: {error}"));
+        }
         let is_leader = self.status.node_is(|node| node.lease().is_some());
         if is_leader {
             let pending = self.status.overview().waits_for_restart().and_then(Value::as_object).cloned();

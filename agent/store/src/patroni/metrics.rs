@@ -285,6 +285,12 @@ fn primacy_metrics(page: &mut Page, snapshot: &Overview, node: Option<&Status>, 
         help,
         snapshot.unreplicated.as_ref().map_or(0, |found| found.opted_out.len()),
     );
+    if let Some(library) = snapshot.running_library() {
+        let help = "1 if PostgreSQL runs without the commit library although it is configured";
+        page.flag("primacy_commit_library_missing", help, library.state.is_missing());
+    }
+    let help = "Commits that wait for a synchronous standby";
+    page.put("primacy_waiting_commits", help, snapshot.details.waiting_commits);
     if let Some(checksums) = snapshot.checksums.as_ref().filter(|checksums| checksums.enabled) {
         let help = "Data pages that failed their checksum since PostgreSQL's statistics were reset";
         page.put("primacy_checksum_failures_total", help, checksums.failures);

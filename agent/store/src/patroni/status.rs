@@ -165,6 +165,8 @@ pub fn member_status(snapshot: &Overview, settings: &Settings, last_contact: u64
             failures: it.failures,
             last_failure: it.last_failure,
         }),
+        commit_library: snapshot.running_library().cloned(),
+        waiting_commits: std::num::NonZeroU64::new(details.waiting_commits),
         xlog: data.map(|data| xlog(snapshot, data.position.lsn, instance)),
         timeline: data.map(|data| data.position.epoch),
         database_system_identifier: data.map(|data| data.system.to_string()),

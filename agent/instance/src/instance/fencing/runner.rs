@@ -20,7 +20,13 @@ pub struct GuardRunner<'a> {
 }
 
 impl Runner for GuardRunner<'_> {
-    async fn start(&self, argv: Vec<OsString>, log: PathBuf, primary: bool) -> Result<(), String> {
+    async fn start(
+        &self,
+        argv: Vec<OsString>,
+        preload: Option<String>,
+        log: PathBuf,
+        primary: bool,
+    ) -> Result<(), String> {
         let argv = argv.into_iter().map(OsString::into_string).collect::<Result<Vec<_>, _>>();
         let argv =
             argv.map_err(|argument| format!("the argument {} is not valid UTF-8", argument.display()))?;
@@ -30,6 +36,10 @@ impl Runner for GuardRunner<'_> {
         // `pg_ctl` sets this variable, and `archive_command` and WAL-G may rely on it.
         let data_dir = argv.iter().skip_while(|argument| *argument != "-D").nth(1);
         env.extend(data_dir.map(|path| ("PGDATA".to_owned(), path.clone())));
+        if let Some(preload) = preload {
+            env.retain(|(name, _)| name != "LD_PRELOAD");
+            env.push(("LD_PRELOAD".to_owned(), preload));
+        }
         let start = Start { argv, env, log, primary };
         self.guard.start(start, self.until).await.map_err(|error| error.to_string())
     }

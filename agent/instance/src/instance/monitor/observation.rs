@@ -51,6 +51,7 @@ pub fn details(probe: &ServerStatus) -> Details {
         replayed_timestamp: probe.replayed_until.clone(),
         paused: probe.paused,
         replication: probe.senders.clone(),
+        waiting_commits: probe.waiting_commits,
         ..Details::default()
     }
 }

@@ -189,6 +189,15 @@ groups:
           summary: "The agent keeps reporting an error on {{ $labels.scope }}/{{ $labels.name }}"
           description: "Run primacy doctor."
           manual: /usr/share/primacy/docs/operations/doctor.md#standing-errors
+      - alert: PrimacyCommitLibraryMissing
+        expr: primacy_commit_library_missing == 1
+        for: 30m
+        labels:
+          severity: warning
+        annotations:
+          summary: "PostgreSQL runs without the commit library on {{ $labels.scope }}/{{ $labels.name }}"
+          description: "A cancelled commit can succeed before it is replicated. Run primacy doctor for the remedy."
+          manual: /usr/share/primacy/docs/concepts/replication-modes.md#the-commit-library
       - alert: PrimacyChecksumFailure
         expr: primacy_checksum_failures_total > 0
         labels:

@@ -43,6 +43,7 @@ const CHECKS: &[(&str, Rule)] = &[
     ("postgres.archive", postgres::archive),
     ("postgres.unarchived", postgres::unarchived),
     ("postgres.checksums", postgres::checksums),
+    ("postgres.commit_library", postgres::commit_library),
     ("postgres.restart", postgres::restart),
     ("postgres.versions", postgres::versions),
     ("postgres.software", postgres::software),

@@ -4,7 +4,7 @@ use super::subjects::{answering, each_member, period, same_version};
 use crate::doctor::facts::{Fact, Facts, MemberStatus};
 use crate::doctor::outcome::Outcome;
 use crate::doctor::software::{FIELD, databases, indexes_to_rebuild, problems};
-use primacy_postgres::SoftwareReport;
+use primacy_postgres::{LibraryState, SoftwareReport};
 
 const NOT_RUNNING: &str = "PostgreSQL is not running or does not answer";
 
@@ -138,6 +138,28 @@ pub(super) fn checksums(facts: &Facts) -> Vec<Outcome> {
              same on the former primary",
         ),
         None => if_running(status, Outcome::unknown("its agent has not reported checksum statistics")),
+    })
+}
+
+pub(super) fn commit_library(facts: &Facts) -> Vec<Outcome> {
+    const RISK: &str = "PostgreSQL runs without the commit library, so a cancelled commit can succeed before a \
+                        synchronous standby has it";
+    each_member(facts, |_, status| {
+        let Some(library) = &status.commit_library else {
+            return Outcome::skipped("its agent does not report the commit library");
+        };
+        match library.state {
+            LibraryState::Active => Outcome::ok("the commit library is active"),
+            LibraryState::Off => Outcome::skipped("primacy.commit_library is false"),
+            LibraryState::PendingRestart => {
+                Outcome::warning(RISK, "run `primacy restart --rolling --pending`")
+            }
+            LibraryState::Failed => Outcome::warning(
+                format!("{RISK}: {}", library.error.as_deref().unwrap_or("see its agent's log")),
+                "remove the cause, or set primacy.commit_library to false in its file \
+                 (/usr/share/primacy/docs/concepts/replication-modes.md, \"The commit library\")",
+            ),
+        }
     })
 }
 

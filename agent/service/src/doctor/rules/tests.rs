@@ -12,7 +12,8 @@ const GB: u64 = 1 << 30;
 
 fn member(name: &str, role: &str) -> Member {
     let status = json!({"state": "running", "role": role, "server_version": 170_002, "primacy": {"version": "1.0"},
-        "replication_state": (role == "replica").then_some("streaming"), "checksums": {"enabled": true}});
+        "replication_state": (role == "replica").then_some("streaming"), "checksums": {"enabled": true},
+        "commit_library": {"state": "active"}});
     let status = Ok(serde_json::from_value(status).expect("a status"));
     Member { name: name.to_owned(), is_registered: Some(true), status }
 }
@@ -260,6 +261,15 @@ fn agent_problems_are_found() {
     assert_eq!(findings(|it| it.witnesses.push(("c".to_owned(), Ok(1)))), "WARNING agent.errors");
     assert_eq!(findings(|it| report(it).bootstrap_edits = Some(Ok(one()))), "WARNING agent.bootstrap");
     assert_eq!(findings(|it| report(it).lacks_reserve = true), "WARNING host.reserve");
+}
+
+#[test]
+fn a_missing_commit_library_is_found() {
+    let with =
+        |library| findings(|it| status(it, 0).commit_library = serde_json::from_value(library).unwrap());
+    assert_eq!(with(json!({"state": "pending_restart"})), "WARNING postgres.commit_library");
+    assert_eq!(with(json!({"state": "failed", "error": "x"})), "WARNING postgres.commit_library");
+    assert_eq!(with(json!({"state": "off"})), "");
 }
 
 #[test]
