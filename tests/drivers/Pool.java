@@ -1,9 +1,15 @@
 import com.zaxxer.hikari.HikariConfig;
 import com.zaxxer.hikari.HikariDataSource;
 import java.sql.SQLException;
+import java.sql.Statement;
+import java.util.concurrent.CompletableFuture;
+import java.util.concurrent.ThreadLocalRandom;
+import java.util.concurrent.TimeUnit;
 
 /** An application with pgJDBC and HikariCP: Pool URL QUERY. See tests/src/application/mod.rs. */
 final class Pool {
+    private static final long CANCEL_MS = Long.parseLong(System.getenv().getOrDefault("CANCEL_MS", "0"));
+
     public static void main(String[] arguments) throws InterruptedException {
         var config = new HikariConfig();
         config.setJdbcUrl(arguments[0]);
@@ -34,9 +40,21 @@ final class Pool {
         }
     }
 
+    private static void cancel(Statement statement) {
+        try {
+            statement.cancel();
+        } catch (SQLException error) {
+            // The statement has already ended.
+        }
+    }
+
     private static void write(HikariDataSource pool, String query) {
         long start = System.nanoTime();
         try (var connection = pool.getConnection(); var statement = connection.prepareStatement(query)) {
+            if (CANCEL_MS > 0) {
+                long delay = ThreadLocalRandom.current().nextLong(CANCEL_MS * 1000);
+                CompletableFuture.delayedExecutor(delay, TimeUnit.MICROSECONDS).execute(() -> cancel(statement));
+            }
             var rows = statement.executeQuery();
             rows.next();
             long end = System.nanoTime();

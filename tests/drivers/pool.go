@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"log"
+	"math/rand"
 	"os"
 	"strconv"
 	"time"
@@ -13,6 +14,7 @@ import (
 )
 
 var started = time.Now()
+var cancelMs, _ = strconv.ParseInt(os.Getenv("CANCEL_MS"), 10, 64)
 
 func main() {
 	conninfo := os.Args[1] + " pool_min_conns=10 pool_max_conns=10"
@@ -36,12 +38,29 @@ func main() {
 func work(pool *pgxpool.Pool, query string, pause time.Duration) {
 	for {
 		start := time.Now()
-		var result string
-		if err := pool.QueryRow(context.Background(), query).Scan(&result); err != nil {
+		if result, err := write(pool, query); err != nil {
 			fmt.Println("failed:", err)
 		} else {
 			fmt.Println("commit", time.Since(started).Nanoseconds(), time.Since(start).Nanoseconds(), result)
 		}
 		time.Sleep(pause)
 	}
+}
+
+func write(pool *pgxpool.Pool, query string) (string, error) {
+	connection, err := pool.Acquire(context.Background())
+	if err != nil {
+		return "", err
+	}
+	defer connection.Release()
+	if cancelMs > 0 {
+		session := connection.Conn().PgConn()
+		delay := time.Duration(rand.Int63n(cancelMs * int64(time.Millisecond)))
+		// A cancel request that fails has no effect.
+		timer := time.AfterFunc(delay, func() { _ = session.CancelRequest(context.Background()) })
+		defer timer.Stop()
+	}
+	var result string
+	err = connection.QueryRow(context.Background(), query).Scan(&result)
+	return result, err
 }

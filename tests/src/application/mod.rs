@@ -3,6 +3,7 @@
 //! The pool programs in `tests/drivers` take a connection string and a query. They fill a pool of ten connections, and then
 //! repeat the query with pauses of 10 ms. Each attempt prints `commit TIME DURATION RESULT`, in nanoseconds, or `failed: ERROR`.
 //! With the variable `WORKERS`, that many workers repeat it without pauses. `UNPREPARED` turns prepared statements off.
+//! With `CANCEL_MS`, psycopg, pgJDBC and pgx send a cancel request if an attempt outlasts a random time of up to that many milliseconds.
 
 mod pooler;
 mod route;
@@ -38,7 +39,7 @@ pub enum Driver {
     Jdbc,
     /// node-postgres with `pg.Pool`.
     NodePostgres,
-    /// pgx with `pgxpool`. It runs only through a pooler.
+    /// pgx with `pgxpool`. It rejects libpq's TCP options, and so runs only on routes without them.
     #[value(skip)]
     Pgx,
 }
@@ -143,6 +144,20 @@ impl Application {
         variables: &str,
     ) -> Result<Application> {
         let application = Application::spawn(shell, driver, route, 0.0, variables)?;
+        application.wait_latest("a first row", |_| true)?;
+        Ok(application)
+    }
+
+    /// Starts a driver that cancels its requests at random moments, which include their commits.
+    pub(crate) fn start_cancelling(
+        cluster: &Cluster,
+        driver: Driver,
+        route: &Route,
+        query_seconds: f64,
+    ) -> Result<Application> {
+        let variable = format!("CANCEL_MS={:.0}", 2_000.0 * query_seconds + 20.0);
+        let mut application = Application::spawn(&cluster.client(), driver, route, query_seconds, &variable)?;
+        application.name += ", with cancel requests";
         application.wait_latest("a first row", |_| true)?;
         Ok(application)
     }

@@ -53,6 +53,14 @@ impl Route {
         Route { jdbc: self.jdbc + "&socketTimeout=10", jdbc_note: ", with `socketTimeout`".into(), ..self }
     }
 
+    /// Removes libpq's TCP options, which pgx would send to the server as parameters.
+    #[must_use]
+    pub(crate) fn without_tcp_options(self) -> Route {
+        let is_kept = |option: &&str| !option.starts_with("keepalives") && !option.starts_with("tcp_");
+        let options: Vec<&str> = self.libpq.split(' ').filter(is_kept).collect();
+        Route { libpq: options.join(" "), ..self }
+    }
+
     /// Shortens the TCP timeouts of the whole client host for pgJDBC.
     pub fn with_sysctls(self, cluster: &Cluster) -> Result<Route> {
         let script = JDBC_SYSCTLS.map(|(name, value)| format!("echo {value} > /proc/sys/net/ipv4/{name}"));

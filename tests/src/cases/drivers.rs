@@ -24,6 +24,7 @@ use crate::system::drivers::{CLASS_PATH, PYTHON};
 
 pub const CASES: &[Case] = &[
     Case::full("drivers-cancel", cancel),
+    Case::full("drivers-cancelled-commits", cancelled_commits),
     Case::full("drivers-hold", hold_and_reconnect),
     Case::full("drivers-pgbouncer", through_pgbouncer),
     Case::full("drivers-power-loss", power_loss),
@@ -144,6 +145,52 @@ fn switch_to(node: &Node) -> Result<()> {
 fn cancel(cluster: &Cluster) -> Result<()> {
     let _running = start_with_proxy(cluster)?;
     [READ_ONLY, READ_WRITE].into_iter().try_for_each(|port| cancel_with_each(cluster, port))
+}
+
+/// The drivers cancel at random while the primary is cut off from the other members, and during a switchover and a restart.
+fn cancelled_commits(cluster: &Cluster) -> Result<()> {
+    let [first, second, _] = start::<3>(cluster, &serde_json::json!({}))?;
+    deployment::wait_voters(&cluster.wait_healthy()?, 3)?;
+    let route = Route::direct(cluster, &first)?.without_tcp_options();
+    let mut applications = Vec::new();
+    for driver in [Driver::Psycopg, Driver::Jdbc, Driver::Pgx] {
+        applications.push(Application::start_cancelling(cluster, driver, &route, 0.0)?);
+    }
+    let check = |fault: &str| {
+        let primary = cluster.wait_healthy()?;
+        for application in &applications {
+            let report = application.report(&primary)?;
+            println!("  after the {fault}: {}: {report}", application.name);
+            ensure!(report.lost == 0 && report.failed > 0, "{}: {report}", application.name);
+        }
+        Ok(())
+    };
+
+    let mut rules = Vec::new();
+    for other in first.host.others() {
+        cluster.node(other).wait_ok("/quorum")?;
+        for (from, to) in [(first.host, other), (other, first.host)] {
+            rules.push(Rule {
+                from: Peer::Only(from),
+                to: Peer::Only(to),
+                ports: Vec::new(),
+                action: Action::Drop,
+            });
+        }
+    }
+    cluster.lab().set_rules(rules)?;
+    wait_until("another member is the primary", TIMEOUT, || {
+        Ok(first.host.others().into_iter().any(|host| cluster.node(host).is_ok("/primary")))
+    })?;
+    cluster.lab().set_rules(Vec::new())?;
+    first.wait_ok("/replica")?;
+    check("partition")?;
+
+    switch_to(&first)?;
+    check("switchover")?;
+
+    second.cli(&["restart", &first.name(), "--force"])?.checked()?;
+    check("restart")
 }
 
 fn hold_and_reconnect(cluster: &Cluster) -> Result<()> {

@@ -72,6 +72,9 @@ impl Soak {
         let drivers = [Driver::Psycopg, Driver::Jdbc, Driver::NodePostgres];
         self.pools =
             Application::start_all(&self.cluster, &drivers, std::slice::from_ref(proxy), QUERY_SECONDS)?;
+        for driver in [Driver::Psycopg, Driver::Jdbc] {
+            self.pools.push(Application::start_cancelling(&self.cluster, driver, proxy, QUERY_SECONDS)?);
+        }
         Ok(())
     }
 
