@@ -7,6 +7,7 @@ use crate::error::Error;
 use crate::settings::Settings;
 use crate::util::layout::client_socket_dir;
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
@@ -154,12 +155,15 @@ impl Session {
         // A `PREPARE` that is cancelled may have taken effect, so no name is used twice.
         static NAMES: AtomicU64 = AtomicU64::new(0);
         let mut prepared = self.prepared.lock().await;
-        if !prepared.contains_key(query) {
-            let name = format!("primacy_{}", NAMES.fetch_add(1, Ordering::Relaxed));
-            self.client.batch_execute(&format!("{reset}; PREPARE {name} AS {query}")).await?;
-            prepared.insert(query.to_owned(), format!("EXECUTE {name}"));
-        }
-        self.client.simple_query(&format!("{reset}; {}", prepared[query])).await
+        let execute = match prepared.entry(query.to_owned()) {
+            Entry::Occupied(known) => known.into_mut(),
+            Entry::Vacant(new) => {
+                let name = format!("primacy_{}", NAMES.fetch_add(1, Ordering::Relaxed));
+                self.client.batch_execute(&format!("{reset}; PREPARE {name} AS {query}")).await?;
+                new.insert(format!("EXECUTE {name}"))
+            }
+        };
+        self.client.simple_query(&format!("{reset}; {execute}")).await
     }
 }
 

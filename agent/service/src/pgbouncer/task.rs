@@ -154,12 +154,14 @@ impl<'a> Task<'a> {
         self.review(&databases, &seen);
         let member = shared.refresh_member();
         self.member.mark_unchanged();
-        let resume =
-            |groups: &[usize]| groups.iter().map(|at| databases.groups[*at].resume()).collect::<Vec<_>>();
+        let resume = |groups: &[usize]| {
+            groups.iter().filter_map(|at| Some(databases.groups.get(*at)?.resume())).collect::<Vec<_>>()
+        };
         match self.controller.step(now(), &member, &seen) {
             Step::Wait(span) => return Ok(Duration::from_micros(span.0)),
             Step::Pause(groups) => {
-                let pauses = groups.iter().map(|at| databases.groups[*at].pause()).collect();
+                let pauses =
+                    groups.iter().filter_map(|at| Some(databases.groups.get(*at)?.pause())).collect();
                 match commands::run(console, pauses).await?.first() {
                     None if self.controller.is_draining() => {
                         self.announce("paused", "paused PgBouncer for a planned shutdown")
