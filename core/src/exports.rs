@@ -29,10 +29,10 @@ pub mod effect {
 /// | [`Eligibility`](crate::event::Eligibility) | Condition | Earliest time |
 /// |---|---|---|
 /// | `HandedOver` | Listed in the quorum record, and has all WAL of a leader that shut down cleanly | At once if it is the switchover's target or there is none; otherwise one turn later |
-/// | `Leader` | Was the last active leader, with the same data directory and within the lag limit | At once if the lease still names it on this machine; otherwise at lease expiry |
+/// | `Leader` | Was the last active leader, with the same data directory, and is not known to have lost WAL | At once if the lease still names it on this machine; otherwise at lease expiry |
 /// | `Consented` | Chosen by an operator who accepted the data loss | At lease expiry or release |
 /// | `Complete` | Synchronous mode: has followed a leader that was elected after the last activation | At lease expiry or release |
-/// | `Pledged` | Synchronous mode: listed, and the best of enough members that have sealed their WAL | At lease expiry or release, or once the leader is unresponsive |
+/// | `Pledged` | Synchronous mode: listed or the last leader, and the best of enough members that have sealed their WAL | At lease expiry or release, or once the leader is unresponsive |
 /// | `Listed` | Asynchronous mode: listed, the last leader or a follower of a later epoch; in the elected history; within the lag limit | At lease expiry or release |
 ///
 /// Until a new leader activates its epoch by writing a quorum record, the previous record decides elections. No commit of that
@@ -56,7 +56,7 @@ pub mod input {
 /// The questions that a node asks before a decision, and their answers.
 pub mod inquiry {
     pub use crate::protocol::inquiry::{Answer, Inquiry, Inventory, Question};
-    pub use crate::protocol::peer::{Release, StoreAccess};
+    pub use crate::protocol::peer::{Release, StoreAccess, WalEnd};
 }
 
 /// The state of the local PostgreSQL instance, and the operations on it.

@@ -9,15 +9,15 @@ use crate::protocol::instance::{Instance, PersistentState};
 use crate::protocol::message::{Action, Message};
 use crate::protocol::obstacle::Obstacle;
 use crate::protocol::operation::{Op, Operation};
-use crate::protocol::peer::{Candidacy, FailsafeRequest, ProbeResult, ProbeTarget, StoreAccess};
+use crate::protocol::peer::{Candidacy, FailsafeRequest, ProbeResult, ProbeTarget, StoreAccess, WalEnd};
 use crate::protocol::records::LeaseRecord;
 use crate::protocol::status::Status;
 use crate::protocol::timer::Timer;
 use crate::protocol::view::View;
 use crate::protocol::visitor::StateVisitor;
 use crate::query::{
-    cut_off, early_failover, election, failsafe, lease, maintenance, operator, procedure, rejoin, rollback,
-    routing, sites, status, successor,
+    cut_off, early_failover, election, failsafe, lease, lost_wal, maintenance, operator, procedure, rejoin,
+    rollback, routing, sites, status, successor,
 };
 use crate::rules::address::Verdict;
 use crate::rules::offer::Offer;
@@ -359,6 +359,12 @@ impl Node {
     /// now.
     pub fn candidacy(&self, backlog: u64) -> Option<Candidacy> {
         successor::candidacy(&self.state, backlog)
+    }
+
+    /// This member's answer to one that has stopped uncleanly; `None` until it knows. `replayed` is the replay position of a running
+    /// standby.
+    pub fn wal_end(&self, replayed: Option<Lsn>) -> Option<WalEnd> {
+        lost_wal::wal_end(&self.state, replayed)
     }
 
     /// This member's answer to a leader in failsafe mode; `None` unless it has just written to the store.

@@ -98,7 +98,8 @@ fn step(world: &mut World, observe: &mut dyn FnMut(&Event, &StepOutput)) {
     let progresses = |event: &Event| {
         matches!(
             event,
-            Event::Deliver(_)
+            Event::Look(_)
+                | Event::Deliver(_)
                 | Event::Perform(..)
                 | Event::GuardFires(_)
                 | Event::OrphansEnd(_)

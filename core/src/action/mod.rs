@@ -3,6 +3,7 @@
 //! Roles and input handlers are built from these functions.
 
 pub(crate) mod command;
+pub(crate) mod comparison;
 pub(crate) mod copied;
 pub(crate) mod crash;
 pub(crate) mod cut_off;

@@ -1,7 +1,7 @@
 //! Applies probe results and the results of PostgreSQL operations.
 
 use super::output::Output;
-use super::{demote, restart, switchover};
+use super::{comparison, demote, restart, reverted, switchover};
 use crate::protocol::event::Event;
 use crate::protocol::instance::{Data, Instance, Observation};
 use crate::protocol::operation::{Failure, Op, OperationResult};
@@ -58,6 +58,7 @@ fn apply(state: &mut State, now: Time, mut observation: Observation) {
         state.health.note_healthy(now, state.settings.config());
     }
     state.local.observe(observation);
+    comparison::observe(state);
     if state.local.is_stopped() {
         state.rollback.set_reverted(None);
     }
@@ -99,6 +100,8 @@ pub(crate) fn on_result(state: &mut State, out: &mut Output, id: OpId, result: O
     if succeeded && op != Op::Look {
         state.health.note_healthy(out.now, state.settings.config());
     }
+    let is_restart = op == Op::StartInPlace;
+    let before = state.local.data().map(|data| data.position);
     apply(state, out.now, result.found);
     let unknown = *state.instance() == Instance::Unknown;
     if unknown {
@@ -117,6 +120,12 @@ pub(crate) fn on_result(state: &mut State, out: &mut Output, id: OpId, result: O
             on_failure(state, out, &op, &failure);
             out.emit(Event::Failed { op, why: failure });
         }
+    }
+    if is_restart
+        && state.role.is_primary()
+        && let Some(before) = before
+    {
+        reverted::check_recovery(state, out, before);
     }
 }
 

@@ -107,6 +107,7 @@ pub(crate) fn on_answer(state: &mut State, out: &mut Output, inquiry: Inquiry, a
         Question::Candidacy(member) => on_candidacy(state, out, member, asked, answer),
         Question::ReplayBytes(_)
         | Question::Inventory(..)
+        | Question::WalEnd(_)
         | Question::StoreAccess(_)
         | Question::Release(..) => {}
     }

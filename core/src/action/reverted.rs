@@ -1,25 +1,50 @@
-//! Stops a primary that an operator has started on an older copy of its data directory.
+//! Stops a primary that writes WAL at positions which its timeline has used before, because an operator has started it on an older
+//! copy of its data directory, or because its crash recovery has ended at a damaged record.
 
 use super::output::Output;
 use super::{demote, operation};
+use crate::protocol::instance::Instance;
 use crate::protocol::notice::Notice;
 use crate::protocol::operation::Op;
 use crate::query::rollback;
 use crate::state::State;
+use crate::state::role::DemotionReason;
+use crate::types::Position;
+
+/// Compares a primary that has been restarted in place with the `end` that its WAL had before. Only recovery reads all records, so
+/// the damage was not known earlier. Without an electable standby there is no better copy, and the server keeps running.
+pub(crate) fn check_recovery(state: &mut State, out: &mut Output, end: Position) {
+    let Instance::Primary { data, .. } = state.instance() else { return };
+    let recovered = data.position;
+    if recovered >= end {
+        return;
+    }
+    out.report(Notice::LacksWal { end: recovered, flushed: end.lsn });
+    if state.store.quorum().is_some_and(|quorum| !quorum.members.is_empty()) {
+        give_up_timeline(state);
+        demote::give_up(state, out);
+    }
+}
+
+fn give_up_timeline(state: &mut State) {
+    state.local.mark_timeline_rewritten();
+    state.rollback.set_unsaved(true);
+}
 
 /// Gives up the timeline and the lease. The standbys have other WAL at the same positions, which neither PostgreSQL nor `pg_rewind`
 /// can tell, so the data directory rejoins only by a re-clone.
 pub(crate) fn check(state: &mut State, out: &mut Output) {
     if rollback::rewrites_timeline(state) && !state.local.is_manually_promoted() {
-        state.local.mark_timeline_rewritten();
-        state.rollback.set_unsaved(true);
+        give_up_timeline(state);
         out.report(Notice::RevertedPrimary);
     }
     if !state.rollback.is_unsaved() || !state.local.is_manually_promoted() {
         return;
     }
     if state.lease.is_held() {
-        demote::on_lease_lost(state, out, None);
+        if state.role.demotion_reason() != Some(&DemotionReason::GivenUp) {
+            demote::on_lease_lost(state, out, None);
+        }
     } else if state.local.is_stopped() && operation::can_start(state, out.now, &Op::Look) {
         // A kill does not save the lineage.
         state.rollback.set_unsaved(false);

@@ -179,6 +179,7 @@ fn react_to_change(state: &mut State, now: Time, before: &LeaseVersion) {
         state.election.set_leader_unresponsive(false);
         state.election.set_wait_for_leader(None);
         state.local.set_needs_probe(state.store.is_lease_released());
+        super::comparison::on_heartbeat(state);
     }
     let epoch = state.store.epoch();
     let had_no_early_failover = |record: &LeaseRecord| {

@@ -7,8 +7,8 @@ pub(crate) use visit::visit;
 
 use crate::action::output::Output;
 use crate::action::{
-    self, command, crash, cut_off, failsafe, fencing, observe, operation, overdue, peers, reconfigure,
-    restart, store, suspension, switchover,
+    self, command, comparison, crash, cut_off, failsafe, fencing, observe, operation, overdue, peers,
+    reconfigure, restart, store, suspension, switchover,
 };
 use crate::protocol::input::Input;
 use crate::protocol::inquiry::Answer;
@@ -106,6 +106,7 @@ fn apply(state: &mut State, out: &mut Output, input: Input) {
 fn on_answer(state: &mut State, out: &mut Output, id: OpId, answer: Answer) {
     let Some((purpose, inquiry)) = state.inquiries.close(id) else { return };
     match purpose {
+        Purpose::Comparison => comparison::on_answer(state, &inquiry.question, &answer),
         Purpose::Crash => crash::on_answer(state, out, inquiry.question, answer),
         Purpose::CutOff => cut_off::on_answer(state, out, inquiry, &answer),
         Purpose::EarlyFailover | Purpose::Failsafe | Purpose::Successor => {
@@ -173,6 +174,7 @@ pub(crate) fn deadline(state: &State, now: Time) -> Option<(Time, Timer)> {
         timers.add(lease::expiry(state, record), Timer::Election);
     }
     overdue::timers(state, &mut timers);
+    comparison::timers(state, &mut timers);
     cut_off::timers(state, &mut timers);
     peers::timers(state, &mut timers);
     steps::timers(state, &mut timers);

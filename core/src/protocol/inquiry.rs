@@ -1,6 +1,6 @@
 //! The questions that a node asks before a decision, and their answers.
 
-use super::peer::{Candidacy, Release, StoreAccess};
+use super::peer::{Candidacy, Release, StoreAccess, WalEnd};
 use super::quorum::Quorum;
 use crate::types::{Epoch, Lsn, Name, Nonce, OpId, Position, Span, Time};
 use alloc::collections::{BTreeMap, BTreeSet};
@@ -42,6 +42,8 @@ pub enum Question {
     StoreAccess(Name),
     /// Has this member received the release, as a [`Message::Release`](crate::Message::Release)?
     Release(Name, Release),
+    /// Where does this member's WAL end?
+    WalEnd(Name),
 }
 
 impl Question {
@@ -51,6 +53,7 @@ impl Question {
             Question::ReplayBytes(_) | Question::Inventory(..) => None,
             Question::Candidacy(name)
             | Question::StoreAccess(name)
+            | Question::WalEnd(name)
             | Question::Release(name, _)
             | Question::Liveness(name, _)
             | Question::Grant { member: name, .. } => Some(name),
@@ -79,6 +82,8 @@ pub enum Answer {
     Granted,
     /// The member's [`Node::store_access`](crate::Node::store_access).
     StoreAccess(StoreAccess),
+    /// The member's [`Node::wal_end`](crate::Node::wal_end).
+    WalEnd(Option<WalEnd>),
 }
 
 /// What the primary and its standbys are known to have. `None` and a missing standby mean "unknown", never "nothing".

@@ -1,6 +1,6 @@
 //! The events that [`Event`](super::event::Event) has no variant for.
 
-use crate::types::{Name, Span};
+use crate::types::{Lsn, Name, Position, Span};
 use alloc::string::String;
 use alloc::vec::Vec;
 use core::fmt;
@@ -47,6 +47,8 @@ pub enum Notice {
     CommitsStayInSite { site: String },
     /// Each commit reaches another site again.
     CommitsReachOtherSite,
+    /// The local WAL has this `end`, but a member had `flushed` more. Storage has lost or damaged the rest.
+    LacksWal { end: Position, flushed: Lsn },
 }
 
 /// The reason why a failover cannot replace crash recovery.
@@ -94,6 +96,7 @@ impl Notice {
             Notice::SwitchoverPostponed => "switchover_postponed",
             Notice::CommitsStayInSite { .. } => "commits_stay_in_site",
             Notice::CommitsReachOtherSite => "commits_reach_other_site",
+            Notice::LacksWal { .. } => "lacks_wal",
         }
     }
 }
@@ -126,6 +129,12 @@ impl fmt::Display for Notice {
                  loss of {site} would need an operator. `primacy doctor` shows the state of each site"
             ),
             Notice::CommitsReachOtherSite => f.write_str("each commit reaches another site again"),
+            Notice::LacksWal { end, flushed } => write!(
+                f,
+                "the WAL of this member ends at {end}, but the cluster had flushed it up to {flushed}; a member that has more \
+                 leads instead, if there is one. Storage has lost or damaged WAL; see \"Storage has lost WAL\" in \
+                 /usr/share/primacy/docs/operations/runbook.md"
+            ),
             Notice::LimitsRestart => f.write_str(
                 "WAL replay is paused because a limit such as max_connections is lower than on the primary; restarting \
                  PostgreSQL with the primary's values",

@@ -1,7 +1,7 @@
 //! Requests that members send directly to each other, and their results.
 
 use super::records::Released;
-use crate::types::{Epoch, Lsn, Name, Nonce, Revision, Span, Time};
+use crate::types::{DataDirId, Epoch, Lsn, Name, Nonce, Position, Revision, Span, Time};
 use alloc::vec::Vec;
 
 /// A leader to probe directly because its heartbeats are missing.
@@ -70,6 +70,18 @@ impl Candidacy {
     pub fn new(end: Lsn) -> Candidacy {
         Candidacy { end, backlog: 0, loss_accepted: false }
     }
+}
+
+/// How much of the active history a member has, whether or not its server runs.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
+pub struct WalEnd {
+    /// Its data directory.
+    pub data_dir: DataDirId,
+    /// The end of the last record that is known to be complete; zero without data of that history.
+    pub position: Position,
+    /// Its server was streaming at the last probe, and may have received more since.
+    pub is_streaming: bool,
 }
 
 /// The status of a running standby that can write to the store while the leader cannot.

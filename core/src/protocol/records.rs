@@ -56,10 +56,26 @@ pub struct Heartbeat {
     /// The end of the leader's WAL when the heartbeat was sent. Until the epoch is activated, it is at least
     /// the value that the previous leader published.
     pub end: Lsn,
+    /// The end of a record that as many members of the quorum record have flushed as must acknowledge a commit; 0 if none is known.
+    /// A candidate that lacks it must not lead while another member may have it.
+    #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "is_unknown"))]
+    pub replicated: Lsn,
     /// A random value. A store restored from a backup reuses revisions, so two heartbeats could otherwise
     /// look identical.
     #[cfg_attr(feature = "serde", serde(default))]
     pub mark: Nonce,
+}
+
+#[cfg(feature = "serde")]
+fn is_unknown(lsn: &Lsn) -> bool {
+    *lsn == Lsn(0)
+}
+
+impl Heartbeat {
+    /// A heartbeat that says nothing about the standbys.
+    pub fn new(epoch: Epoch, end: Lsn, mark: Nonce) -> Heartbeat {
+        Heartbeat { epoch, end, replicated: Lsn(0), mark }
+    }
 }
 
 /// Lists the members that may be elected if the leader fails. Writing it activates an epoch.

@@ -64,8 +64,7 @@ pub struct Status {
     pub kept_wal: Option<KeptWal>,
 }
 
-/// WAL that the leader lacks because the store was [rebuilt](crate::rebuild) from another member's data directory, or because
-/// the cluster was demoted.
+/// WAL that the leader lacks, and that may contain acknowledged commits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct KeptWal {
@@ -73,6 +72,19 @@ pub struct KeptWal {
     pub from: Option<Position>,
     /// The end of the local WAL.
     pub end: Position,
+    /// Why the leader lacks it.
+    pub cause: KeptFor,
+}
+
+/// The reason why a leader lacks [`KeptWal`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum KeptFor {
+    /// The store was restored, or [rebuilt](crate::rebuild) from another member's data directory.
+    Recovery,
+    /// The cluster was demoted.
+    Demotion,
+    /// The leader wrote that WAL itself, and its storage has lost it.
+    LostWal,
 }
 
 /// A member's role in the terms of Patroni's REST API.
@@ -184,6 +196,13 @@ pub enum Blocked {
         /// How many more members must take part.
         more_needed: usize,
         /// The electable members that do not take part.
+        absent: Vec<Name>,
+    },
+    /// There is no leader, and all candidates lack WAL that was replicated, because storage has lost it.
+    WalMissing {
+        /// The position that the synchronous standbys had flushed.
+        replicated: Lsn,
+        /// The members that may have that WAL, and do not take part in the election.
         absent: Vec<Name>,
     },
     /// This member has no data directory, and there is no leader to clone from.

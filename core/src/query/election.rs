@@ -1,6 +1,8 @@
 //! Whether and from when this member may be elected. The rules are tabulated in [`crate::election`].
 
-use super::{early_failover, lease, maintenance, operator, procedure, ranking, rollback, standby_cluster};
+use super::{
+    early_failover, lease, lost_wal, maintenance, operator, procedure, ranking, rollback, standby_cluster,
+};
 use crate::protocol::event::Eligibility;
 use crate::protocol::instance::{Data, Instance};
 use crate::protocol::records::{LeaseRecord, Released};
@@ -98,11 +100,12 @@ pub(crate) fn base_eligibility(state: &State) -> Option<(Eligibility, Time)> {
     let newer = !active.quorum.members.is_empty()
         && data.position.epoch > active.epoch
         && !standby_cluster::is_promoted_since(state, data.position.epoch);
-    if synchronous && newer && !led && is_in_active_history(state, data) {
+    let is_complete = newer && lost_wal::missing_before_promotion(state, data).is_none();
+    if synchronous && is_complete && !led && is_in_active_history(state, data) {
         return Some((Eligibility::Complete, failover_time(state, record)));
     }
     if synchronous {
-        return (listed && is_in_active_history(state, data))
+        return ((listed || led) && is_in_active_history(state, data))
             .then(|| (Eligibility::Pledged, seal_time(state, record)));
     }
     ((listed || led || newer) && is_in_active_history(state, data))
@@ -157,21 +160,24 @@ fn inactive_timelines<'a>(state: &State, data: &'a Data) -> impl Iterator<Item =
 
 /// Whether a data directory belongs to the history of the last activated epoch. Later timelines from failed promotions are
 /// allowed, because no other member may be able to lead.
-fn is_in_active_history(state: &State, data: &Data) -> bool {
+pub(crate) fn is_in_active_history(state: &State, data: &Data) -> bool {
     let (view, persistent) = (state.store.view(), state.local.persistent());
     let active_part = Data { position: comparable_position(state, data), ..data.clone() };
     inactive_timelines(state, data).all(|(epoch, _)| was_elected(state, *epoch))
         && lineage::contains(view, state.store.active_epoch(), persistent, &active_part) == Some(true)
 }
 
-/// Whether the last leader lacks more of its own published WAL than the lag limit allows, as after a storage fault or a restore.
-/// A crash can lose a few bytes, because the published position may lie inside a record.
+/// Whether the last leader lacks a record that it has flushed, or more of its published WAL than the lag limit allows, as after a
+/// storage fault or a restore. It is then elected only like a standby.
 ///
 /// An asynchronous leader that was elected again despite that may repeat a failed promotion. A synchronous one may not, because its
 /// standbys have the commits. Its loss can show that late, when a successor has published its own position.
 fn has_lost_wal(state: &State, data: &Data) -> bool {
     let may_retry = data.position.epoch > state.store.active_epoch() && !state.store.has_synchronous_quorum();
-    !may_retry && lease::lag(state, comparable_position(state, data)) > state.config().lag_bytes_max
+    let own = comparable_position(state, data);
+    !may_retry
+        && (lease::lag(state, own) > state.config().lag_bytes_max
+            || lost_wal::missing_written(state, own).is_some())
 }
 
 /// When this member may take over from a leader that shut down cleanly; `None` unless it has all of that leader's WAL.

@@ -10,6 +10,7 @@ pub(crate) mod failsafe;
 pub(crate) mod health;
 pub(crate) mod heartbeat;
 pub(crate) mod lease;
+pub(crate) mod lost_wal;
 pub(crate) mod maintenance;
 pub(crate) mod operator;
 pub(crate) mod procedure;

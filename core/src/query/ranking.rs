@@ -59,12 +59,33 @@ pub(crate) fn valid_seals(state: &State) -> impl Iterator<Item = &Versioned<WalS
 /// which is ahead of this one. Every acknowledged commit is on at least one of them.
 pub(crate) fn electors(state: &State) -> Option<Vec<(Key, Revision)>> {
     let quorum = state.store.quorum().filter(|quorum| quorum.acks > 0)?;
-    let ours = valid_seals(state).find(|seal| seal.member == *state.me())?.position;
+    let ours = own_seal(state)?.position;
     let not_ahead = valid_seals(state).filter(|seal| seal.position <= ours);
     let electors: Vec<_> = not_ahead.map(|seal| seal.member.clone()).collect();
     let keys = electors.iter().flat_map(|name| [Key::Pledge(name.clone()), Key::Member(name.clone())]);
+    let is_unlisted = !electors.contains(state.me());
+    let keys = keys.chain(is_unlisted.then(|| Key::Pledge(state.me().clone())));
     let revisions = keys.map(|key| (key.clone(), state.store.revision(&key))).collect();
     (electors.len() >= quorum.seals_needed()).then_some(revisions)
+}
+
+/// This member's seal, if it counts in this election. The last leader has one if it has lost WAL.
+fn own_seal(state: &State) -> Option<&Versioned<WalSeal>> {
+    match last_leader(state) {
+        Some((name, data_dir)) if name == state.me() => {
+            seal_of(state, name, *data_dir).filter(|seal| is_current(state, seal))
+        }
+        Some(_) | None => valid_seals(state).find(|seal| seal.member == *state.me()),
+    }
+}
+
+/// Whether every data directory that the quorum record names has been sealed at `position` or earlier, or has been replaced. No WAL
+/// beyond that position is worth waiting for then.
+pub(crate) fn is_furthest_of_all(state: &State, position: Position) -> bool {
+    last_leader(state).into_iter().chain(other_electable(state)).all(|(name, data_dir)| {
+        state.store.was_recloned(name, *data_dir)
+            || seal_of(state, name, *data_dir).is_some_and(|seal| seal.position <= position)
+    })
 }
 
 /// The other members that the quorum lists.

@@ -1,9 +1,9 @@
 //! Decides whether a standby can follow the leader as it is, or needs a rewind or a re-clone.
 
-use super::{lease, procedure, rollback, standby_cluster, startup};
+use super::{lease, lost_wal, procedure, rollback, standby_cluster, startup};
 use crate::protocol::instance::{Data, Instance};
 use crate::protocol::operation::Operation;
-use crate::protocol::status::KeptWal;
+use crate::protocol::status::{KeptFor, KeptWal};
 use crate::rules::{copied, lineage, rebuild};
 use crate::state::State;
 use crate::types::{DataDirId, Epoch, Name, Position, Time};
@@ -44,15 +44,26 @@ pub(crate) fn needs_repair(state: &State, now: Time, data: &Data) -> bool {
 }
 
 /// The WAL for which a data directory is not repaired, because it may contain commits that a restore or rebuild of the store has
-/// left out, or that the cluster has lost in a demotion. Only an operator's re-clone discards it.
+/// left out, or that the cluster has lost in a demotion or by a fault of the leader's storage. Only an operator's re-clone discards it.
 pub(crate) fn kept_wal(state: &State, now: Time) -> Option<KeptWal> {
     // Nonces do not identify the timelines of another site, so only the agent can find where this WAL begins.
     let demoted = |data| {
-        standby_cluster::may_have_unique_commits(state, data)
-            .then_some(KeptWal { from: None, end: data.position })
+        standby_cluster::may_have_unique_commits(state, data).then_some(KeptWal {
+            from: None,
+            end: data.position,
+            cause: KeptFor::Demotion,
+        })
     };
     let restored = |data: &Data| {
-        rollback::is_store_restored(state).then(|| KeptWal { from: divergence(state), end: data.position })
+        rollback::is_store_restored(state).then(|| KeptWal {
+            from: divergence(state),
+            end: data.position,
+            cause: KeptFor::Recovery,
+        })
+    };
+    let lost = |data: &Data| {
+        let from = lost_wal::lost_by_leader(state, data)?;
+        Some(KeptWal { from: Some(from), end: data.position, cause: KeptFor::LostWal })
     };
     let wal = match state.instance() {
         // The operator has accepted that loss.
@@ -60,7 +71,8 @@ pub(crate) fn kept_wal(state: &State, now: Time) -> Option<KeptWal> {
         Instance::Stopped { data, .. } if needs_repair(state, now, data) => {
             rebuild::left_out(state.store.view(), state.local.persistent(), data)
                 .or_else(|| demoted(data))
-                .or_else(|| restored(data))?
+                .or_else(|| restored(data))
+                .or_else(|| lost(data))?
         }
         Instance::Standby { data, starved: true, .. } if !state.lease.is_held() => demoted(data)?,
         _ => return None,

@@ -1,6 +1,6 @@
 //! Computes a member's [`Status`].
 
-use super::{early_failover, failsafe, lease, maintenance, operator, procedure, rejoin, sites};
+use super::{early_failover, failsafe, lease, lost_wal, maintenance, operator, procedure, rejoin, sites};
 use crate::protocol::instance::Instance;
 use crate::protocol::records::{LeaseRecord, QuorumRecord};
 use crate::protocol::status::{Blocked, MemberRole, PostgresState, ServiceRole, Status};
@@ -151,6 +151,14 @@ fn no_leader(state: &State, record: &LeaseRecord, now: Time) -> Option<Blocked> 
     let (sealed, absent): (Vec<_>, Vec<_>) = active.quorum.members.iter().partition(has_sealed);
     let more_needed = active.quorum.seals_needed().saturating_sub(sealed.len());
     let best = sealed.iter().max_by_key(|(name, _)| state.store.seal(name).map(|seal| seal.position));
+    let furthest = best.and_then(|(name, _)| state.store.seal(name));
+    if more_needed == 0
+        && let Some(replicated) = furthest.and_then(|seal| lost_wal::missing_replicated(state, seal.position))
+    {
+        let leader = Some((&active.leader, &active.leader_copy)).filter(|leader| !has_sealed(leader));
+        let absent = leader.into_iter().chain(absent).map(|(name, _)| name.clone()).collect();
+        return Some(Blocked::WalMissing { replicated, absent });
+    }
     Some(Blocked::NoLeader {
         last_leader: active.leader.clone(),
         best: best.filter(|_| more_needed == 0).map(|(name, _)| (*name).clone()),

@@ -15,7 +15,7 @@ use crate::types::{DataDirId, Epoch, Incarnation, MachineId, Name, Nonce, Span};
 use alloc::vec;
 use alloc::vec::Vec;
 
-pub use crate::protocol::status::KeptWal;
+pub use crate::protocol::status::{KeptFor, KeptWal};
 pub use crate::types::LastSeen;
 
 /// The number of epochs to skip, so that epochs which this member never saw are not reused.
@@ -75,7 +75,7 @@ pub(crate) fn left_out(view: &View, saved: &PersistentState, data: &Data) -> Opt
         return None;
     }
     let Some(from) = lineage::divergence_point(view, view.epoch(), saved, data) else {
-        return (end.epoch <= rebuilt).then_some(KeptWal { from: None, end });
+        return (end.epoch <= rebuilt).then_some(KeptWal { from: None, end, cause: KeptFor::Recovery });
     };
     let was_elected = |epoch: &Epoch| {
         *epoch > rebuilt
@@ -83,7 +83,11 @@ pub(crate) fn left_out(view: &View, saved: &PersistentState, data: &Data) -> Opt
     };
     let first_elected = data.forks.range(..=end.epoch).find(|(epoch, _)| was_elected(epoch));
     let older_end = first_elected.map_or(end.lsn, |(_, fork)| fork.lsn);
-    (from.epoch <= rebuilt && from.lsn < older_end).then_some(KeptWal { from: Some(from), end })
+    (from.epoch <= rebuilt && from.lsn < older_end).then_some(KeptWal {
+        from: Some(from),
+        end,
+        cause: KeptFor::Recovery,
+    })
 }
 
 /// Whether this data directory has WAL that the last rebuild has left out, so that another rebuild from it can correct the
@@ -139,7 +143,7 @@ fn released_at(
     records.extend(vec![
         Record::Initialize(Initialize { by, boot, system: Some(data.system), foreign: false }),
         Record::Reign(LeaseRecord { epoch, holder, boot, machine, nonce, ttl, suspect_after, released }),
-        Record::Beat(Heartbeat { epoch, end: position.lsn, mark: nonce }),
+        Record::Beat(Heartbeat::new(epoch, position.lsn, nonce)),
         Record::Rule(QuorumRecord {
             epoch: position.epoch,
             leader: me.clone(),

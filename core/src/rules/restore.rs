@@ -87,7 +87,7 @@ pub(crate) fn records(
             suspect_after,
             released,
         }),
-        Record::Beat(Heartbeat { epoch, end: position.lsn, mark: nonce }),
+        Record::Beat(Heartbeat::new(epoch, position.lsn, nonce)),
         Record::Rule(QuorumRecord { epoch, leader: source.clone(), leader_copy: data_dir, quorum }),
         Record::Pledge(WalSeal { member: RESTORED.into(), epoch, held: false, position, copy: data_dir }),
     ]);

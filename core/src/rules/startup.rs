@@ -43,7 +43,7 @@ mod tests {
     fn yields(epochs: &[u32], timeline: u32) -> bool {
         let (mut view, mut startup) = (View::default(), Startup::default());
         for (epoch, revision) in epochs.iter().zip(1..) {
-            let beat = Heartbeat { epoch: Epoch(*epoch), end: Lsn(1), mark: Nonce(1) };
+            let beat = Heartbeat::new(Epoch(*epoch), Lsn(1), Nonce(1));
             view.put(Record::Beat(beat), Revision(revision));
             startup.observe(&view, *epoch == 4);
             startup.observe(&view, *epoch == 4);

@@ -10,6 +10,7 @@ use alloc::vec::Vec;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub(crate) enum Purpose {
+    Comparison,
     Crash,
     CutOff,
     EarlyFailover,
@@ -65,6 +66,7 @@ impl Inquiries {
                 Question::ReplayBytes(_)
                 | Question::Liveness(..)
                 | Question::Candidacy(_)
+                | Question::WalEnd(_)
                 | Question::StoreAccess(_) => {}
                 Question::Release(_, release) => visitor.nonce(&mut release.nonce),
             }

@@ -4,6 +4,7 @@
 //! each other. Their serialized field names are those of journal snapshots, which must stay readable.
 
 mod backoff;
+pub(crate) mod comparison;
 pub(crate) mod crash;
 pub(crate) mod cut_off;
 pub(crate) mod disturbance;
@@ -72,6 +73,8 @@ pub(crate) struct State {
     pub rollback: rollback::Rollback,
     #[cfg_attr(feature = "serde", serde(default))]
     pub cut_off: cut_off::CutOff,
+    #[cfg_attr(feature = "serde", serde(default))]
+    pub comparison: comparison::Comparison,
 }
 
 impl State {
@@ -96,6 +99,7 @@ impl State {
             host: host::Host::default(),
             rollback: rollback::Rollback::default(),
             cut_off: cut_off::CutOff::default(),
+            comparison: comparison::Comparison::default(),
         }
     }
 

@@ -5,10 +5,11 @@ use crate::action::output::Output;
 use crate::action::{exit, operation, store};
 use crate::protocol::event::{Eligibility, Event};
 use crate::protocol::instance::Instance;
+use crate::protocol::notice::Notice;
 use crate::protocol::operation::Op;
 use crate::protocol::records::{Key, Record, WalSeal};
 use crate::protocol::timer::{Timer, Timers};
-use crate::query::{election, operator, ranking};
+use crate::query::{election, lost_wal, operator, ranking};
 use crate::state::State;
 use crate::state::role::{Candidate, ClaimKind, Role};
 use alloc::vec;
@@ -78,6 +79,14 @@ fn claim_in_turn(state: &mut State, out: &mut Output, candidate: &Candidate, sea
             report_wait(state, out, Event::LacksPledges { have, needed });
         }
         if state.config().priority == 0 || out.now < ranking::defers_until(state, candidate) {
+            return None;
+        }
+        if let Some(flushed) = lost_wal::missing_replicated(state, seal.position)
+            && !ranking::is_furthest_of_all(state, seal.position)
+        {
+            if ranking::electors(state).is_some() && state.role.report_wait_once() {
+                out.report(Notice::LacksWal { end: seal.position, flushed });
+            }
             return None;
         }
         return claiming::begin(state, out, ClaimKind::Takeover(Eligibility::Pledged));

@@ -4,12 +4,12 @@
 //! because any of the attempts may have been the one applied.
 
 use crate::action::output::Output;
-use crate::action::{self, store};
+use crate::action::{self, comparison, store};
 use crate::protocol::event::{Eligibility, Event};
 use crate::protocol::instance::Data;
 use crate::protocol::quorum::Quorum;
 use crate::protocol::records::{EpochRecord, Heartbeat, Initialize, Key, LeaseRecord, QuorumRecord, Record};
-use crate::query::{election, lease, ranking, replication, standby_cluster, timing};
+use crate::query::{election, lease, lost_wal, ranking, replication, standby_cluster, timing};
 use crate::rules::{self, reservation};
 use crate::state::State;
 use crate::state::role::{Claim, ClaimKind, HistoryReset, LeaseKind, PrimaryState, Role};
@@ -25,6 +25,11 @@ pub(super) fn begin(state: &mut State, out: &mut Output, kind: ClaimKind) -> Opt
         ClaimKind::Resume => state.store.is_standby_cluster(),
         ClaimKind::Takeover(_) => state.store.is_standby_cluster() || standby_cluster::wants_demotion(state),
     };
+    let relies_on_position =
+        matches!(kind, ClaimKind::Takeover(Eligibility::Leader | Eligibility::Listed | Eligibility::Pledged));
+    if relies_on_position && !comparison::is_complete(state, out) {
+        return None;
+    }
     begin_for(state, out, kind, if standby { LeaseKind::Standby } else { LeaseKind::Primary })
 }
 
@@ -134,7 +139,13 @@ fn send_claim(state: &mut State, out: &mut Output, claim: &Claim) {
         (_, LeaseKind::Standby, Some(data)) => data.position.lsn,
         (_, _, _) => claim.reset.as_ref().map_or(published.max(ours), |reset| reset.end),
     };
-    let mut put = vec![Record::Reign(record), Record::Beat(Heartbeat { epoch, end, mark: nonce })];
+    let replicated = match claim.kind {
+        ClaimKind::Resume => state.store.heartbeat().map_or(Lsn(0), |heartbeat| heartbeat.replicated),
+        ClaimKind::Takeover(_) if claim.reset.is_none() => lost_wal::replicated_at_claim(state, ours),
+        ClaimKind::Takeover(_) | ClaimKind::First => Lsn(0),
+    };
+    let mut put =
+        vec![Record::Reign(record), Record::Beat(Heartbeat { epoch, end, replicated, mark: nonce })];
     if claim.kind != ClaimKind::Resume && claim.lease != LeaseKind::Standby {
         put.push(Record::Epoch(EpochRecord { epoch, holder, nonce, fork: None, checkpointed: false }));
     }

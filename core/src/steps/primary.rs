@@ -2,13 +2,15 @@
 
 use super::claiming;
 use crate::action::output::Output;
-use crate::action::{crash, cut_off, demote, exit, fencing, operation, restart, switchover};
+use crate::action::{comparison, crash, cut_off, demote, exit, fencing, operation, restart, switchover};
 use crate::protocol::event::Event;
 use crate::protocol::instance::Instance;
 use crate::protocol::notice::Notice;
 use crate::protocol::operation::Op;
 use crate::protocol::timer::{Timer, Timers};
-use crate::query::{self, health, heartbeat, maintenance, procedure, replication, sites, standby_cluster};
+use crate::query::{
+    self, health, heartbeat, lost_wal, maintenance, procedure, replication, sites, standby_cluster,
+};
 use crate::state::State;
 use crate::state::health::PROBE_GRACE;
 use crate::state::requests::RestartStep;
@@ -89,7 +91,11 @@ fn restart_in_place(state: &mut State, out: &mut Output) {
     if crashed && restarts >= state.config().restarts_max {
         return give_up_restarts(state, out);
     }
-    if !crash::choose(state, out) {
+    if gives_up_for_lost_wal(state, out) {
+        return;
+    }
+    let is_compared = comparison::is_complete(state, out);
+    if !crash::choose(state, out) || !is_compared {
         return;
     }
     fencing::start_writable(state, out, Op::StartInPlace);
@@ -103,6 +109,16 @@ fn restart_in_place(state: &mut State, out: &mut Output) {
         out.emit(Event::PrimaryDied { restart: restarts + 1 });
     }
     state.health.note_healthy(out.now, state.settings.config());
+}
+
+/// Gives up the lease if the server has lost WAL, and returns whether it did. A restart in place would write other WAL at the same
+/// positions of this timeline.
+fn gives_up_for_lost_wal(state: &mut State, out: &mut Output) -> bool {
+    let Some(end) = state.local.data().map(|data| data.position) else { return false };
+    let Some(flushed) = lost_wal::missing_written(state, end) else { return false };
+    out.report(Notice::LacksWal { end, flushed });
+    demote::give_up(state, out);
+    true
 }
 
 /// In maintenance mode no election follows, so the lease goes to the member that the operator has named.

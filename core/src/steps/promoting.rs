@@ -4,8 +4,9 @@ use crate::action::output::Output;
 use crate::action::{demote, fencing, operation};
 use crate::protocol::event::Event;
 use crate::protocol::instance::Instance;
+use crate::protocol::notice::Notice;
 use crate::protocol::operation::Op;
-use crate::query::{health, heartbeat, procedure, replication, startup};
+use crate::query::{health, heartbeat, lost_wal, procedure, replication, startup};
 use crate::state::State;
 use crate::state::role::{DemotionReason, PrimaryState, Role};
 use crate::types::{Epoch, Position};
@@ -65,7 +66,13 @@ fn await_activation(
         state.election.note_promotion_succeeded();
         return Some(Role::Primary(PrimaryState::default()));
     }
-    if procedure::must_step_down(state) && replication::due_quorum_record(state, epoch, out.now).is_none() {
+    if let Some(flushed) = state.local.data().and_then(|data| lost_wal::missing_before_promotion(state, data))
+    {
+        out.report(Notice::LacksWal { end: switch_point, flushed });
+        demote::give_up(state, out);
+    } else if procedure::must_step_down(state)
+        && replication::due_quorum_record(state, epoch, out.now).is_none()
+    {
         // Activation is waiting for standbys, which may never connect.
         abort_for_exit(state, out);
     } else if replication::is_synchronous(state) {

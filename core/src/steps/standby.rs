@@ -2,14 +2,17 @@
 
 use super::claiming;
 use crate::action::output::Output;
-use crate::action::{self, exit, operation, restart, space, store};
+use crate::action::{self, comparison, exit, operation, restart, space, store};
 use crate::protocol::event::{Eligibility, Event};
 use crate::protocol::instance::{Data, Instance, PersistentState};
+use crate::protocol::notice::Notice;
 use crate::protocol::operation::Op;
 use crate::protocol::records::{Key, Record, WalSeal};
 use crate::protocol::timer::{Timer, Timers};
 use crate::protocol::transaction::Request;
-use crate::query::{election, lease, maintenance, procedure, rejoin, rollback, standby_cluster, startup};
+use crate::query::{
+    election, lease, lost_wal, maintenance, procedure, rejoin, rollback, standby_cluster, startup,
+};
 use crate::rules::adopt::derived_lineage;
 use crate::rules::standby_cluster::REMOTE;
 use crate::state::State;
@@ -27,6 +30,7 @@ pub(super) fn step(state: &mut State, out: &mut Output) -> Option<Role> {
     if !state.local.is_writable() && action::maintenance::release_abandoned_lease(state, out) {
         return None;
     }
+    comparison::report_to_leader(state, out);
     match state.instance().clone() {
         Instance::Unknown => operation::start(state, out, Op::Look),
         Instance::Standby { .. } | Instance::Stopped { .. } if procedure::is_replaced(state) => {
@@ -271,6 +275,7 @@ fn start_election_if_due(state: &mut State, out: &mut Output) -> Option<Role> {
         }
         Eligibility::Listed | Eligibility::Pledged | Eligibility::Consented => {
             report_election_cause(state, out);
+            report_lost_wal(state, out);
             if state.options().suspend_timeout.is_some() {
                 // A leader that is back answers while the WAL sources are being closed, which cancels an early failover.
                 action::inquiry::restart_probe(state, out.now);
@@ -295,6 +300,14 @@ fn report_election_cause(state: &State, out: &mut Output) {
         None if out.now < changed_at + record.ttl => Event::HolderIsSilent { holder },
         None => Event::Lapsed { holder, after: out.now.since(changed_at) },
     });
+}
+
+fn report_lost_wal(state: &State, out: &mut Output) {
+    let Some(data) = state.local.data() else { return };
+    let end = election::comparable_position(state, data);
+    if let Some(flushed) = lost_wal::missing_written(state, end) {
+        out.report(Notice::LacksWal { end, flushed });
+    }
 }
 
 pub(super) fn timers(state: &State, timers: &mut Timers) {

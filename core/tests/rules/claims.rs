@@ -26,7 +26,7 @@ fn claim_is_one_transaction_over_all_preconditions() {
     let lease_record = LeaseRecord { boot: Incarnation(7), nonce, ..lease_record(2, "a") };
     let put = vec![
         Record::Reign(lease_record),
-        Record::Beat(Heartbeat { epoch, end, mark: nonce }),
+        Record::Beat(Heartbeat::new(epoch, end, nonce)),
         Record::Epoch(EpochRecord { epoch, holder, nonce, fork: None, checkpointed: false }),
     ];
     assert_eq!(claim.request, Request::Transact(Txn { compare, put }));

@@ -107,7 +107,7 @@ pub fn lease_record(epoch: u32, holder: &str) -> LeaseRecord {
 
 /// A heartbeat from the leader of `epoch`, whose WAL ends at `end`.
 pub fn heartbeat(epoch: u32, end: u64) -> Record {
-    Record::Beat(Heartbeat { epoch: Epoch(epoch), end: Lsn(end), mark: Nonce(0) })
+    Record::Beat(Heartbeat::new(Epoch(epoch), Lsn(end), Nonce(0)))
 }
 
 /// The asynchronous election quorum record that `leader` wrote in `epoch`.
@@ -149,8 +149,10 @@ pub fn store_led_by_a(epoch: u32) -> View {
     let (by, system) = ("a".into(), Some(SYSTEM));
     write(&mut view, [Record::Initialize(Initialize { by, boot: Incarnation(1), system, foreign: false })]);
     write(&mut view, ["a", "b", "c"].map(|name| Record::Member(member(name, 1))));
-    for epoch in 1..=epoch {
-        write(&mut view, [Record::Epoch(epoch_record(epoch, "a", Some(fork_of(epoch))))]);
+    // Another member has led the epoch before, so that WAL beyond its end is no sign of a loss on `a`.
+    for number in 1..=epoch {
+        let holder = if number + 1 == epoch { "d" } else { "a" };
+        write(&mut view, [Record::Epoch(epoch_record(number, holder, Some(fork_of(number))))]);
     }
     write(&mut view, [Record::Rule(quorum_record(epoch, "a", &["b", "c"]))]);
     write(&mut view, [Record::Reign(lease_record(epoch, "a"))]);

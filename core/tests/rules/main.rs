@@ -26,6 +26,7 @@ mod health;
 mod heartbeats;
 mod late_answers;
 mod lost_address;
+mod lost_wal;
 mod maintenance;
 mod manual_failover;
 mod messages;

@@ -99,6 +99,7 @@ fn unlisted_timeline_with_the_leaders_number_is_recloned() {
         let postgres = Instance::Stopped { data, clean: true, signal: true };
         let mut store = store_led_by_a(3);
         store.epochs.remove(&Epoch(2));
+        write(&mut store, [Record::Epoch(epoch_record(1, "d", Some(fork_of(1))))]);
         write(&mut store, [Record::Epoch(epoch_record(3, "a", Some(at(1, 100))))]);
         Host::started(config("b"), persistent_state("b", &[1]), store, postgres).take_operation().operation.op
     };

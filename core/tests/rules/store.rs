@@ -290,7 +290,7 @@ fn epoch_record_before_the_first_read_is_not_a_rollback() {
 #[test]
 fn later_heartbeat_overrides_recorded_rollback() {
     let mut store = rolled_back_store();
-    write(&mut store, [Record::Beat(Heartbeat { epoch: Epoch(2), end: Lsn(210), mark: nonce_of(2) })]);
+    write(&mut store, [Record::Beat(Heartbeat::new(Epoch(2), Lsn(210), nonce_of(2)))]);
     let b = Host::started(config("b"), persistent_state("b", &[1, 2]), store, in_recovery(at(2, 200)));
     assert_eq!(b.node.needs_operator(), None);
     assert!(b.node.deadline(b.now).is_some(), "the election timer runs as usual");

@@ -165,10 +165,11 @@ fn last_leader_that_lost_wal_competes_normally() {
         }
         a
     };
-    let bound = 200 + 1_048_576;
-    assert_eq!(led(bound, 2).role(), "claiming", "the published end may be inside a WAL record");
-    assert_eq!(led(bound + 1, 3).role(), "standby", "an unactivated successor carried the position over");
-    let mut a = led(bound + 1, 2);
+    // The first end of a page beyond the lag limit.
+    let beyond = 1_048_576 + 8_192;
+    assert_eq!(led(1_048_576, 2).role(), "claiming", "the published end may be inside a WAL record");
+    assert_eq!(led(beyond, 3).role(), "standby", "an unactivated successor carried the position over");
+    let mut a = led(beyond, 2);
     assert_eq!((a.role(), election_at(&a)), ("standby", Some(START + TTL)));
     a.wake_at(START + TTL);
     let read = a.take_read();
@@ -309,7 +310,7 @@ fn last_leader_needs_its_original_data_dir() {
 fn heartbeat_of_any_epoch_resets_expiry() {
     let mut b = Host::standby();
     b.advance(secs(4));
-    b.write_watched([Record::Beat(Heartbeat { epoch: Epoch(1), end: Lsn(1), mark: Nonce(0) })]);
+    b.write_watched([Record::Beat(Heartbeat::new(Epoch(1), Lsn(1), Nonce(0)))]);
     assert_eq!(election_at(&b), Some(START + secs(4) + TTL), "any change of the record counts");
 }
 

@@ -23,7 +23,7 @@ fn configure(config: &mut Config) {
     config.suspect_after = Span(3);
 }
 
-fn bounds(faults: u8) -> Bounds {
+pub(super) fn bounds(faults: u8) -> Bounds {
     Bounds {
         epoch_max: 2,
         commits: 1,
@@ -48,7 +48,7 @@ const ISOLATION: &[Fault] = &[
     Fault::Cut(C, A),
 ];
 
-const BASE: WorldSpec = WorldSpec { hosts: 3, configure, restrict: one_failover, ..DEFAULT };
+pub(super) const BASE: WorldSpec = WorldSpec { hosts: 3, configure, restrict: one_failover, ..DEFAULT };
 
 pub(super) const PARTITION: WorldSpec = WorldSpec {
     name: "default-partition",

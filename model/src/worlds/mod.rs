@@ -7,6 +7,7 @@ mod crash;
 mod defaults;
 mod goals;
 mod initial;
+mod lost_wal;
 mod quorum;
 mod restore;
 pub mod restrict;

@@ -139,7 +139,7 @@ mod tests {
         assert!(is_deposed(&other));
         let end = world.hosts[0].postgres.data.as_ref().unwrap().end.0 + world.setup.configs[0].lag_bytes_max;
         for (revision, end, deposed) in [(91, end, false), (92, end + 1, true)] {
-            let heartbeat = Record::Beat(Heartbeat { epoch, end: Lsn(end), mark: Nonce(0) });
+            let heartbeat = Record::Beat(Heartbeat::new(epoch, Lsn(end), Nonce(0)));
             Arc::make_mut(&mut world.store.view).put(heartbeat, Revision(revision));
             assert_eq!(is_deposed(&world), deposed);
         }

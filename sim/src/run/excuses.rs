@@ -48,6 +48,7 @@ impl Run {
             later.map(|(_, record)| &record.holder).any(|holder| holder == world.setup.name(commit.host))
         };
         if lost.is_at_risk || lost.commits.iter().any(has_led) {
+            self.note_lost_by_leader(leader, &lost.commits);
             return EXCUSED_PROMOTION;
         }
         if !lost.commits.iter().all(|commit| commit.is_on(world, leader)) {

@@ -1,4 +1,4 @@
-//! I8 after a rebuild of the store or a demotion of the cluster: an acknowledged commit that the leader lacks is discarded only after
+//! I8 after a rebuild of the store, a demotion of the cluster or a leader's loss of WAL: an acknowledged commit that the leader lacks is discarded only after
 //! an operator's consent: for the member that has it, or in a manual failover away from a standby leader that has it.
 
 use super::losses::Commit;
@@ -31,6 +31,22 @@ impl Run {
         }
         if !self.left_out.is_empty() {
             *self.counts.told.entry("rebuild left out commits").or_default() += 1;
+        }
+    }
+
+    /// Notes the other members' copies of the `lost` commits that `leader` has written itself, and has left out of its next timeline.
+    pub(super) fn note_lost_by_leader(&mut self, leader: HostId, lost: &[Commit]) {
+        let world = &self.world;
+        let Some(data) = &world.hosts[usize::from(leader)].postgres.data else { return };
+        for commit in lost.iter().filter(|commit| commit.by == leader && !commit.is_on(world, leader)) {
+            let is_continued = data
+                .timelines
+                .windows(2)
+                .any(|pair| pair[0].epoch == commit.epoch && pair[0].by == leader && pair[1].by == leader);
+            if is_continued {
+                let copies = (0..world.hosts.len() as HostId).map(|host| Commit { host, ..*commit });
+                self.left_out.extend(copies.filter(|copy| copy.is_on(world, copy.host)));
+            }
         }
     }
 
@@ -97,7 +113,7 @@ impl Run {
         if let Some(commit) = self.left_out.iter().find(is_discarded_unasked) {
             let name = world.setup.name(commit.host);
             let what = format!(
-                "data preservation: {name} discards commits that a rebuild has left out, without consent"
+                "data preservation: {name} discards commits that a rebuild or a loss of WAL has left out, without consent"
             );
             self.record_violation(Violation { id: "I8", what });
         }

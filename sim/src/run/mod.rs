@@ -17,6 +17,7 @@ mod labels;
 mod left_out;
 mod losses;
 mod lost_address;
+mod lost_wal_phase;
 mod merged_updates;
 mod outcome;
 mod phases;

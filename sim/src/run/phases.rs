@@ -194,6 +194,11 @@ impl Run {
             Phase::Handover => match self.advance_handover() {
                 Some(length_us) => self.enter(Phase::Handover, length_us),
                 None if self.plan_procedure() => self.enter(Phase::Procedure, SETTLE_US),
+                None if self.begin_lost_wal() => self.enter(Phase::LostWal, 5 * SETTLE_US),
+                None => self.phase = Phase::Over,
+            },
+            Phase::LostWal => match self.advance_lost_wal() {
+                Some(length_us) => self.enter(Phase::LostWal, length_us),
                 None => self.phase = Phase::Over,
             },
             Phase::Procedure => match self.advance_procedure() {

@@ -3,6 +3,7 @@
 use super::bias::Bias;
 use super::inquiries::Inquiries;
 use super::losses::{Commit, LostWrites, Reverted};
+use super::lost_wal_phase::LostWal;
 use super::outcome::{Counts, Outcome};
 use super::procedure::Simulated;
 use super::restores::Restores;
@@ -45,9 +46,11 @@ pub struct Run {
     pub(super) restores: Option<Restores>,
     /// `None` outside the procedure phase.
     pub(super) procedure: Option<Simulated>,
+    /// `None` before the phase in which storage loses WAL.
+    pub(super) lost_wal: Option<LostWal>,
     /// `None` in a run whose watches report each update.
     pub(super) watch_lag: Option<WatchLag>,
-    /// The commits that the last rebuild of the store has left out, while their hosts have them.
+    /// The commits that the last rebuild of the store has left out, or that a leader's storage has lost, while their hosts have them.
     pub(super) left_out: Vec<Commit>,
     /// The commits whose loss an operator has accepted in a manual failover of a standby cluster.
     pub(super) accepted_losses: Vec<Commit>,
@@ -122,6 +125,8 @@ pub(super) enum Phase {
     Handover,
     /// A restore of the cluster or a rolling restart is interrupted.
     Procedure,
+    /// The storage of one member loses or damages WAL.
+    LostWal,
     /// The run has ended.
     Over,
 }
@@ -153,6 +158,7 @@ impl Run {
             left_out: Vec::new(),
             accepted_losses: Vec::new(),
             lost_writes: LostWrites::default(),
+            lost_wal: None,
             reverted: None,
             restored_at: 0,
             plan: plan.clone(),

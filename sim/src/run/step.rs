@@ -72,6 +72,9 @@ impl Run {
         let gap = 1_000_000 / self.plan.knobs.commits_per_s.max(1);
         let at = self.world.now + gap;
         self.schedule.at(at, Event::Commit(HostId::MAX));
+        if self.lost_wal.as_ref().is_some_and(|phase| phase.is_idle) {
+            return;
+        }
         for host in 0..self.hosts() {
             if self.world.hosts[usize::from(host)].postgres.can_acknowledge() {
                 self.step(&Event::Commit(host));

@@ -4,7 +4,7 @@ use super::event::HostId;
 use super::ghost::DataViolation;
 use super::host::Host;
 use super::output::StepOutput;
-use super::postgres::Process;
+use super::postgres::{Data, Process};
 use super::state::World;
 use primacy_core::quorum::SyncStandbys;
 use primacy_core::store::{QuorumRecord, Record};
@@ -42,10 +42,31 @@ impl World {
         if before == SyncStandbys::block_commits() && acks.needed > 0 && *acks != before {
             self.expose_to_clients(host);
         }
+        if before == SyncStandbys::block_commits() && *acks != before {
+            self.audit_restart(host);
+        }
         self.acknowledge_mixed(host, &before, acks);
         self.acknowledge(host);
         output.possible.push(super::event::Event::Look(host));
         true
+    }
+
+    /// Notes whether a server that is about to restart in place lacks synchronous commits of its own timeline.
+    pub(super) fn note_restart(&mut self, host: HostId) {
+        let Some(data) = &self.hosts[usize::from(host)].postgres.data else { return };
+        let Some(timeline) = data.timeline() else { return };
+        let required = self.record.promised.get(&(timeline.epoch, timeline.by));
+        if required.is_some_and(|end| *end > data.end) && !self.record.may_elect_any_member() {
+            self.record.restarted_short = Some(*timeline);
+        }
+    }
+
+    /// Checks that such a server never admits clients.
+    fn audit_restart(&mut self, host: HostId) {
+        let timeline = self.hosts[usize::from(host)].postgres.data.as_ref().and_then(Data::timeline);
+        if timeline.is_some_and(|timeline| self.record.restarted_short == Some(*timeline)) {
+            self.record.wrong = Some((host, DataViolation::Forgotten));
+        }
     }
 
     /// Records that clients can connect and read all WAL that the server started with. From then on that WAL

@@ -124,7 +124,9 @@ impl World {
             .iter()
             .all(|machine| machine.postgres.data.as_ref().is_none_or(|source| source.kept_from <= data.end));
         let machine = &self.hosts[usize::from(host)];
-        let wanted = machine.given_up == Some(machine.saved.copy) || self.is_replaced(data);
+        // A damaged record hides where the WAL really ends.
+        let is_damaged = data.apparent_end > data.end;
+        let wanted = machine.given_up == Some(machine.saved.copy) || self.is_replaced(data) || is_damaged;
         // A clone of the other site cannot know whether the first leader began with another clone of it.
         let unknown = self.setup.remote_site().is_some() && machine.saved.lineage.is_empty();
         if data.end > Lsn(0) && !wanted && !unknown && follows && data.timelines.iter().all(elected) {
@@ -429,8 +431,10 @@ impl World {
         let end =
             |data: &Data| leader.and_then(|by| data.reaches(quorum_record.epoch, by)).unwrap_or(data.end);
         let available = intact.map(|data| end(data).min(heartbeat.end)).max();
+        // A candidate finds a damaged record only in its promotion.
+        let known_end = data.end.max(data.apparent_end);
         available
-            .is_some_and(|available| available.0.saturating_sub(data.end.0) > node.config().lag_bytes_max)
+            .is_some_and(|available| available.0.saturating_sub(known_end.0) > node.config().lag_bytes_max)
     }
 
     /// Checks that the target of a switchover has all commits that the previous primary acknowledged.

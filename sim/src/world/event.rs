@@ -145,6 +145,11 @@ pub enum Fault {
     HostStarts(HostId),
     /// The storage of a host without power loses the last writes it had confirmed.
     WritesLost(HostId),
+    /// PostgreSQL crashes if it runs, and loses this many flushed records. Unlike after [`Fault::WritesLost`], all commits remain
+    /// required, so another member must have them.
+    WalLost(HostId, u8),
+    /// The same, but only the first of those records is damaged. The WAL seems complete until recovery ends there.
+    WalDamaged(HostId, u8),
     /// The host is suspended. Its clock keeps counting, but no process runs.
     HostSuspends(HostId),
     /// The host wakes up.
@@ -302,6 +307,8 @@ impl fmt::Display for Fault {
             Fault::GuardDies(host) => on(host, "the guard of HOST dies"),
             Fault::HostDies(host) => on(host, "host HOST dies"),
             Fault::WritesLost(host) => on(host, "the storage of HOST has lost confirmed writes"),
+            Fault::WalLost(host, _) => on(host, "the storage of HOST loses the end of the WAL"),
+            Fault::WalDamaged(host, _) => on(host, "the storage of HOST damages a record of the WAL"),
             Fault::HostStarts(host) => on(host, "host HOST starts"),
             Fault::HostSuspends(host) => on(host, "host HOST is suspended"),
             Fault::HostWakes(host) => on(host, "host HOST wakes up"),

@@ -61,6 +61,8 @@ impl World {
             Fault::GuardDies(host) => self.guard_dies(host, output),
             Fault::HostDies(host) => self.host_dies(host),
             Fault::WritesLost(host) => self.writes_lost(host),
+            Fault::WalLost(host, records) => self.wal_lost(host, records, output),
+            Fault::WalDamaged(host, records) => self.wal_damaged(host, records, output),
             Fault::HostStarts(host) => self.host_starts(host, output),
             Fault::HostSuspends(host) => self.host_suspends(host),
             Fault::HostWakes(host) => self.host_wakes(host, output),

@@ -64,5 +64,5 @@ pub fn lease_record(world: &mut World, epoch: u32, leader: &str) {
     let view = Arc::make_mut(&mut world.store.view);
     let next = Revision(view.as_of.0 + 1);
     view.put(Record::Reign(lease), next);
-    view.put(Record::Beat(Heartbeat { epoch, end: Lsn(0), mark: Nonce(0) }), next);
+    view.put(Record::Beat(Heartbeat::new(epoch, Lsn(0), Nonce(0))), next);
 }

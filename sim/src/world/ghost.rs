@@ -45,6 +45,8 @@ pub struct GhostState {
     pub beaten: u64,
     /// Storage has lost writes that it had confirmed, and the cluster has not been healthy since.
     pub forgetful: bool,
+    /// The timeline on which a primary was restarted without all of that timeline's synchronous commits.
+    pub restarted_short: Option<Timeline>,
     /// The last violation detected during a step, and the host that caused it.
     pub wrong: Option<(HostId, DataViolation)>,
 }

@@ -75,6 +75,7 @@ impl World {
                 .live_standby(peer, host)
                 .and_then(|node| node.store_access(self.local(peer)))
                 .map_or(Answer::Unknown, Answer::StoreAccess),
+            (Question::WalEnd(_), Some(peer)) => self.wal_end_of(peer, host),
             (Question::Release(..), Some(peer)) => {
                 self.live_standby(peer, host).map_or(Answer::Unknown, |_| Answer::Granted)
             }
@@ -84,6 +85,13 @@ impl World {
             (Question::Inventory(quorum, _), _) => Answer::Inventory(self.inventory(host, quorum)),
             _ => Answer::Unknown,
         }
+    }
+
+    /// The answer of an agent that runs and can be reached from `by`. A standby replays its WAL at once.
+    fn wal_end_of(&self, peer: HostId, by: HostId) -> Answer {
+        let node = self.hosts[usize::from(peer)].running().filter(|_| self.answers_probe(peer, by));
+        let Some(node) = node else { return Answer::Unknown };
+        Answer::WalEnd(node.wal_end(node.instance().data().map(|data| data.position.lsn)))
     }
 
     /// Every record of the world's WAL counts as a commit, and there are no slots.

@@ -1,6 +1,6 @@
 //! Leader probes and failsafe requests in models whose nodes make inquiries, as the agent's do.
 //!
-//! A probe is answered at once. A failsafe request arrives at once too, unless it stalls or its recipient is frozen; it may then arrive
+//! A probe or a comparison of WAL is answered at once. A failsafe request arrives at once too, unless it stalls or its recipient is frozen; it may then arrive
 //! at any time. A request that is lost or refused fails at once. Its timeout would have the same effect, because the node repeats a
 //! request after one tick in either case.
 
@@ -58,7 +58,12 @@ impl World {
         self.step_node(host, NodeMessage::Answer(id, Answer::Liveness(answered)), output)
     }
 
-    /// If a probe or a failsafe request was just sent, lists the only events allowed next, and returns true.
+    fn is_comparing_wal(&self, host: HostId) -> bool {
+        let node = self.hosts[usize::from(host)].running();
+        node.is_some_and(|node| node.inquiries().any(|open| matches!(open.question, Question::WalEnd(_))))
+    }
+
+    /// If a probe, a comparison of WAL or a failsafe request was just sent, lists the only events allowed next, and returns true.
     pub(super) fn inquiry_events(&self, may_stall: bool, events: &mut Vec<Event>) -> bool {
         if !self.setup.models_inquiries() {
             return false;
@@ -72,6 +77,11 @@ impl World {
                 bounds.doubts && !bounds.wavers && self.hosts[usize::from(host)].doubts == self.epoch();
             events.extend((is_reachable && !is_alarmed).then_some(Event::Contact(host, true)));
             events.extend((!is_reachable || bounds.doubts).then_some(Event::Contact(host, false)));
+            return true;
+        }
+        if let Some(host) = (0..self.hosts.len() as HostId).find(|host| self.is_comparing_wal(*host)) {
+            events.push(Event::Look(host));
+            events.extend(may_stall.then_some(Event::LookFails(host)));
             return true;
         }
         let is_new =

@@ -280,6 +280,7 @@ impl World {
     }
 
     pub(crate) fn start_in_place(&mut self, host: HostId, output: &mut StepOutput) -> Result<(), Failure> {
+        self.note_restart(host);
         let acks = self.initial_sync_standbys(host);
         let machine = self.host(host);
         if let Some(why) = machine.postgres.start_failure() {
@@ -290,6 +291,10 @@ impl World {
             return Err(Failure::TimedOut);
         }
         (data.clean, data.signal) = (false, false);
+        // The next record differs from the one that the standbys have at its position, so this directory cannot follow them.
+        if std::mem::take(&mut data.apparent_end) > data.end {
+            machine.given_up = Some(machine.saved.copy);
+        }
         machine.postgres.began = data.end;
         data.end = Lsn(data.end.0 + 1);
         data.checkpoint = data.timelines.last().map_or(Epoch(0), |timeline| timeline.epoch);
@@ -350,6 +355,7 @@ impl World {
         let timeline = Timeline { epoch, by: host, start: data.end };
         machine.postgres.began = data.end;
         data.timelines.push(timeline);
+        data.apparent_end = Lsn(0);
         data.signal = false;
         data.end = Lsn(data.end.0 + 1);
         if at_once {
@@ -443,7 +449,8 @@ impl World {
         let Some(data) = &postgres.data else { return Instance::Absent };
         let known = self.hosts[usize::from(host)].node().and_then(|node| node.instance().data());
         let forks = data.forks_like(known.map(|known| &known.forks));
-        let observed = instance::Data { system: data.system, position: data.position(), forks };
+        let position = Position { lsn: data.end.max(data.apparent_end), ..data.position() };
+        let observed = instance::Data { system: data.system, position, forks };
         match postgres.process {
             Process::Down if data.damaged => Instance::Foreign(Foreign::Damaged),
             Process::Down => Instance::Stopped { data: observed, clean: data.clean, signal: data.signal },

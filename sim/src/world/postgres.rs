@@ -75,6 +75,8 @@ pub struct Data {
     pub timelines: Vec<Timeline>,
     /// The end of the flushed WAL.
     pub end: Lsn,
+    /// The end that the agent finds instead, because valid records follow a damaged one; 0 without such damage.
+    pub apparent_end: Lsn,
     /// Whether the server was shut down cleanly.
     pub clean: bool,
     /// Whether `standby.signal` exists.
@@ -119,6 +121,7 @@ impl Data {
             system: SystemId(7_000 + u64::from(by)),
             timelines: vec![first],
             end: Lsn(0),
+            apparent_end: Lsn(0),
             clean: true,
             signal: false,
             checkpoint: Epoch(1),
@@ -132,6 +135,19 @@ impl Data {
     pub fn position(&self) -> Position {
         let last = self.timelines.iter().rev().find(|t| t.start < self.end || t.start == Lsn(0));
         Position { epoch: last.map_or(Epoch(0), |t| t.epoch), lsn: self.end }
+    }
+
+    /// Removes up to this many records from the end of the WAL, and returns whether there were any. The start of a timeline is never
+    /// lost: its history file is synced separately, and more than once.
+    pub(super) fn shorten(&mut self, records: u64) -> bool {
+        let first = self.timeline().map_or(Lsn(0), |timeline| Lsn(timeline.start.0 + 1));
+        let left = Lsn(self.end.0.saturating_sub(records)).max(first);
+        if left >= self.end {
+            return false;
+        }
+        self.end = left;
+        self.clean = false;
+        true
     }
 
     /// The newest timeline, on which the server would write if it were started as a primary.

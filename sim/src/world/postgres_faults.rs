@@ -5,7 +5,7 @@ use super::output::StepOutput;
 use super::postgres::{Postgres, Process};
 use super::state::World;
 use primacy_core::instance::Failure;
-use primacy_core::{Lsn, Role};
+use primacy_core::Role;
 
 /// The maximum number of WAL records lost when storage confirmed writes that were not durable.
 const LOST_WRITES: u64 = 200;
@@ -86,7 +86,6 @@ impl World {
     }
 
     /// Loses WAL that the storage had confirmed as durable, as a volatile cache or a restored snapshot would.
-    /// The start of a timeline is never lost: its history file is synced separately, and more than once.
     pub(crate) fn writes_lost(&mut self, host: HostId) -> bool {
         !self.host(host).up && self.shorten_wal(host)
     }
@@ -94,16 +93,29 @@ impl World {
     /// The same loss on a stopped server, whose host may be running.
     pub(crate) fn shorten_wal(&mut self, host: HostId) -> bool {
         let Some(data) = &mut self.hosts[usize::from(host)].postgres.data else { return false };
-        let first = data.timeline().map_or(Lsn(0), |timeline| Lsn(timeline.start.0 + 1));
-        let left = Lsn(data.end.0.saturating_sub(LOST_WRITES)).max(first).min(data.end);
-        if left == data.end {
+        let before = data.clone();
+        if !data.shorten(LOST_WRITES) {
             return false;
         }
-        let before = data.clone();
-        (data.end, data.clean) = (left, false);
         self.record.excuse_lost_writes(&before, data);
         self.record.forgetful = true;
         true
+    }
+
+    pub(crate) fn wal_lost(&mut self, host: HostId, records: u8, output: &mut StepOutput) -> bool {
+        let has_crashed = self.postgres_dies(host, output);
+        let postgres = &mut self.host(host).postgres;
+        let is_shorter = postgres.process == Process::Down
+            && postgres.data.as_mut().is_some_and(|data| data.shorten(records.into()));
+        self.record.forgetful |= is_shorter;
+        has_crashed || is_shorter
+    }
+
+    pub(crate) fn wal_damaged(&mut self, host: HostId, records: u8, output: &mut StepOutput) -> bool {
+        if let Some(data) = &mut self.host(host).postgres.data {
+            data.apparent_end = data.end;
+        }
+        self.wal_lost(host, records, output)
     }
 
     /// Frees disk space, so that the standby receives WAL again. A hung primary may have had no successor

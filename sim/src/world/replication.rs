@@ -91,6 +91,7 @@ impl World {
             own.timelines.clone_from(&theirs.timelines);
         }
         own.end = theirs.end;
+        own.apparent_end = Lsn(0);
         self.acknowledge(source);
         self.enable_replication(host, output);
         true

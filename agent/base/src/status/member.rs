@@ -6,7 +6,7 @@
 use super::backup;
 use super::progress::ProgressReport;
 use super::upstream::Following;
-use primacy_core::inquiry::StoreAccess;
+use primacy_core::inquiry::{StoreAccess, WalEnd};
 use primacy_core::policy::topology::Upstream;
 use primacy_core::successor::Candidacy;
 use primacy_core::{Epoch, Lsn, Name, Position};
@@ -167,6 +167,9 @@ pub struct Extensions {
     #[serde(deserialize_with = "present")]
     pub candidacy: Option<Option<Candidacy>>,
     pub store_access: Option<StoreAccess>,
+    /// `None` if the agent does not report it, and `Some(None)` while it does not know yet.
+    #[serde(deserialize_with = "present")]
+    pub wal_end: Option<Option<WalEnd>>,
     /// No restart is in progress, and the pending parameters are known.
     pub restartable: Option<bool>,
     /// The revision of the dynamic configuration that the pending parameters reflect.

@@ -70,6 +70,15 @@ pub fn wait_reason(node: &Node, now: Time, prefix: &str) -> Option<String> {
                  nothing; if they are lost, `primacy failover` promotes another member, after showing what that loses"
             )
         }
+        Blocked::WalMissing { replicated, absent } if absent.is_empty() => format!(
+            "there is no leader; storage has lost WAL that was replicated up to {replicated}, and the member with the most WAL \
+             has not become the primary. Its log shows why; `primacy failover` promotes another one, after showing what that loses"
+        ),
+        Blocked::WalMissing { replicated, absent } => format!(
+            "there is no leader; storage has lost WAL that was replicated up to {replicated}, and only these members can still \
+             have it: {}. Starting them loses nothing; if they are lost, `primacy failover --accept-loss` promotes another member",
+            list(&absent)
+        ),
         Blocked::NoCloneSource { electable, .. } if !electable.is_empty() => format!(
             "this member has no data directory and no primary to clone from; waiting for one of these members to become \
              leader: {}{}",
@@ -230,7 +239,7 @@ mod tests {
             let (mut node, at) = node(standby.clone(), "a", &[], 0, true);
             let lease =
                 LeaseRecord { epoch: Epoch(2), ..LeaseRecord::clone(node.view().reign.as_ref().unwrap()) };
-            let heartbeat = primacy_core::store::Heartbeat { epoch: Epoch(2), end, mark: Nonce(0) };
+            let heartbeat = primacy_core::store::Heartbeat::new(Epoch(2), end, Nonce(0));
             let claim = vec![Record::Reign(lease), Record::Beat(heartbeat)];
             drop(node.handle(at, Input::News(WatchEvent::Changed(Revision(10), claim))));
             let text = wait_reason(&node, at + TTL + ELECTION, "/service/x/").expect("no leader");

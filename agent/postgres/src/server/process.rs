@@ -4,6 +4,7 @@ use crate::error::Error;
 use crate::handle::Postgres;
 use crate::names::SOURCES_CONF;
 use crate::process::activity::Activity;
+use crate::process::children::Kind;
 use crate::process::exit::Exit;
 use crate::process::postmaster::POLL_INTERVAL;
 use crate::process::restore_command::{interrupt_shell, is_interruptible};
@@ -69,6 +70,11 @@ impl Postgres {
     /// A pidfd for a primary's WAL writer. It has little memory, so it is among the first processes to exit after any crash.
     pub fn wal_writer(&self) -> Option<OwnedFd> {
         self.postmaster.wal_writer()?.process.pidfd()
+    }
+
+    /// A descriptor that becomes readable when the WAL receiver exits.
+    pub fn wal_receiver(&self) -> Option<OwnedFd> {
+        self.postmaster.children_of_kind(Kind::WalReceiver).next()?.process.pidfd()
     }
 
     /// Kills a postmaster that only waits for its children after a crash, and would then exit. Returns whether it did.

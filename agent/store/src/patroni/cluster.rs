@@ -147,10 +147,8 @@ mod tests {
             suspect_after: Span::secs(1),
             released: None,
         };
-        let records = vec![
-            Record::Reign(lease),
-            Record::Beat(Heartbeat { epoch: Epoch(3), end: Lsn(1_000), mark: Nonce(0) }),
-        ];
+        let records =
+            vec![Record::Reign(lease), Record::Beat(Heartbeat::new(Epoch(3), Lsn(1_000), Nonce(0)))];
         drop(node.handle(received, Input::News(WatchEvent::Changed(Revision(5), records))));
         node
     }

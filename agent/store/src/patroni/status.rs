@@ -218,6 +218,7 @@ fn extensions(snapshot: &Overview, settings: &Settings, is_idle: bool) -> Extens
         version: Some(env!("CARGO_PKG_VERSION").to_owned()),
         candidacy: Some(node.and_then(|node| node.candidacy(snapshot.replay_backlog()))),
         store_access: node.and_then(|node| node.store_access(crate::host::clock::now())),
+        wal_end: Some(node.and_then(|node| node.wal_end(snapshot.details.replayed))),
         restartable: Some(snapshot.pending_restart().is_some() && is_idle),
         config_revision: Some(snapshot.pending.as_ref().map_or(0, |pending| pending.revision)),
         losses_unknown: Some(may_be_primary && !(knows_slots && snapshot.unreplicated.is_some())),

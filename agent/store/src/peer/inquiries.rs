@@ -47,6 +47,9 @@ impl Peers {
             Question::StoreAccess(_) => successor::store_access(&self.client, name, &member, inquiry.timeout)
                 .await
                 .map_or(Answer::Unknown, Answer::StoreAccess),
+            Question::WalEnd(_) => successor::wal_end(&self.client, name, &member, inquiry.timeout)
+                .await
+                .unwrap_or(Answer::Unknown),
             Question::Grant { epoch, nonce, ttl, end, .. } => post(epoch, nonce, ttl, end, None).await,
             Question::Release(_, ref it) => {
                 post(it.epoch, it.nonce, Span::ZERO, it.released.end.unwrap_or_default(), Some(it.clone()))

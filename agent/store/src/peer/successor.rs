@@ -38,6 +38,17 @@ pub(super) async fn store_access(
     document.primacy.store_access
 }
 
+/// The end of the member's WAL, if its agent answers.
+pub(super) async fn wal_end(
+    client: &PeerClient,
+    name: &Name,
+    member: &Member,
+    limit: Span,
+) -> Option<Answer> {
+    let document = timeout(duration(limit), fetch_status(client, name, member)).await.ok()??;
+    document.primacy.wal_end.map(Answer::WalEnd)
+}
+
 /// Returns the member's `GET /patroni` document, unless another member or cluster answers at its address.
 async fn fetch_status(client: &PeerClient, name: &Name, member: &Member) -> Option<MemberStatus> {
     let endpoint = member.api_endpoint()?;

@@ -305,7 +305,7 @@ mod tests {
         let store = TestStore::start().await;
         let client = store.client();
         let former = keys(&[("members/b", "{}")]);
-        let records = [Record::Beat(Heartbeat { epoch: Epoch(1), end: Lsn(1), mark: Nonce(1) })];
+        let records = [Record::Beat(Heartbeat::new(Epoch(1), Lsn(1), Nonce(1)))];
         for name in ["config", "leader", "members/b", "status"] {
             let snapshot = Snapshot::read(&client).await.expect("an answer");
             let put = vec![Write::Put(client.paths().patroni(name), "{}".into())];

@@ -349,7 +349,7 @@ pub fn records(
             suspect_after,
             released: None,
         }),
-        Record::Beat(Heartbeat { epoch, end: data.position.lsn, mark: nonce }),
+        Record::Beat(Heartbeat::new(epoch, data.position.lsn, nonce)),
         Record::Rule(QuorumRecord {
             epoch,
             leader: me.clone(),

@@ -1,4 +1,4 @@
-//! Reads the WAL that the core keeps after a restore or rebuild of the store or a demotion, and reports the commits in it.
+//! Reads the WAL that the core keeps after a restore or rebuild of the store, a demotion or a leader's loss of WAL, and reports the commits in it.
 //!
 //! The core sees only positions. If the WAL has no commit, as after a mere shutdown checkpoint, the core is told so and rejoins.
 
@@ -10,6 +10,7 @@ use crate::instance::replication::history_check::{LocalHistory, must_verify, par
 use crate::status::Writer;
 use primacy_core::instance::Data;
 use primacy_core::policy::standby_cluster::Verdict;
+use primacy_core::rebuild::KeptFor;
 use primacy_core::{DataDirId, Finding, Message, Position};
 use std::time::Duration;
 
@@ -43,10 +44,9 @@ pub async fn run(ctx: Context) {
             },
         };
         examined = kept;
+        let cause = if demoted.is_some() { KeptFor::Demotion } else { wal.cause };
         match commits(&ctx, from, wal.end).await {
-            Some(contents) => {
-                found.update(|found| found.commits = Some(report(&ctx, &contents, demoted.is_some())))
-            }
+            Some(contents) => found.update(|found| found.commits = Some(report(&ctx, &contents, cause))),
             None => {
                 let Some(from) = from else { continue };
                 found.update(|found| found.commit_free = Some((from, wal.end)));
@@ -72,13 +72,17 @@ async fn compare_with_leader(
 }
 
 /// Logs and returns the message for the operator.
-fn report(ctx: &Context, contents: &str, is_demoted: bool) -> String {
-    let finding = match is_demoted {
-        true => format!(
+fn report(ctx: &Context, contents: &str, cause: KeptFor) -> String {
+    let finding = match cause {
+        KeptFor::LostWal => format!(
+            "this member has WAL that the primary's storage has lost: {contents}. PostgreSQL stays stopped and its data is kept. \
+             To keep these commits, see \"Storage has lost WAL\" in /usr/share/primacy/docs/operations/runbook.md"
+        ),
+        KeptFor::Demotion => format!(
             "this member has WAL from before the demotion that the leader lacks: {contents}. Its data is kept, so that you can \
              copy out the rows that you need"
         ),
-        false => format!(
+        KeptFor::Recovery => format!(
             "this member has WAL that the primary lacks, because the cluster was recovered from another member or \
              from a backup of {STORE}: {contents}. PostgreSQL stays stopped and its data is kept. To keep these commits, see \"Member has commits that a recovery left \
              out\" in /usr/share/primacy/docs/operations/runbook.md"

@@ -64,7 +64,8 @@ pub struct Monitor {
     details: Writer<Details>,
     start_error: FieldWriter<Work, Option<String>>,
     exits: RefCell<Exits>,
-    wal_writer: RefCell<Option<Rc<AsyncFd<OwnedFd>>>>,
+    /// The WAL writer of a primary, or the WAL receiver of a standby that streams.
+    wal_process: RefCell<Option<Rc<AsyncFd<OwnedFd>>>>,
     /// Notified when an operation begins.
     operations: Arc<Notify>,
     last: RefCell<Instance>,
@@ -97,7 +98,7 @@ impl Monitor {
             guard,
             follower,
             exits: RefCell::default(),
-            wal_writer: RefCell::default(),
+            wal_process: RefCell::default(),
             last: RefCell::new(Instance::Unknown),
             last_is_outdated: Cell::new(false),
             lost_sites: LostSites::default(),
@@ -189,20 +190,25 @@ impl Monitor {
         tokio::select! {
             () = due => {}
             () = self.lost_sites.found() => {}
-            Some(()) = self.wal_writer_exit() => self.mark_changed(),
+            Some(()) = self.wal_process_exit() => self.mark_changed(),
         }
     }
 
-    /// Waits for the first sign of a primary's crash. The guard reports it only once all processes have exited.
-    async fn wal_writer_exit(&self) -> Option<()> {
-        if self.wal_writer.borrow().is_none() && matches!(*self.last.borrow(), Instance::Primary { .. }) {
-            let process = self.ctx.postgres.wal_writer()?;
+    /// Waits for the first sign of a primary's crash, here or upstream. The guard reports it only once all processes have exited, and
+    /// the primary restarts only once it knows the standbys' final positions.
+    async fn wal_process_exit(&self) -> Option<()> {
+        if self.wal_process.borrow().is_none() {
+            let process = match *self.last.borrow() {
+                Instance::Primary { .. } => self.ctx.postgres.wal_writer()?,
+                Instance::Standby { streaming: true, .. } => self.ctx.postgres.wal_receiver()?,
+                _ => return None,
+            };
             // SAFETY: the descriptor is open, and owned by the `AsyncFd` from here on.
-            self.wal_writer.replace(unsafe { AsyncFd::register(process) }.ok().map(Rc::new));
+            self.wal_process.replace(unsafe { AsyncFd::register(process) }.ok().map(Rc::new));
         }
-        let process = self.wal_writer.borrow().clone()?;
+        let process = self.wal_process.borrow().clone()?;
         drop(process.readable().await);
-        self.wal_writer.take().map(drop)
+        self.wal_process.take().map(drop)
     }
 
     /// Probes the instance. Returns what the core needs, and publishes the details in the status.

@@ -39,7 +39,8 @@ fn record() -> impl Strategy<Value = Record> {
     prop_oneof![
         Just(lease_record(None)),
         option::of(lsn()).prop_map(|end| lease_record(Some(Released { end, to: None }))),
-        (epoch(), lsn(), nonce()).prop_map(|(epoch, end, mark)| Record::Beat(Heartbeat { epoch, end, mark })),
+        (epoch(), lsn(), nonce())
+            .prop_map(|(epoch, end, mark)| Record::Beat(Heartbeat::new(epoch, end, mark))),
         (epoch(), name(), name(), data_dir()).prop_map(|(epoch, leader, standby, leader_copy)| {
             let quorum = Quorum { members: BTreeMap::from([(standby, leader_copy)]), acks: 0 };
             Record::Rule(QuorumRecord { epoch, leader, leader_copy, quorum })

@@ -84,7 +84,7 @@ pub(super) fn lease_record(released: Option<Released>) -> Record {
 }
 
 fn heartbeat() -> Record {
-    Record::Beat(Heartbeat { epoch: Epoch(2), end: Lsn(117_440_728), mark: Nonce(5) })
+    Record::Beat(Heartbeat::new(Epoch(2), Lsn(117_440_728), Nonce(5)))
 }
 
 async fn transact(store: &RecordStore, compare: &[(Key, u64)], put: Vec<Record>) -> TxnResult {

@@ -1,0 +1,134 @@
+//! The last phase of some synchronous runs, in which the storage of one member loses or damages flushed WAL.
+//!
+//! No commit is exempt from I4 here, and the cluster must become healthy without an operator (I10).
+
+use super::state::Run;
+use crate::invariants::{Violation, progress};
+use crate::rng::Rng;
+use crate::world::event::{Event, Fault, HostId};
+use primacy_core::Command;
+use primacy_core::rebuild::KeptFor;
+use std::collections::VecDeque;
+
+/// One second in microseconds.
+const SECOND: u64 = 1_000_000;
+
+/// The time for the cluster to become healthy after the last host has started, beside a multiple of `ttl`.
+const RECOVERY_US: u64 = 90 * SECOND;
+
+/// The agent reads the last segment of the WAL, so only damage before that can escape it. This many records stand for a segment.
+const SEGMENT_RECORDS: u64 = 100;
+
+#[derive(Clone)]
+pub(super) enum Step {
+    /// Draws the other steps, if the cluster is healthy.
+    Plan,
+    Fault(Fault),
+    /// The client stops or resumes its commits.
+    Idle(bool),
+    /// The cluster must be healthy by this time, in microseconds.
+    Recover(u64),
+}
+
+#[derive(Clone)]
+pub(super) struct LostWal {
+    rng: Rng,
+    /// The remaining steps, each with the time until the next one in microseconds.
+    steps: VecDeque<(Step, u64)>,
+    pub is_idle: bool,
+}
+
+impl Run {
+    /// Decides whether the run has this phase, and repairs the faults of the earlier ones.
+    pub(super) fn begin_lost_wal(&mut self) -> bool {
+        let is_possible = self.world.setup.remote_site().is_none() && self.routine.is_none();
+        let Some(inquiries) = self.inquiries.as_mut().filter(|_| is_possible) else { return false };
+        let rng = Rng::new(inquiries.rng.next_u64());
+        // No fault returns a lost address.
+        let lacks_address = inquiries.address_loss.as_ref().is_some_and(|loss| loss.noticed.is_some());
+        if lacks_address || !self.world.store.view.rule.as_ref().is_some_and(|record| record.quorum.acks > 0)
+        {
+            return false;
+        }
+        self.repair(None);
+        (0..self.hosts())
+            .for_each(|host| self.send_message(host, primacy_core::Message::StorageFails(false)));
+        self.lost_wal = Some(LostWal { rng, steps: [(Step::Plan, 0)].into(), is_idle: false });
+        true
+    }
+
+    /// Takes the next step, and returns the time until the one after it in microseconds.
+    pub(super) fn advance_lost_wal(&mut self) -> Option<u64> {
+        let (step, delay) = self.lost_wal.as_mut()?.steps.pop_front()?;
+        match step {
+            Step::Plan => self.plan_lost_wal()?,
+            Step::Fault(fault) => self.step(&Event::Fault(fault)),
+            Step::Idle(is_idle) => self.lost_wal.as_mut()?.is_idle = is_idle,
+            Step::Recover(deadline) => {
+                self.accept_loss_after_rebuild();
+                let Err(problem) = progress::healthy(&self.world) else {
+                    *self.counts.told.entry("lost WAL recovered").or_default() += 1;
+                    return None;
+                };
+                if self.world.now >= deadline {
+                    let what = format!("progress: {problem} after storage has lost WAL");
+                    self.record_violation(Violation { id: "I10", what });
+                    return None;
+                }
+                self.lost_wal.as_mut()?.steps.push_back((Step::Recover(deadline), delay));
+            }
+        }
+        Some(delay)
+    }
+
+    /// After a rebuild of the store, a member keeps any timeline that it cannot identify, such as one that it has rewritten.
+    fn accept_loss_after_rebuild(&mut self) {
+        for host in 0..self.hosts() {
+            let node = self.world.hosts[usize::from(host)].running();
+            let kept = node.and_then(|node| node.status(self.world.local(host)).kept_wal);
+            if kept.is_some_and(|wal| wal.cause == KeptFor::Recovery) {
+                self.step(&Event::Operate(host, Command::Reinit { consent: true }));
+            }
+        }
+    }
+
+    /// The primary crashes, or all hosts lose power. They return together after a failure under load, because the newest commits are
+    /// safe only from members that answer. After an idle time, they return in any order.
+    fn plan_lost_wal(&mut self) -> Option<()> {
+        let leader = progress::healthy(&self.world).ok().filter(|_| !self.world.record.loss_is_excused())?;
+        let quorum = &self.world.store.view.rule.as_ref().filter(|record| record.quorum.acks > 0)?.quorum;
+        let standbys: Vec<_> = quorum.members.keys().filter_map(|name| self.world.setup.host(name)).collect();
+        let mut hosts: Vec<HostId> = (0..self.hosts()).collect();
+        let ttl = self.world.lease_record()?.ttl.0;
+        let LostWal { rng, steps, .. } = self.lost_wal.as_mut()?;
+        let is_power_failure = rng.permille(750);
+        let is_idle = is_power_failure && rng.permille(500);
+        let mut victim = leader;
+        if is_power_failure && rng.permille(500) {
+            victim = *standbys.get(rng.between(0, standbys.len() as u64 - 1) as usize)?;
+        }
+        let fault = match rng.between(0, 2) {
+            0 => Fault::WalDamaged(victim, rng.between(SEGMENT_RECORDS, 200) as u8),
+            1 => Fault::WalLost(victim, rng.between(1, 3) as u8),
+            _ => Fault::WalLost(victim, rng.between(1, 200) as u8),
+        };
+        if is_idle {
+            steps.push_back((Step::Idle(true), 2 * ttl));
+        }
+        if !is_power_failure {
+            hosts.clear();
+        }
+        steps.extend(hosts.iter().map(|host| (Step::Fault(Fault::HostDies(*host)), 0)));
+        steps.extend([(Step::Fault(fault), SECOND), (Step::Idle(false), 0)]);
+        while !hosts.is_empty() {
+            let host = hosts.remove(rng.between(0, hosts.len() as u64 - 1) as usize);
+            let delay = rng.between(0, if is_idle { 5 * ttl } else { SECOND / 5 });
+            steps.push_back((Step::Fault(Fault::HostStarts(host)), delay));
+        }
+        let last_start = self.world.now + steps.iter().map(|(_, delay)| delay).sum::<u64>();
+        steps.push_back((Step::Recover(last_start + RECOVERY_US + 4 * ttl), SECOND));
+        self.quiet = false;
+        self.is_steady = false;
+        Some(())
+    }
+}
