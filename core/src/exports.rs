@@ -16,7 +16,7 @@ pub use crate::protocol::timer::Timer;
 pub use crate::state::role::Role;
 pub use crate::types::{
     Config, ConfigError, DataDirId, Epoch, Incarnation, Lsn, MachineId, Name, Nonce, OpId, Options, Position,
-    RequestId, Revision, Span, SystemId, Time,
+    RequestId, Revision, Span, Strict, SystemId, Time,
 };
 
 /// The actions that a node requests, and its replies to commands.

@@ -97,7 +97,7 @@ fn from_dynamic(name: &str, dcs: &raw::Dcs, tags: &raw::Tags, errors: &mut Error
     (config.acks, config.chosen) = acks(dcs, errors);
     config.health_age = config.default_health_age();
     config.sync_lag_max = dcs.maximum_lag_on_syncnode().max(0).unsigned_abs();
-    config.strict = dcs.synchronous_mode_strict();
+    config.strict = dcs.synchronous_mode_strict.into();
     config.failsafe = dcs.failsafe_mode();
     config.forget_after = config.ttl.times(12);
     config.paused = dcs.pause.unwrap_or(false);

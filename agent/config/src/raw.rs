@@ -239,8 +239,8 @@ sections! {
     struct Dcs {
         pub Count: ttl = TTL_SECONDS, loop_wait = 1, retry_timeout, maximum_lag_on_failover = 1_048_576;
         pub Count: primary_start_timeout, master_start_timeout, primary_stop_timeout, master_stop_timeout;
-        pub Text: synchronous_mode = "off", member_slots_ttl = "30min", pause_until;
-        pub Flag: synchronous_mode_strict = false, failsafe_mode = true, pause;
+        pub Text: synchronous_mode = "quorum", member_slots_ttl = "30min", pause_until;
+        pub Flag: synchronous_mode_strict, failsafe_mode = true, pause;
         pub Size: synchronous_node_count = 1;
         pub Integer: maximum_lag_on_syncnode = -1;
         pub AnyMap: slots, permanent_slots, permanent_replication_slots;
@@ -248,7 +248,7 @@ sections! {
         pub DynamicPrimacy: primacy;
         pub DcsPostgresql: postgresql;
     } without fields {
-        Text: pause_reason, synchronous_cross_site = "any";
+        Text: pause_reason, synchronous_cross_site = "prefer_remote";
         Count: max_timelines_history = 0;
         AnyMap.with(Lenient::kind(), STANDBY_CLUSTER): standby_cluster;
         Ignored: check_timeline, primary_race_backoff;

@@ -35,7 +35,11 @@ pub fn site(given: &Value, errors: &mut Errors) -> Option<String> {
 
 /// The mode that `given`, the value of `synchronous_cross_site`, names.
 pub fn cross_site(given: &Value, errors: &mut Errors) -> CrossSite {
-    let mode = if given.is_null() { Some(CrossSite::Any) } else { given.as_str().and_then(CrossSite::parse) };
+    let mode = if given.is_null() {
+        Some(CrossSite::PreferRemote)
+    } else {
+        given.as_str().and_then(CrossSite::parse)
+    };
     if mode.is_none() {
         let names: Vec<&str> = CrossSite::ALL.iter().map(|mode| mode.name()).collect();
         errors.push(format!(
@@ -69,7 +73,7 @@ mod tests {
     fn an_unknown_mode_is_an_error_that_lists_the_modes() {
         let mut errors = Errors::default();
         assert_eq!(cross_site(&json!("Prefer_Remote"), &mut errors), CrossSite::PreferRemote);
-        assert_eq!(cross_site(&json!(null), &mut errors), CrossSite::Any);
+        assert_eq!(cross_site(&json!(null), &mut errors), CrossSite::PreferRemote);
         assert!(errors.0.is_empty());
         cross_site(&json!("remote"), &mut errors);
         assert!(

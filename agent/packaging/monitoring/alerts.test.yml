@@ -454,6 +454,21 @@ tests:
               description: "Start the missing hosts, or recover etcd."
               manual: /usr/share/primacy/docs/operations/managed-etcd.md#recovering-from-a-lost-quorum
   - input_series:
+      - series: 'primacy_commits_alone{job="primacy",instance="db1:8008",scope="main",name="db1"}'
+        values: 0x9 1x9
+    interval: 1m
+    alert_rule_test:
+      - alertname: PrimacyCommitsAlone
+        eval_time: 9m
+      - alertname: PrimacyCommitsAlone
+        eval_time: 10m
+        exp_alerts:
+          - exp_labels: {job: primacy, instance: "db1:8008", scope: main, name: db1, severity: critical}
+            exp_annotations:
+              summary: "The primary of cluster main commits without a standby"
+              description: "The loss of its disk would lose commits, and no standby can take over. Run primacy doctor."
+              manual: /usr/share/primacy/docs/concepts/replication-modes.md#when-no-standby-is-available
+  - input_series:
       - series: 'primacy_commits_reach_other_site{job="primacy",instance="db1:8008",scope="main",name="db1"}'
         values: 1x9 0x1 1x7 0x40
     interval: 1m

@@ -140,13 +140,14 @@ const COLUMNS: [&str; 18] = [
 ];
 
 /// The fields of a member in `GET /cluster` that are copied to a column if they are set.
-const OPTIONAL_FIELDS: [(&str, &str); 7] = [
+const OPTIONAL_FIELDS: [(&str, &str); 8] = [
     ("site", "Site"),
     ("topology_error", "Topology error"),
     ("progress", "Progress"),
     ("tags", "Tags"),
     ("guard", "Guard"),
     ("waits", "Waits"),
+    ("commits_alone", "Commits alone"),
     ("needs_operator", "Needs operator"),
 ];
 
@@ -282,6 +283,10 @@ fn problems(rows: &[Value]) -> String {
         let member = cell(&row["Member"]);
         let reason = row["Needs operator"].as_str().filter(|reason| !reason.is_empty());
         lines.extend(reason.map(|reason| format!("{member} needs an operator: {reason}")));
+        if row["Commits alone"] == true {
+            lines
+                .push(format!("{member} commits alone: no standby has its newest commits, or can take over"));
+        }
         lines.extend(row["Topology error"].as_str().map(|error| format!("{member}: {error}")));
         lines.extend(row["Waits"].as_str().map(|reason| format!("{member} is waiting: {reason}")));
         lines.extend(

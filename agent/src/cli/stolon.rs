@@ -262,7 +262,7 @@ mod tests {
         let core = &settings.core;
         let postgres = &settings.postgres;
         assert_eq!((core.ttl.0, core.lag_bytes_max, core.priority), (61_000_000, 5000, 0));
-        assert_eq!((core.acks, core.strict, core.rewind), (2, true, true));
+        assert_eq!((core.acks, core.strict, core.rewind), (2, primacy_core::Strict::On, true));
         assert_eq!((settings.name.as_str(), postgres.connect.to_string().as_str()), ("k1", "[fd00::1]:5433"));
         assert_eq!(
             ["log_line_prefix", "max_wal_senders"].map(|name| &postgres.parameters[name]),
@@ -282,7 +282,7 @@ mod tests {
     #[test]
     fn an_empty_specification_gets_stolons_defaults() {
         let (settings, dropped) = converted(&json!({"pgHBA": null}), &Keeper::read(None).expect("defaults"));
-        assert_eq!((settings.core.acks, settings.core.rewind, dropped.len()), (0, false, 0));
+        assert_eq!((settings.core.acks, settings.core.rewind, dropped.len()), (1, false, 0));
         assert_eq!(settings.postgres.hba.last().map(String::as_str), Some("host all all ::0/0 md5"));
     }
 

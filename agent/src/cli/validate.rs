@@ -94,6 +94,9 @@ fn print_notes(settings: &Settings) {
              while the v2 keyspace has a cluster of this name",
         );
     }
+    for default in settings.replication_defaults() {
+        notify(&format!("note: bootstrap.dcs.{default}; in an existing cluster, use `primacy edit-config`"));
+    }
     let ttl = settings.core.ttl;
     if ttl > Span::secs(TTL_SECONDS) {
         notify(&format!(

@@ -1,13 +1,13 @@
-//! Tells the node whether the dynamic configuration asks for a standby cluster, and the members' sites.
+//! Tells the node whether the dynamic configuration asks for a standby cluster, the members' sites, and which members will not stream.
 //!
 //! The answer comes from the `config` key itself rather than from the settings, which stay behind if a reload
 //! fails on this member. A member with outdated settings would otherwise reverse a promotion or a demotion.
 
 use crate::config::Settings;
 use crate::store::directory::Directory;
-use crate::store::sites;
+use crate::store::{addresses, sites};
 use primacy_core::store::Key;
-use primacy_core::{Node, Options, Revision};
+use primacy_core::{Name, Node, Options, Revision};
 use std::sync::Arc;
 
 /// The options for `node`. The directory receives each change of the store before the node, so it is at least
@@ -24,6 +24,9 @@ pub(super) fn options(settings: &Settings, directory: &Directory, node: Option<&
     let revision = node.filter(|_| stored.is_some()).map(|node| node.view().revision(&Key::Initialize));
     options.standby_cluster_as_of = revision.unwrap_or(Revision(0));
     options.sites = sites::known(settings, &contents).map(Arc::new);
+    options.detached_members = addresses::removed(&contents).map(Name::from).collect();
+    let without_stream = contents.last_seen.iter().filter(|(_, key)| key.tags().forbid_streaming());
+    options.detached_members.extend(without_stream.map(|(name, _)| Name::from(name.as_str())));
     // The directory has the configuration once the node has a lease record.
     options.awaits_configuration = node.is_none_or(|node| node.view().reign.is_none());
     options

@@ -7,7 +7,7 @@ use crate::protocol::event::{Event, NeedsOperator};
 use crate::protocol::records::{Heartbeat, Key, Record};
 use crate::protocol::transaction::{Request, Txn, TxnResult};
 use crate::protocol::view::View;
-use crate::query::{self, early_failover, heartbeat, lease, lost_wal, maintenance, rollback, timing};
+use crate::query::{self, early_failover, heartbeat, lease, lost_wal, maintenance, rollback, strict, timing};
 use crate::state::State;
 use crate::state::lease::{Lease, SentHeartbeat};
 use crate::state::role::{Claim, DemotionReason, LeaseKind};
@@ -105,7 +105,8 @@ pub(crate) fn send_heartbeat(state: &mut State, out: &mut Output) {
         state.rollback.note_heartbeat(mark, out.now, state.settings.config().ttl);
     }
     let replicated = lost_wal::replicated_end(state, &records);
-    let mut put = vec![Record::Beat(Heartbeat { epoch, end, replicated, mark })];
+    let strict = strict::is_due(state, &records);
+    let mut put = vec![Record::Beat(Heartbeat { epoch, end, replicated, strict, mark })];
     let rewrite = rollback::due_rewrite(state, out.now, &records, end);
     put.extend(records.into_iter().chain(rewrite));
     let id = state.ids.next_op();

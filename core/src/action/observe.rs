@@ -4,9 +4,11 @@ use super::output::Output;
 use super::{comparison, demote, restart, reverted, switchover};
 use crate::protocol::event::Event;
 use crate::protocol::instance::{Data, Instance, Observation};
+use crate::protocol::notice::Notice;
 use crate::protocol::operation::{Failure, Op, OperationResult};
+use crate::protocol::quorum::SyncStandbys;
 use crate::query::health;
-use crate::query::{lease, maintenance, replication, startup};
+use crate::query::{lease, maintenance, replication, startup, strict};
 use crate::rules::address::Verdict;
 use crate::rules::lineage;
 use crate::state::State;
@@ -145,7 +147,10 @@ fn on_success(state: &mut State, out: &mut Output, op: &Op) {
                 state.replication.note_former_leader(replication::promoted_from(state));
             }
         }
-        Op::Require(_) => finish_sync_change(state),
+        Op::Require(standbys) => {
+            finish_sync_change(state);
+            report_standbys(state, out, standbys);
+        }
         Op::Rewind(_) => out.emit(Event::Rewound { epoch: state.local.highest_epoch() }),
         Op::Follow(_) => state.maintenance.end_recovery(),
         Op::StartStandby => {
@@ -158,6 +163,17 @@ fn on_success(state: &mut State, out: &mut Output, op: &Op) {
         }
         Op::Stop => demote::on_stopped(state),
         Op::Look | Op::Initdb | Op::Clone(_) | Op::SetAside | Op::Checkpoint => {}
+    }
+}
+
+/// Reports that a new setting lets this primary commit alone, or ends that.
+fn report_standbys(state: &mut State, out: &mut Output, standbys: &SyncStandbys) {
+    if strict::commits_alone(state) {
+        if state.replication.note_commits_alone(true) {
+            out.report(Notice::CommitsAlone);
+        }
+    } else if !standbys.members.is_empty() && state.replication.note_commits_alone(false) {
+        out.report(Notice::CommitsReplicated);
     }
 }
 

@@ -47,6 +47,10 @@ pub enum Notice {
     CommitsStayInSite { site: String },
     /// Each commit reaches another site again.
     CommitsReachOtherSite,
+    /// Commits no longer wait for any standby, although a synchronous mode is configured.
+    CommitsAlone,
+    /// Commits wait for a standby again.
+    CommitsReplicated,
     /// The local WAL has this `end`, but a member had `flushed` more. Storage has lost or damaged the rest.
     LacksWal { end: Position, flushed: Lsn },
 }
@@ -96,6 +100,8 @@ impl Notice {
             Notice::SwitchoverPostponed => "switchover_postponed",
             Notice::CommitsStayInSite { .. } => "commits_stay_in_site",
             Notice::CommitsReachOtherSite => "commits_reach_other_site",
+            Notice::CommitsAlone => "commits_alone",
+            Notice::CommitsReplicated => "commits_replicated",
             Notice::LacksWal { .. } => "lacks_wal",
         }
     }
@@ -129,6 +135,11 @@ impl fmt::Display for Notice {
                  loss of {site} would need an operator. `primacy doctor` shows the state of each site"
             ),
             Notice::CommitsReachOtherSite => f.write_str("each commit reaches another site again"),
+            Notice::CommitsAlone => f.write_str(
+                "no standby is streaming, so this primary commits alone: the loss of its disk would lose commits, and there \
+                 is no automatic failover. `primacy doctor` shows the state of the standbys",
+            ),
+            Notice::CommitsReplicated => f.write_str("each commit waits for a standby again"),
             Notice::LacksWal { end, flushed } => write!(
                 f,
                 "the WAL of this member ends at {end}, but the cluster had flushed it up to {flushed}; a member that has more \

@@ -60,6 +60,9 @@ pub struct Heartbeat {
     /// A candidate that lacks it must not lead while another member may have it.
     #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "is_unknown"))]
     pub replicated: Lsn,
+    /// [Automatic](crate::Strict::Automatic) strict mode is in effect. The next leader inherits this, unless it is forced.
+    #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "core::ops::Not::not"))]
+    pub strict: bool,
     /// A random value. A store restored from a backup reuses revisions, so two heartbeats could otherwise
     /// look identical.
     #[cfg_attr(feature = "serde", serde(default))]
@@ -74,7 +77,7 @@ fn is_unknown(lsn: &Lsn) -> bool {
 impl Heartbeat {
     /// A heartbeat that says nothing about the standbys.
     pub fn new(epoch: Epoch, end: Lsn, mark: Nonce) -> Heartbeat {
-        Heartbeat { epoch, end, replicated: Lsn(0), mark }
+        Heartbeat { epoch, end, replicated: Lsn(0), strict: false, mark }
     }
 }
 

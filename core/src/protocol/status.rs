@@ -44,6 +44,8 @@ pub struct Status {
     pub is_electable: bool,
     /// The leader's heartbeat is recent enough that no other member can have replaced the leader.
     pub is_leader_current: bool,
+    /// This primary is configured for a synchronous mode and has standbys, but its commits wait for none of them.
+    pub commits_alone: bool,
     /// New lease timings are waiting for the store; see [`Node::reconfigure`](crate::Node::reconfigure).
     pub is_config_pending: bool,
     /// The end of the local WAL; `None` without a complete data directory.

@@ -5,7 +5,7 @@ use super::records::{
     WalSeal,
 };
 use super::status::SyncRole;
-use crate::types::{Epoch, Name, Revision};
+use crate::types::{Config, Epoch, Name, Revision, Strict};
 use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
 
@@ -111,6 +111,15 @@ impl View {
             Record::Member(v) => drop(self.members.insert(v.name.clone(), at(revision, v))),
         }
         self.as_of = self.as_of.max(revision);
+    }
+
+    /// Whether commits block while fewer standbys are available than `config` asks for.
+    pub fn is_strict(&self, config: &Config) -> bool {
+        match config.strict {
+            Strict::Off => false,
+            Strict::On => true,
+            Strict::Automatic => self.beat.as_ref().is_some_and(|heartbeat| heartbeat.strict),
+        }
     }
 
     /// Copies each record of `other` that is not older than this view's. At equal revisions `other` wins,

@@ -76,7 +76,7 @@ pub(crate) fn target(state: &State, now: Time) -> Option<Name> {
     // This member cannot follow the new primary, whose commits therefore depend on the others.
     let can_commit = |target: &Name| {
         let others = answers().filter_map(|(name, _)| state.store.member(name).filter(|_| name != target));
-        !config.strict || others.filter(|member| member.may_acknowledge()).count() >= config.acks
+        !state.is_strict() || others.filter(|member| member.may_acknowledge()).count() >= config.acks
     };
     let ranks = answers().filter_map(|(name, access)| {
         let flushed = *followers.get(name).filter(|flushed| **flushed >= end)?;

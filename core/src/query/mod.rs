@@ -23,6 +23,7 @@ pub(crate) mod sites;
 pub(crate) mod standby_cluster;
 pub(crate) mod startup;
 pub(crate) mod status;
+pub(crate) mod strict;
 pub(crate) mod successor;
 pub(crate) mod switchover;
 pub(crate) mod timing;

@@ -55,18 +55,21 @@ pub(crate) fn promoted_from(state: &State) -> Option<(Name, DataDirId)> {
     let same_history =
         fork.epoch == record.epoch && state.local.persistent().lineage.contains(&(record.epoch, nonce));
     let leader = strict_leader(state).or_else(|| state.lease.get()?.replaced_leader().cloned());
-    leader.filter(|_| state.config().strict && *acks == SyncStandbys::block_commits() && same_history)
+    leader.filter(|_| state.is_strict() && *acks == SyncStandbys::block_commits() && same_history)
 }
 
 /// The leader of the quorum record with its data directory, if this member is its synchronous standby in strict mode.
 pub(crate) fn strict_leader(state: &State) -> Option<(Name, DataDirId)> {
     let record = state.store.quorum_record()?;
     let was_synchronous = record.quorum.acks > 0 && record.quorum.lists(state.me(), state.local.data_dir());
-    (state.config().strict && was_synchronous).then(|| (record.leader.clone(), record.leader_copy))
+    (state.is_strict() && was_synchronous).then(|| (record.leader.clone(), record.leader_copy))
 }
 
 /// The member that [`promoted_from`] found, until it is re-cloned or rewound, or the setting changes.
 fn former_leader(state: &State) -> Option<&Member> {
+    if !state.is_strict() {
+        return None;
+    }
     let (name, data_dir) = verified(state)?.former_leader.as_ref()?;
     state.store.member(name).map(|member| &*member.value).filter(|member| member.copy == *data_dir)
 }
@@ -138,7 +141,7 @@ fn wanted_quorum(state: &State, now: Time) -> Quorum {
         let former = former_leader(state).filter(|member| member.may_acknowledge()).filter(is_allowed);
         members.extend(former.map(|member| (member.name.clone(), member.copy)));
     }
-    let available = if config.strict { usize::MAX } else { members.len() };
+    let available = if state.is_strict() { usize::MAX } else { members.len() };
     Quorum { acks: config.acks.min(available) + usize::from(local.is_some()), members }
 }
 
@@ -240,7 +243,7 @@ fn due_synchronous_quorum(state: &State, epoch: Epoch, now: Time) -> Option<Quor
     let is_complete = wanted.acks == config.acks && !sites::awaits_remote_standby(state, &wanted);
     let enough = wanted.acks > 0 && (is_complete || late);
     let backed = enough && wanted.is_backed(&|name| has_caught_up(state, name));
-    let needs_standbys = config.strict && config.acks > 0;
+    let needs_standbys = state.is_strict() && config.acks > 0;
     let alone = !needs_standbys && (late || state.store.quorum_record().is_none());
     if backed { Some(wanted) } else { alone.then(Quorum::default) }
 }
@@ -284,7 +287,7 @@ fn step_from(state: &State, current: &SyncStandbys, stored: &Quorum, now: Time) 
         if !stored.is_lossless() {
             return backed.then_some(Step::Store(wanted));
         }
-        if state.config().strict && !backed {
+        if state.is_strict() && !backed {
             return None;
         }
     }

@@ -1,6 +1,8 @@
 //! Computes a member's [`Status`].
 
-use super::{early_failover, failsafe, lease, lost_wal, maintenance, operator, procedure, rejoin, sites};
+use super::{
+    early_failover, failsafe, lease, lost_wal, maintenance, operator, procedure, rejoin, sites, strict,
+};
 use crate::protocol::instance::Instance;
 use crate::protocol::records::{LeaseRecord, QuorumRecord};
 use crate::protocol::status::{Blocked, MemberRole, PostgresState, ServiceRole, Status};
@@ -35,6 +37,7 @@ pub(crate) fn status(state: &State, now: Time) -> Status {
         is_unlocked: state.store.lease_record().is_none_or(|record| record.released.is_some()),
         is_electable: state.store.quorum_record().is_some_and(|record| electable(record)),
         is_leader_current,
+        commits_alone: strict::commits_alone(state),
         is_config_pending: state.settings.pending().is_some(),
         position,
         leader_wal_end,
@@ -126,7 +129,7 @@ fn blocked(state: &State, now: Time) -> Option<Blocked> {
             let members = followers.keys().filter(is_allowed).filter_map(|name| state.store.member(name));
             let (required, streaming) =
                 (state.config().acks, members.filter(|member| member.may_acknowledge()).count());
-            (state.config().strict && streaming < required)
+            (state.is_strict() && streaming < required)
                 .then_some(Blocked::SyncStandbysMissing { required, streaming })
         }
         Instance::Absent => no_clone_source(state, record, now),

@@ -17,3 +17,4 @@ pub mod signals;
 pub mod sites;
 pub mod standby_cluster;
 mod startup;
+pub(crate) mod strict;

@@ -116,6 +116,11 @@ impl State {
         self.options().archived_timeline.max(self.host.findings().archived_timeline)
     }
 
+    /// Whether strict mode is in effect.
+    pub fn is_strict(&self) -> bool {
+        self.store.view().is_strict(self.config())
+    }
+
     /// This member's name.
     pub fn me(&self) -> &Name {
         &self.config().me

@@ -27,6 +27,9 @@ pub(crate) struct SyncReplication {
     /// The last notice has said that commits stay in this member's site.
     #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "core::ops::Not::not"))]
     reported_local_commits: bool,
+    /// The last notice has said that this member commits alone.
+    #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "core::ops::Not::not"))]
+    reported_alone: bool,
 }
 
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
@@ -93,6 +96,11 @@ impl SyncReplication {
     /// Records whether commits stay in this member's site, and returns whether that is a change.
     pub fn note_local_commits(&mut self, are_local: bool) -> bool {
         core::mem::replace(&mut self.reported_local_commits, are_local) != are_local
+    }
+
+    /// Records whether this member commits alone, and returns whether that is a change.
+    pub fn note_commits_alone(&mut self, is_alone: bool) -> bool {
+        core::mem::replace(&mut self.reported_alone, is_alone) != is_alone
     }
 
     pub fn invalidate(&mut self) {

@@ -144,8 +144,9 @@ fn send_claim(state: &mut State, out: &mut Output, claim: &Claim) {
         ClaimKind::Takeover(_) if claim.reset.is_none() => lost_wal::replicated_at_claim(state, ours),
         ClaimKind::Takeover(_) | ClaimKind::First => Lsn(0),
     };
-    let mut put =
-        vec![Record::Reign(record), Record::Beat(Heartbeat { epoch, end, replicated, mark: nonce })];
+    let strict = claim.reset.is_none() && state.store.heartbeat().is_some_and(|heartbeat| heartbeat.strict);
+    let heartbeat = Heartbeat { epoch, end, replicated, strict, mark: nonce };
+    let mut put = vec![Record::Reign(record), Record::Beat(heartbeat)];
     if claim.kind != ClaimKind::Resume && claim.lease != LeaseKind::Standby {
         put.push(Record::Epoch(EpochRecord { epoch, holder, nonce, fork: None, checkpointed: false }));
     }

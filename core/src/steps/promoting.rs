@@ -101,9 +101,7 @@ fn prepare_for_standbys(state: &mut State, out: &mut Output) {
         return operation::start(state, out, Op::Require(replication::initial_standbys(state)));
     }
     let late = out.now >= replication::grace_period_end(state);
-    if late
-        && state.config().strict
-        && matches!(state.instance(), Instance::Primary { checkpointed: false, .. })
+    if late && state.is_strict() && matches!(state.instance(), Instance::Primary { checkpointed: false, .. })
     {
         operation::start(state, out, Op::Checkpoint);
     }

@@ -78,7 +78,7 @@ pub struct Config {
     /// Whether commits block while fewer than `acks` standbys are available. Otherwise the available standbys
     /// suffice.
     #[cfg_attr(feature = "serde", serde(default))]
-    pub strict: bool,
+    pub strict: Strict,
     /// In synchronous mode, how long heartbeats must be missing before a leader that also fails a direct
     /// probe is replaced ahead of lease expiry. Published in the lease record. Zero disables early failover.
     #[cfg_attr(feature = "serde", serde(default))]
@@ -100,6 +100,43 @@ pub struct Config {
     /// [`Command::Pause`](crate::Command::Pause).
     #[cfg_attr(feature = "serde", serde(default))]
     pub paused: bool,
+}
+
+/// The value of `synchronous_mode_strict`. [`View::is_strict`](crate::store::View::is_strict) tells its present effect.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+#[cfg_attr(
+    feature = "serde",
+    derive(serde::Serialize, serde::Deserialize),
+    serde(from = "Option<bool>", into = "Option<bool>")
+)]
+pub enum Strict {
+    /// The available standbys suffice.
+    #[default]
+    Off,
+    /// Commits block without enough standbys.
+    On,
+    /// The key is absent: strict mode applies where no single failure would block commits.
+    Automatic,
+}
+
+impl From<Option<bool>> for Strict {
+    fn from(key: Option<bool>) -> Strict {
+        match key {
+            Some(false) => Strict::Off,
+            Some(true) => Strict::On,
+            None => Strict::Automatic,
+        }
+    }
+}
+
+impl From<Strict> for Option<bool> {
+    fn from(strict: Strict) -> Option<bool> {
+        match strict {
+            Strict::Off => Some(false),
+            Strict::On => Some(true),
+            Strict::Automatic => None,
+        }
+    }
 }
 
 /// Hashes only the name, because the model checker hashes states millions of times. A node hashes its number
@@ -167,7 +204,7 @@ impl Config {
             chosen: false,
             sync_priority: default_priority(),
             sync_lag_max: 0,
-            strict: false,
+            strict: Strict::Off,
             suspect_after: Span::ZERO,
             calm_after: Span::secs(10),
             failsafe: false,

@@ -8,7 +8,7 @@ mod time;
 
 #[cfg(feature = "serde")]
 pub(crate) use config::default_priority;
-pub use config::{Config, ConfigError};
+pub use config::{Config, ConfigError, Strict};
 #[cfg(feature = "serde")]
 pub(crate) use ids::epoch_map;
 pub use ids::{

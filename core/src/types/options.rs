@@ -1,8 +1,9 @@
 //! The settings of a node that are not part of [`Config`](super::Config).
 
-use super::ids::{DataDirId, Epoch, Nonce, Position, Revision};
+use super::ids::{DataDirId, Epoch, Name, Nonce, Position, Revision};
 use super::sites::Sites;
 use super::time::Span;
+use alloc::collections::BTreeSet;
 use alloc::sync::Arc;
 
 /// Further settings of one node. Unlike [`Config`](super::Config), this type can gain fields without breaking its users: start from
@@ -81,6 +82,11 @@ pub struct Options {
     /// The members' [sites](crate::policy::sites); `None` if no member has one.
     #[cfg_attr(feature = "serde", serde(skip_serializing_if = "Option::is_none"))]
     pub sites: Option<Arc<Sites>>,
+
+    /// The members that will not stream, because an operator has removed them for good or tagged them `nostream`. Automatic strict
+    /// mode does not count on them.
+    #[cfg_attr(feature = "serde", serde(skip_serializing_if = "BTreeSet::is_empty"))]
+    pub detached_members: BTreeSet<Name>,
 
     /// For a model in which time advances in steps of this length. It replaces the fixed delays, pauses and timeouts of leader probes
     /// and failsafe requests, as the model replaces the durations in [`Config`](super::Config).

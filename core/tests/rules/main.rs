@@ -9,6 +9,7 @@
 mod host;
 
 mod agent_restart;
+mod automatic_strict;
 mod bootstrap;
 mod cannot_serve;
 mod claims;

@@ -5,7 +5,7 @@ use primacy_core::effect::Reply;
 use primacy_core::event::Eligibility;
 use primacy_core::instance::{Op, PersistentState};
 use primacy_core::store::{LeaseRecord, Record, Refusal, Released, Switchover, View};
-use primacy_core::{Command, Config, Epoch, Event, Nonce, Obstacle, Position, Timer};
+use primacy_core::{Command, Config, Epoch, Event, Nonce, Obstacle, Position, Strict, Timer};
 
 /// A store in which no standby is electable and leader `a` has published a position far ahead of `b`.
 fn empty_quorum() -> View {
@@ -251,7 +251,7 @@ fn strict_mode_still_counts_the_former_leader() {
     let (mut store, mut record) = (store_led_by_a(2), quorum_record(2, "a", &["b", "c"]));
     record.quorum.acks = 1;
     write(&mut store, [Record::Rule(record)]);
-    let mut b = claimed(Config { acks: 1, strict: true, ..config("b") }, store, at(2, 200));
+    let mut b = claimed(Config { acks: 1, strict: Strict::On, ..config("b") }, store, at(2, 200));
     b.settle();
     b.wake_at(b.now + secs(1));
     b.settle();

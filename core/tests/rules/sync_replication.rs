@@ -5,7 +5,7 @@ use primacy_core::event::Eligibility;
 use primacy_core::instance::{Failure, Instance, Op, PersistentState};
 use primacy_core::quorum::SyncStandbys;
 use primacy_core::store::{Key, Member, QuorumRecord, Record, WalSeal};
-use primacy_core::{Command, Config, DataDirId, Effect, Epoch, Event, Timer};
+use primacy_core::{Command, Config, DataDirId, Effect, Epoch, Event, Strict, Timer};
 
 /// The configuration of `a` with one synchronous standby.
 pub fn sync_config() -> Config {
@@ -110,7 +110,7 @@ fn falls_back_to_async_unless_strict() {
     assert_eq!((a.role(), stored_quorum(&a)), ("primary", sync_quorum(0, &[])));
     assert_eq!(a.postgres, sync_primary(100, &[], SyncStandbys::default()).clone());
 
-    let mut strict = promoted(Config { strict: true, ..sync_config() });
+    let mut strict = promoted(Config { strict: Strict::On, ..sync_config() });
     strict.wake_at(START + secs(1));
     assert_eq!(strict.op(), Some(&Op::Checkpoint), "a standby may need the checkpoint for pg_rewind");
     strict.settle();
@@ -121,7 +121,7 @@ fn falls_back_to_async_unless_strict() {
 fn rewinds_wait_for_activation_or_grace_period() {
     let allows_rewind = |a: &Host| a.store.epochs[&Epoch(2)].checkpointed;
     let checkpointed = |followers| sync_primary(100, followers, SyncStandbys::block_commits());
-    let mut a = promoted(Config { strict: true, ..sync_config() });
+    let mut a = promoted(Config { strict: Strict::On, ..sync_config() });
     a.observe(checkpointed(&[]));
     a.wake_at(START + secs(1) - us(1));
     a.settle();
@@ -205,7 +205,7 @@ fn restarted_primary_blocks_clients_until_standby_catches_up() {
     assert!(a.node.is_primary(a.now));
 
     for (strict, alone) in [(false, true), (true, false)] {
-        let mut a = restarted(Config { strict, ..sync_config() }, &[]);
+        let mut a = restarted(Config { strict: Some(strict).into(), ..sync_config() }, &[]);
         a.wake_at(START + secs(1));
         a.settle();
         assert_eq!(a.node.is_primary(a.now), alone, "no standby connects");
@@ -213,7 +213,7 @@ fn restarted_primary_blocks_clients_until_standby_catches_up() {
 
     for quorum_record in [sync_quorum(1, &["b"]), sync_quorum(0, &[])] {
         let mut a = restarted_leader(
-            Config { strict: true, ..sync_config() },
+            Config { strict: Strict::On, ..sync_config() },
             quorum_record,
             sync_primary(120, &[], SyncStandbys::block_commits()),
         );
@@ -243,7 +243,7 @@ fn clients_are_admitted_when_sync_mode_is_off() {
 #[test]
 fn strict_mode_blocks_commits_without_standbys() {
     for acks in [1, 2] {
-        let strict = Config { strict: true, acks, ..sync_config() };
+        let strict = Config { strict: Strict::On, acks, ..sync_config() };
         let mut a =
             restarted_leader(strict, sync_quorum(0, &[]), sync_primary(100, &[], SyncStandbys::default()));
         a.settle();
@@ -256,7 +256,7 @@ fn strict_mode_blocks_commits_without_standbys() {
 
 #[test]
 fn standby_absent_when_strict_mode_begins_is_not_electable() {
-    let strict = Config { strict: true, ..sync_config() };
+    let strict = Config { strict: Strict::On, ..sync_config() };
     let mut a =
         restarted_leader(strict, sync_quorum(0, &["b"]), sync_primary(100, &[], SyncStandbys::default()));
     a.settle();
@@ -271,7 +271,7 @@ fn standby_absent_when_strict_mode_begins_is_not_electable() {
     a.settle();
     assert_eq!(stored_quorum(&a), sync_quorum(1, &["b"]));
 
-    let two = Config { strict: true, acks: 2, ..sync_config() };
+    let two = Config { strict: Strict::On, acks: 2, ..sync_config() };
     for setting in [sync_standbys(2, &["c"]), SyncStandbys::block_commits()] {
         let mut a = restarted_leader(
             two.clone(),
@@ -288,7 +288,7 @@ fn standby_absent_when_strict_mode_begins_is_not_electable() {
 #[test]
 fn strict_primary_keeps_waiting_for_absent_standby() {
     let mut a = restarted_leader(
-        Config { strict: true, ..sync_config() },
+        Config { strict: Strict::On, ..sync_config() },
         sync_quorum(1, &["b"]),
         sync_primary(100, &[("b", 100)], sync_standbys(1, &["b"])),
     );
@@ -486,7 +486,7 @@ fn seal_of_previous_data_dir_does_not_count() {
 
 #[test]
 fn leader_waiting_for_standbys_can_shut_down() {
-    let mut a = promoted(Config { strict: true, ..sync_config() });
+    let mut a = promoted(Config { strict: Strict::On, ..sync_config() });
     a.command(Command::Shutdown);
     a.settle();
     assert_eq!(a.role(), "stopped");
@@ -631,7 +631,7 @@ fn async_successor_of_sync_leader_lists_only_complete_standbys() {
     let mut quorum_record = sync_quorum(1, &["b", "c"]);
     quorum_record.epoch = Epoch(1);
     write(&mut store, [Record::Rule(quorum_record)]);
-    let strict = Config { strict: true, ..config("a") };
+    let strict = Config { strict: Strict::On, ..config("a") };
     let mut a = Host::new(strict, persistent_state("a", &[1]), store, stopped(at(1, 100)));
     a.start();
     a.observe(sync_primary(100, &[("b", 50)], SyncStandbys::default()));

@@ -6,10 +6,10 @@ use primacy_core::instance::Instance;
 use primacy_core::quorum::SyncStandbys;
 use primacy_core::status::Blocked;
 use primacy_core::store::{Member, Record, View};
-use primacy_core::{Config, DataDirId, Epoch, Lsn, Name, Position};
+use primacy_core::{Config, DataDirId, Epoch, Lsn, Name, Position, Strict};
 
 fn strict(acks: usize) -> Config {
-    Config { acks, strict: true, ..config("b") }
+    Config { acks, strict: Strict::On, ..config("b") }
 }
 
 /// A store in which `a` leads epoch 2 and waits for all of these standbys.
@@ -132,7 +132,7 @@ fn former_leader_does_not_count_after_a_restart() {
 
 #[test]
 fn former_leader_is_not_awaited_outside_strict_mode() {
-    let mut b = promoted(Config { strict: false, ..strict(1) }, &["b"]);
+    let mut b = promoted(Config { strict: Strict::Off, ..strict(1) }, &["b"]);
     run_for_two_seconds(&mut b);
     assert_eq!((setting(&b), b.node.is_primary(b.now)), (SyncStandbys::default(), true));
 }

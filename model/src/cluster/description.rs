@@ -89,7 +89,7 @@ impl Description {
                 (_, false) => "quorum",
             },
             synchronous_node_count: real.acks,
-            synchronous_mode_strict: real.strict,
+            synchronous_mode_strict: real.strict == primacy_core::Strict::On,
             failsafe_mode: real.failsafe,
             times: times(real, &settings::configs(cluster)[cluster.primary]),
             bounds: bounds::describe(cluster.members.len()),

@@ -126,8 +126,10 @@ impl Impact<'_> {
         let remaining = candidates(self.cluster).filter(|at| !self.removes(*at)).count();
         // A cascaded standby can become synchronous under the new primary, so the search and the simulation decide that case.
         let has_cascade = self.cluster.members.iter().any(|member| member.replicate_from.is_some());
-        let blocks =
-            self.config().strict && self.removes_primary() && !has_cascade && remaining <= self.config().acks;
+        let blocks = self.config().strict == primacy_core::Strict::On
+            && self.removes_primary()
+            && !has_cascade
+            && remaining <= self.config().acks;
         self.no_candidate().or_else(|| self.shared_fate()).or_else(|| blocks.then(|| STRICT.to_owned()))
     }
 

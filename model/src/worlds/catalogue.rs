@@ -12,7 +12,7 @@ use super::initial::{
 use super::restore::{COPY_LISTED, recovered_twice, standby_restored};
 use super::spec::{DEFAULT, NAMES, WorldSpec};
 use primacy_core::policy::standby_cluster::REMOTE;
-use primacy_core::{MachineId, Span};
+use primacy_core::{MachineId, Span, Strict};
 use primacy_sim::world::enumerate::{ANY, Bounds};
 
 /// Allows two faults of any of these kinds: a store request or response that is late, lost or applied after
@@ -318,7 +318,7 @@ pub const WORLDS: &[WorldSpec] = &[
         name: "strict-failover",
         question: "does a strict primary that waits for the former leader show only commits that every later primary has?",
         limits: "two hosts, starting with a promotion after a power loss; one commit, one more fault, exact clocks",
-        configure: |config| (config.acks, config.strict) = (1, true),
+        configure: |config| (config.acks, config.strict) = (1, Strict::On),
         prepare: failed_over,
         bounds: one_fault_after_failover,
         goals: &[AWAITS_FORMER_LEADER, ELECTED],
@@ -328,7 +328,7 @@ pub const WORLDS: &[WorldSpec] = &[
         name: "strict-failover-diverged",
         question: "does that also hold if the former leader has a commit that its successor lacks?",
         limits: "two hosts, starting with a promotion after a power loss; one commit, one more fault, exact clocks",
-        configure: |config| (config.acks, config.strict) = (1, true),
+        configure: |config| (config.acks, config.strict) = (1, Strict::On),
         prepare: diverged,
         bounds: one_fault_after_failover,
         goals: &[AWAITS_FORMER_LEADER, REWOUND],

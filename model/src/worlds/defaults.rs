@@ -5,7 +5,7 @@
 use super::goals::{ELECTED, FAILSAFE_EXTENDED, REPLACED_EARLY, SYNC_COMMIT, THIRD, WRITABLE};
 use super::restrict::{commits_before_failover, heal_together, no_repairs, no_stalls, until_new_primary};
 use super::spec::{DEFAULT, Goal, WorldSpec};
-use primacy_core::{Config, OpId, Span};
+use primacy_core::{Config, OpId, Span, Strict};
 use primacy_sim::world::World;
 use primacy_sim::world::enumerate::{ANY, Bounds};
 use primacy_sim::world::event::{Event, Fault, Site};
@@ -18,6 +18,7 @@ const C: Site = Site::Host(2);
 /// The lease is just long enough for a short failsafe grant and the full one that follows it.
 fn configure(config: &mut Config) {
     config.acks = 1;
+    config.strict = Strict::Automatic;
     config.failsafe = true;
     config.ttl = Span(8);
     config.suspect_after = Span(3);

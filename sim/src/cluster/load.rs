@@ -254,7 +254,7 @@ fn check_synchronous(
         let problem =
             format!("synchronous_node_count is {needed}, but only {standbys} standbys can be synchronous");
         ensure!(
-            !config.strict,
+            config.strict != primacy_core::Strict::On,
             "{origin}: {problem}, so every commit would block; lower it, add a member or turn off \
              synchronous_mode_strict"
         );

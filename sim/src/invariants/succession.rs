@@ -38,9 +38,9 @@ pub(crate) fn lacks_strict_standbys(world: &World) -> bool {
 /// Whether a successor has been promoted in strict mode, in which it rejects clients until it has synchronous standbys.
 pub(crate) fn awaits_standby(world: &World) -> bool {
     let promoted = world.hosts.iter().filter(|machine| machine.postgres.process == Process::Primary);
-    promoted
-        .filter_map(Host::running)
-        .any(|node| *node.role() == Role::Promoting && node.config().strict && node.config().acks > 0)
+    promoted.filter_map(Host::running).any(|node| {
+        *node.role() == Role::Promoting && node.view().is_strict(node.config()) && node.config().acks > 0
+    })
 }
 
 /// A member other than the last leader that could be elected: the quorum record lists its data directory,

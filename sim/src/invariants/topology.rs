@@ -53,7 +53,7 @@ pub(super) fn expected_upstream(world: &World, host: HostId, primary: HostId) ->
             && may_acknowledge(world, *other, primary)
     };
     let config = world.config_file(host);
-    let is_needed = config.strict
+    let is_needed = world.store.view.is_strict(&config)
         && may_acknowledge(world, host, primary)
         && standbys(world, primary).filter(is_direct).count() < config.acks;
     if is_needed { primary } else { named }

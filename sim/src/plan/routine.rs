@@ -130,7 +130,7 @@ fn knobs(members: &[MemberSettings]) -> impl Strategy<Value = Knobs> + use<> {
         commits_per_s: COMMITS_PER_S,
         lag_max: config.lag_bytes_max,
         acks: config.acks,
-        strict: config.strict,
+        strict: config.strict == primacy_core::Strict::On,
         early: config.suspect_after > Span::ZERO,
         chosen: config.chosen,
         failsafe: config.failsafe,

@@ -68,7 +68,8 @@ impl Report {
                 format!("{}, synchronous_node_count {count}", if config.chosen { "on" } else { "quorum" })
             }
         };
-        let strict = if config.strict && config.acks > 0 { ", strict" } else { "" };
+        let strict =
+            if config.strict == primacy_core::Strict::On && config.acks > 0 { ", strict" } else { "" };
         let failsafe = if config.failsafe { "" } else { ", no failsafe_mode" };
         let ttl = config.ttl.0 / 1_000_000;
         settings.push(("Settings", format!("ttl {ttl}, synchronous_mode {mode}{strict}{failsafe}")));

@@ -46,7 +46,7 @@ impl Run {
         let Some(node) = world.hosts[usize::from(leader)].running().filter(|_| has_address) else { return };
         let (config, rng, steps) = (node.config(), &mut inquiries.rng, &mut inquiries.handover);
         let standbys = node.view().members.values().filter(|it| it.name != config.me && it.may_acknowledge());
-        let can_commit = !config.strict || config.acks == 0 || standbys.count() > config.acks;
+        let can_commit = !node.view().is_strict(config) || config.acks == 0 || standbys.count() > config.acks;
         let is_replaceable = (can_commit && world.has_certain_successor(leader)).then_some(true);
         let (here, timeout, kind) = (Site::Host(leader), inquiries.cut_off_timeout.0, rng.between(0, 3));
         let must_end = if config.failsafe && rng.permille(600) {

@@ -50,7 +50,7 @@ fn config(knobs: &Knobs, host: HostId) -> Config {
         setting.apply(&mut config, knobs.rate_ppm);
     }
     config.lag_bytes_max = knobs.lag_max;
-    config.strict = knobs.strict;
+    config.strict = Some(knobs.strict).into();
     config.sync_priority += u32::from(host == knobs.hosts() - 1);
     config.suspect_after = if knobs.early { Span::millis(900) } else { Span::ZERO };
     config.clone_patience = Span::secs(120);

@@ -50,7 +50,8 @@ impl World {
             return leader;
         };
         let avoided = (!self.can_stream(host, named)).then(|| self.setup.name(named));
-        let topology = self.topology(leader, epoch).with_commits(Commits::new(node.config(), false));
+        let topology =
+            self.topology(leader, epoch).with_commits(Commits::new(node.config(), node.view(), false));
         match topology.route(self.setup.name(host), node.view(), avoided) {
             Upstream::Member(_) => named,
             _ => leader,
@@ -81,7 +82,7 @@ impl World {
     ) -> BTreeMap<Name, Lsn> {
         let machine = &self.hosts[usize::from(host)];
         let Some(node) = machine.node().filter(|_| self.setup.has_cascade()) else { return connected };
-        let commits = Commits::new(node.config(), machine.postgres.acks.needed > 0);
+        let commits = Commits::new(node.config(), node.view(), machine.postgres.acks.needed > 0);
         self.topology(host, node.view().epoch()).followers(connected, node.view(), commits)
     }
 

@@ -4,8 +4,8 @@ use super::event::{Event, Fault, HostId};
 use super::output::StepOutput;
 use super::postgres::{Postgres, Process};
 use super::state::World;
-use primacy_core::instance::Failure;
 use primacy_core::Role;
+use primacy_core::instance::Failure;
 
 /// The maximum number of WAL records lost when storage confirmed writes that were not durable.
 const LOST_WRITES: u64 = 200;

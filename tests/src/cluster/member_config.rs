@@ -49,7 +49,7 @@ pub(super) fn with_client_store(store: Store, host: Host, directory: &Path) -> R
     config[name] = if store == Store::Etcd { json!({ "hosts": section["hosts"][0] }) } else { section };
     config["watchdog"] = json!({ "mode": "off" });
     config["bootstrap"] = json!({
-        "dcs": { "postgresql": { "use_pg_rewind": true, "parameters": { "shared_buffers": "32MB" } } },
+        "dcs": { "synchronous_mode": "off", "postgresql": { "use_pg_rewind": true, "parameters": { "shared_buffers": "32MB" } } },
         "initdb": [{ "encoding": "UTF8" }, "data-checksums"],
     });
     Ok(config)

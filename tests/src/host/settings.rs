@@ -165,8 +165,14 @@ impl Settings {
         let (address, directory) = (host.address(), self.directory(host).display().to_string());
         let managed = self.managed_etcd(host).map(|etcd| format!("primacy:\n  etcd: {}\n", etcd.section()));
         let (section, store) = store::section(store::of(&self.root), &NODES, host);
-        let dynamic: String =
+        let mut dynamic: String =
             self.dynamic.iter().map(|(key, value)| format!("    {key}: {value}\n")).collect();
+        // A lab that `init` does not create is asynchronous unless it names a mode.
+        if !managed_etcd::uses_init(&self.root)
+            && !self.dynamic.iter().any(|(key, _)| key == "synchronous_mode")
+        {
+            dynamic.insert_str(0, "    synchronous_mode: off\n");
+        }
         format!(
             "scope: lab
 namespace: /service/
@@ -252,7 +258,7 @@ mod tests {
     #[test]
     fn dynamic_settings_go_below_bootstrap_dcs() {
         let yaml = settings().agent_yaml(Host(2));
-        assert!(yaml.contains("  dcs:\n    ttl: 20\n    postgresql:\n"), "{yaml}");
+        assert!(yaml.contains("  dcs:\n    synchronous_mode: off\n    ttl: 20\n    postgresql:\n"), "{yaml}");
         assert!(yaml.contains("name: h2\n") && yaml.contains("192.0.2.2:8008"), "{yaml}");
     }
 

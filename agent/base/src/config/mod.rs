@@ -30,6 +30,7 @@ mod programs;
 mod proxy;
 #[cfg(test)]
 mod reference_tests;
+mod replication_defaults;
 mod rest;
 mod settings;
 mod slots;

@@ -4,7 +4,7 @@ use super::parsed::is_member_name;
 use super::store::StoreUser;
 use super::yaml::read;
 use super::*;
-use primacy_core::Span;
+use primacy_core::{Span, Strict};
 use primacy_postgres::RetentionPolicy;
 use primacy_tls::Secret;
 use std::time::Duration;
@@ -80,15 +80,19 @@ fn reads_synchronous_settings() {
         anyhow::Ok((core.acks, core.chosen, core.strict, core.sync_lag_max))
     };
     for mode in ["on", "true", "'on'"] {
-        assert_eq!(acks(&format!("synchronous_mode: {mode}")).unwrap(), (1, true, false, 0), "{mode}");
+        assert_eq!(
+            acks(&format!("synchronous_mode: {mode}")).unwrap(),
+            (1, true, Strict::Automatic, 0),
+            "{mode}"
+        );
     }
-    assert_eq!(acks("synchronous_mode: quorum").unwrap(), (1, false, false, 0));
+    assert_eq!(acks("synchronous_mode: quorum").unwrap(), (1, false, Strict::Automatic, 0));
     let more = "synchronous_mode: quorum\n    synchronous_node_count: 2\n    synchronous_mode_strict: true";
-    assert_eq!(acks(more).unwrap(), (2, false, true, 0));
-    assert_eq!(acks("synchronous_node_count: 2").unwrap(), (0, false, false, 0));
+    assert_eq!(acks(more).unwrap(), (2, false, Strict::On, 0));
+    assert_eq!(acks("synchronous_node_count: 2").unwrap(), (2, false, Strict::Automatic, 0));
     for (bytes, bound) in [(-1, 0), (0, 0), (7, 7)] {
         let lines = format!("synchronous_mode: on\n    maximum_lag_on_syncnode: {bytes}");
-        assert_eq!(acks(&lines).unwrap(), (1, true, false, bound));
+        assert_eq!(acks(&lines).unwrap(), (1, true, Strict::Automatic, bound));
     }
     let errors = acks("synchronous_mode: sometimes\n    synchronous_node_count: 0").unwrap_err().to_string();
     assert!(errors.contains("off, on or quorum") && errors.contains("1 to 100"), "{errors}");

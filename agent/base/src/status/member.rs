@@ -56,6 +56,9 @@ pub struct MemberStatus {
     pub waits: Option<String>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub needs_operator: Option<String>,
+    /// A synchronous mode is configured, but this primary's commits wait for none of its standbys.
+    #[serde(skip_serializing_if = "Not::not")]
+    pub commits_alone: bool,
     /// The places where `synchronous_commit` bypasses synchronous replication.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub synchronous_commit: Vec<String>,

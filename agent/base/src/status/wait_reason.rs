@@ -2,13 +2,18 @@
 
 use crate::config::STORE;
 use primacy_core::status::Blocked;
-use primacy_core::{Name, Node, Position, Time, lineage};
+use primacy_core::{Name, Node, Position, Strict, Time, lineage};
 
 /// A part of the reason of a member that would be rewound if the last leader returned.
 pub const HAS_MORE_WAL: &str = "this member has WAL that";
 
 /// A part of the reason of a primary that lacks the standbys for strict mode.
 pub const LACKS_STANDBYS: &str = "are blocked by synchronous_mode_strict";
+
+/// The remedy where nobody has asked for strict mode.
+const AUTOMATIC_STRICT: &str = ". It applies by default, because the cluster has a spare standby. Start a standby, run `primacy \
+    forget` for those that are gone for good, or allow commits on one host with `primacy edit-config --set \
+    synchronous_mode_strict=false`";
 
 /// Describes a wait that may never end without an operator, if there is one. `prefix` is the cluster's key prefix in etcd.
 pub fn wait_reason(node: &Node, now: Time, prefix: &str) -> Option<String> {
@@ -29,8 +34,9 @@ pub fn wait_reason(node: &Node, now: Time, prefix: &str) -> Option<String> {
     Some(match node.status(now).blocked? {
         Blocked::SyncStandbysMissing { required, streaming } => format!(
             "{} {LACKS_STANDBYS}: {streaming} of {required} required synchronous standbys are \
-             streaming",
-            if node.is_primary(now) { "commits" } else { "clients" }
+             streaming{}",
+            if node.is_primary(now) { "commits" } else { "clients" },
+            if node.config().strict == Strict::Automatic { AUTOMATIC_STRICT } else { "" }
         ),
         _ if node.has_handed_over() => format!(
             "this member has handed over, because it cannot reach {STORE}; restore the connection, so that it follows the new \

@@ -79,6 +79,7 @@ pub struct MemberStatus {
     pub server_version: Option<u32>,
     pub needs_operator: Option<String>,
     pub waits: Option<String>,
+    pub commits_alone: bool,
     pub start_error: Option<String>,
     pub guard: Option<String>,
     pub watchdog_failed: bool,

@@ -15,6 +15,9 @@ use std::collections::BTreeSet;
 pub(super) struct SiteFacts {
     pub sites: Sites,
     pub config: Config,
+    /// The dynamic configuration sets `synchronous_cross_site`.
+    pub has_mode: bool,
+    pub is_strict: bool,
     pub record: Option<QuorumRecord>,
     pub promotable: BTreeSet<Name>,
     pub acknowledging: BTreeSet<Name>,
@@ -30,6 +33,8 @@ impl SiteFacts {
         SiteFacts {
             sites: Sites::new(settings.cross_site(), sites::in_store(&snapshot.contents)),
             config: settings.core.clone(),
+            has_mode: settings.dynamic.contains_key("synchronous_cross_site"),
+            is_strict: snapshot.view.is_strict(&settings.core),
             record: snapshot.view.rule.as_deref().cloned(),
             promotable: records().filter(|it| it.priority > 0).map(|it| it.name.clone()).collect(),
             acknowledging: records().filter(|it| it.may_acknowledge()).map(|it| it.name.clone()).collect(),

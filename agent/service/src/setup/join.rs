@@ -119,7 +119,7 @@ fn set_site(shared: &mut Section, site: Option<&str>) -> anyhow::Result<()> {
     };
     if !has_sites {
         note!(
-            "warning: the member that admits this host has no site. Set `site` on every host, and synchronous_cross_site; see \
+            "warning: the member that admits this host has no site. Set `site` on every host; see \
              /usr/share/primacy/docs/operations/sites.md"
         );
     }

@@ -34,7 +34,10 @@ const COMMENTS: &[(&str, &str)] = &[
     ("proxy.members", "The proxy discovers further members."),
     ("proxy.pooler", "Add PgBouncer's own settings below it, such as `settings: {default_pool_size: 20}`."),
     ("bootstrap", "Used only to create the cluster. Afterwards, change `dcs` with `primacy edit-config`."),
-    ("bootstrap.dcs.synchronous_mode", "A commit waits for one standby, while there is one."),
+    (
+        "bootstrap.dcs.synchronous_mode",
+        "A commit waits for one standby. With fewer than three databases, only while there is one.",
+    ),
     ("bootstrap.dcs.synchronous_cross_site", "That standby is in another site, while there is one."),
 ];
 

@@ -91,6 +91,7 @@ fn cluster_member(name: &str, member: &Member, role: &str, end: Option<Lsn>) -> 
         field::GUARD.name(),
         field::PROGRESS.name(),
         field::WAITS.name(),
+        field::COMMITS_ALONE.name(),
         field::PENDING_RESTART.name(),
         field::PENDING_RESTART_REASON.name(),
         field::SCHEDULED_RESTART.name(),

@@ -269,6 +269,9 @@ fn primacy_metrics(page: &mut Page, snapshot: &Overview, node: Option<&Status>, 
         let help = "1 if each commit waits for a standby in another site; only on a primary whose synchronous_cross_site asks for that";
         page.flag("primacy_commits_reach_other_site", help, reach);
     }
+    let help =
+        "1 if a synchronous mode is configured, but this primary's commits wait for none of its standbys";
+    page.flag("primacy_commits_alone", help, document["commits_alone"] == true);
     let needs_operator = snapshot.needs_operator().is_some();
     page.flag(
         "primacy_needs_operator",

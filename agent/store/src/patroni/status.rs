@@ -84,6 +84,7 @@ pub fn member(snapshot: &Overview, settings: &Settings, now: Time) -> Member {
     key.set(field::DISK, level);
     key.set(field::GUARD, snapshot.details.guard_weak.as_ref().map(|_| "weak".to_owned()));
     key.set(field::PROGRESS, snapshot.progress.clone());
+    key.set_flag(field::COMMITS_ALONE, node.as_ref().is_some_and(|node| node.commits_alone));
     key.set(field::WAITS, snapshot.local_wait());
     key.set(field::LOGICAL_SLOTS, logical_slots);
     key.set(field::ARCHIVE, snapshot.archive.clone());
@@ -176,6 +177,7 @@ pub fn member_status(snapshot: &Overview, settings: &Settings, last_contact: u64
         quorum_standby: sync_role == Some(SyncRole::Quorum),
         waits: blocked.or_else(|| snapshot.local_wait()),
         needs_operator: snapshot.needs_operator(),
+        commits_alone: node.is_some_and(|node| node.commits_alone),
         synchronous_commit: unreplicated.opted_out,
         unreplicated_slots: unreplicated.slots,
         unlogged_tables: unreplicated.unlogged_tables,

@@ -3,6 +3,7 @@
 use crate::config::Section;
 use primacy_core::Config;
 use primacy_core::status::SyncRole;
+use serde_json::Value;
 
 /// The role to show for a standby that has `role` in the quorum record. In quorum mode every listed standby is a quorum
 /// standby, even if so few remain that each commit waits for all of them.
@@ -15,8 +16,10 @@ pub fn is_quorum_mode(config: &Config) -> bool {
     config.acks > 0 && !config.chosen
 }
 
-/// Whether the dynamic configuration has `synchronous_mode: quorum`.
+/// Whether the dynamic configuration has `synchronous_mode: quorum`, which is the default.
 pub(super) fn sets_quorum_mode(dynamic: &Section) -> bool {
-    let mode = dynamic.get("synchronous_mode").and_then(|mode| mode.as_str());
-    mode.is_some_and(|mode| mode.eq_ignore_ascii_case("quorum"))
+    match dynamic.get("synchronous_mode") {
+        None | Some(Value::Null) => true,
+        Some(mode) => mode.as_str().is_some_and(|mode| mode.eq_ignore_ascii_case("quorum")),
+    }
 }

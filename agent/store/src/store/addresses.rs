@@ -68,6 +68,12 @@ pub fn in_store(contents: &Contents, view: &View) -> Addresses {
     all
 }
 
+/// The members that `primacy forget` or the removal of their host has recorded, and that have not returned.
+pub fn removed(contents: &Contents) -> impl Iterator<Item = &str> {
+    let marked = contents.notes.keys().filter_map(|key| key.strip_prefix("removed/"));
+    marked.filter(|name| is_removed(contents, name))
+}
+
 fn is_removed(contents: &Contents, name: &str) -> bool {
     !contents.members.contains_key(name) && contents.notes.contains_key(&format!("removed/{name}"))
 }

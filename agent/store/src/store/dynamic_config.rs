@@ -12,6 +12,8 @@ use std::{fs, io};
 
 const KEY: &str = "config";
 
+const MODE: &str = "synchronous_mode";
+
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// How long a starting agent waits for the store before it falls back to its local copy.
@@ -92,7 +94,13 @@ pub async fn change<Validation: Future<Output = Result<(), String>>>(
     let revision = current.as_ref().map(|current| current.revision);
     // Resuming skips validation, so that an unrelated error cannot keep a cluster in maintenance mode.
     let resumes = matches!(&change, Change::Patch(changes) if *changes == pause::disable());
-    let section = match (change, &current) {
+    let is_mode_removed = match &change {
+        Change::Patch(changes) => changes.get(MODE).is_some_and(Value::is_null),
+        Change::Replace(section, _) => {
+            !has_mode(section) && current.as_ref().is_some_and(|current| has_mode(&current.section))
+        }
+    };
+    let mut section = match (change, &current) {
         (Change::Patch(_), None) => return Err(ChangeError::Missing),
         (Change::Patch(changes), Some(current)) => {
             let mut section = current.section.clone();
@@ -105,6 +113,10 @@ pub async fn change<Validation: Future<Output = Result<(), String>>>(
         }
         (Change::Replace(section, _), _) => section,
     };
+    // Patroni's users turn synchronous mode off by removing the key, whose absence means `quorum` here.
+    if is_mode_removed {
+        section.insert(MODE.to_owned(), "off".into());
+    }
     if current.as_ref().is_some_and(|current| current.section == section) {
         return Ok(section);
     }
@@ -114,6 +126,10 @@ pub async fn change<Validation: Future<Output = Result<(), String>>>(
     }
     let written = put(store, &section, revision).await.map_err(failed)?;
     if written { Ok(section) } else { Err(ChangeError::Conflict) }
+}
+
+fn has_mode(section: &Section) -> bool {
+    section.get(MODE).is_some_and(|mode| !mode.is_null())
 }
 
 /// Writes `section` if the key still has `revision` or, without a revision, if the key is absent or invalid. Returns
@@ -224,6 +240,22 @@ mod tests {
 
     fn section(value: Value) -> Section {
         serde_json::from_value(value).expect("a section")
+    }
+
+    #[tokio::test]
+    async fn removing_the_synchronous_mode_turns_it_off() {
+        let store = TestStore::start().await;
+        let client = store.client();
+        let accept = async |_, _| Ok(());
+        let replace = |value| Change::Replace(section(value), None);
+        let unset = section(json!({"ttl": 5}));
+        let off = section(json!({"ttl": 5, "synchronous_mode": "off"}));
+        assert_eq!(change(&client, replace(json!({"ttl": 7})), accept).await, Ok(section(json!({"ttl": 7}))));
+        assert_eq!(change(&client, replace(json!({"ttl": 5})), accept).await, Ok(unset));
+        let removal = Change::Patch(section(json!({"synchronous_mode": null})));
+        assert_eq!(change(&client, removal, accept).await, Ok(off.clone()));
+        change(&client, replace(json!({"synchronous_mode": true})), accept).await.expect("a change");
+        assert_eq!(change(&client, replace(json!({"ttl": 5})), accept).await, Ok(off));
     }
 
     #[tokio::test]

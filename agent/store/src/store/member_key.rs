@@ -212,7 +212,8 @@ impl Tags {
         self.0.get("clonefrom").is_some_and(tags::is_true)
     }
 
-    pub(crate) fn forbid_streaming(&self) -> bool {
+    /// Whether the member only restores from the archive.
+    pub fn forbid_streaming(&self) -> bool {
         self.0.get("nostream").is_some_and(tags::is_true)
     }
 
@@ -271,6 +272,8 @@ pub mod field {
     pub const PAUSE: Field<bool> = Field::new("pause");
     /// Why the member needs an operator, if it does.
     pub const NEEDS_OPERATOR: Field<String> = Field::new("needs_operator");
+    /// The primary's commits wait for no standby, although a synchronous mode is configured.
+    pub(crate) const COMMITS_ALONE: Field<bool> = Field::new("commits_alone");
     /// The member has a database, and needs an operator.
     pub(crate) const WAITS_WITH_DATA: Field<bool> = Field::new("waits_with_data");
     /// What the member waits for on its own host, if anything.

@@ -25,10 +25,10 @@ pub struct Commits {
 impl Commits {
     /// The commits of a leader with `config`. `waiting` means that PostgreSQL has synchronous standbys now, which outlasts
     /// a change to asynchronous mode.
-    pub fn new(config: &Config, waiting: bool) -> Commits {
+    pub fn new(config: &Config, view: &View, waiting: bool) -> Commits {
         Commits {
             standbys: config.acks.max(usize::from(waiting)),
-            strict: config.strict,
+            strict: view.is_strict(config),
             remote_apply: false,
         }
     }

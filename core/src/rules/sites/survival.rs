@@ -2,7 +2,7 @@
 
 use super::Home;
 use crate::protocol::records::QuorumRecord;
-use crate::types::{Config, Name, Sites};
+use crate::types::{Config, Name, Sites, Strict};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::vec::Vec;
 
@@ -14,6 +14,8 @@ pub struct Cluster<'a> {
     pub sites: &'a Sites,
     /// The cluster's settings. Those of a single member are not read.
     pub config: &'a Config,
+    /// Whether strict mode is in effect.
+    pub is_strict: bool,
     /// The stored quorum record.
     pub record: &'a QuorumRecord,
     /// The standbys that receive WAL.
@@ -51,6 +53,7 @@ impl<'a> Cluster<'a> {
         Cluster {
             sites,
             config,
+            is_strict: config.strict == Strict::On,
             record,
             running: BTreeSet::new(),
             promotable: BTreeSet::new(),
@@ -87,7 +90,7 @@ impl<'a> Cluster<'a> {
             };
             self.running.intersection(&self.acknowledging).filter(is_usable).count()
         };
-        let needed = if self.config.strict { self.config.acks } else { 0 };
+        let needed = if self.is_strict { self.config.acks } else { 0 };
         if let Some(remaining) =
             leaders.iter().map(acknowledging).min().filter(|remaining| *remaining < needed)
         {

@@ -147,6 +147,7 @@ fn the_record_is_kept_until_the_new_standbys_have_caught_up() {
 fn weaknesses_name_what_prevents_a_failover() {
     let check = |site: &str, listed: &str, acks: usize, running: &str, voters: &str, strict: bool| {
         let sites = sites(CrossSite::PreferRemote);
+        let strict = Some(strict).into();
         let config = Config { acks: acks.min(1), strict, ..Config::new("a1".into(), Span::secs(5)) };
         let quorum = quorum(listed, acks);
         let record = QuorumRecord { epoch: Epoch(1), leader: "a1".into(), leader_copy: DataDirId(1), quorum };

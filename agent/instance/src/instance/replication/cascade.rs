@@ -127,7 +127,10 @@ impl Router {
         reports.insert(settings.name.clone(), own);
         let sites = self.ctx.with_node(|node| node.options().sites.clone()).flatten();
         let topology = Topology::new(leader.clone(), epoch, reports).with_sites(sites.as_deref());
-        topology.with_commits(Commits::new(&settings.core, false))
+        match self.ctx.with_node(|node| Commits::new(&settings.core, node.view(), false)) {
+            Some(commits) => topology.with_commits(commits),
+            None => topology,
+        }
     }
 }
 
@@ -143,9 +146,9 @@ pub fn followers(ctx: &Context, connected: BTreeMap<Name, Lsn>, commits_wait: bo
     let topology = ctx.directory.get().topology(&settings.name, epoch);
     let parameters = [&settings.postgres.primary.parameters, &settings.postgres.parameters];
     let level = parameters.into_iter().find_map(|parameters| parameters.get("synchronous_commit"));
-    let mut commits = Commits::new(&settings.core, commits_wait);
-    commits.remote_apply = level.is_some_and(|level| level.eq_ignore_ascii_case("remote_apply"));
     ctx.with_node(|node| {
+        let mut commits = Commits::new(&settings.core, node.view(), commits_wait);
+        commits.remote_apply = level.is_some_and(|level| level.eq_ignore_ascii_case("remote_apply"));
         topology.with_sites(node.options().sites.as_deref()).followers(connected, node.view(), commits)
     })
     .unwrap_or_default()

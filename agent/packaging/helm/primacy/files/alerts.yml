@@ -153,6 +153,22 @@ groups:
           summary: "Sessions or subscriptions on {{ $labels.scope }}/{{ $labels.name }} bypass synchronous replication"
           description: "Run primacy doctor for the remedy."
           manual: /usr/share/primacy/docs/concepts/replication-modes.md#limits
+      - alert: PrimacyCommitsAlone
+        expr: primacy_commits_alone == 1
+        labels:
+          severity: critical
+        annotations:
+          summary: "The primary of cluster {{ $labels.scope }} commits without a standby"
+          description: "The loss of its disk would lose commits, and no standby can take over. Run primacy doctor."
+          manual: /usr/share/primacy/docs/concepts/replication-modes.md#when-no-standby-is-available
+      - alert: PrimacyCommitsAlone
+        expr: primacy_commits_alone == 1
+        labels:
+          severity: critical
+        annotations:
+          summary: "The primary of cluster {{ $labels.scope }} commits without a standby"
+          description: "The loss of its disk would lose commits, and no standby can take over. Run primacy doctor."
+          manual: /usr/share/primacy/docs/concepts/replication-modes.md#when-no-standby-is-available
       - alert: PrimacyCommitsStayInSite
         expr: primacy_commits_reach_other_site == 0
         for: 2m

@@ -44,8 +44,9 @@ fn replication(facts: &Facts, dynamic: &Section) -> Option<Value> {
     let quorum = &facts.view.rule.as_ref()?.quorum;
     let mode = match dynamic.get("synchronous_mode") {
         Some(Value::String(mode)) if mode.eq_ignore_ascii_case("quorum") => "quorum",
+        None | Some(Value::Null) => "quorum",
         Some(mode) if tags::is_true(mode) => "on",
-        Some(_) | None => "off",
+        Some(_) => "off",
     };
     let standbys = quorum.sync_standbys();
     Some(json!({

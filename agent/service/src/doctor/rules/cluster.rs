@@ -226,6 +226,10 @@ pub(super) fn replication(facts: &Facts) -> Vec<Outcome> {
             "run `primacy edit-config --set synchronous_mode=quorum`, or accept the risk with --skip \
              cluster.replication",
         ),
+        Ok(_) if answering(facts).any(|(_, status)| status.commits_alone) => Outcome::critical(
+            "the primary commits alone, because no standby is streaming; the loss of its disk would lose acknowledged commits",
+            "start or repair a standby; if the standbys are gone for good, run `primacy forget` for them",
+        ),
         Ok(_) if !bypassing.is_empty() => Outcome::warning(
             format!("synchronous_commit bypasses synchronous replication for {}", bypassing.join("; ")),
             format!(

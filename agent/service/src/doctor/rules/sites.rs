@@ -28,7 +28,7 @@ pub(super) fn sites(facts: &Facts) -> Vec<Outcome> {
     let hosts: BTreeSet<Name> = members.chain(voters.keys().cloned()).collect();
     let names: BTreeSet<&str> = hosts.iter().filter_map(|name| stored.sites.of(name)).collect();
     if names.is_empty() {
-        return vec![without_sites(stored.sites.cross_site)];
+        return vec![without_sites(&stored)];
     }
     let unplaced = hosts.iter().filter(|name| stored.sites.of(name).is_none());
     let mut outcomes: Vec<Outcome> = unplaced
@@ -54,6 +54,7 @@ pub(super) fn sites(facts: &Facts) -> Vec<Outcome> {
         None => outcomes.push(Outcome::unknown("the leader does not answer as the primary")),
         Some(record) => {
             let mut cluster = Cluster::new(&stored.sites, &stored.config, record);
+            cluster.is_strict = stored.is_strict;
             cluster.running =
                 answering(facts).filter(|(_, it)| is_streaming(it)).map(|(name, _)| name.into()).collect();
             cluster.promotable.clone_from(&stored.promotable);
@@ -82,8 +83,9 @@ fn misspellings(names: &BTreeSet<&str>) -> Vec<Outcome> {
     outcomes
 }
 
-fn without_sites(mode: CrossSite) -> Outcome {
-    if mode == CrossSite::Any {
+fn without_sites(stored: &SiteFacts) -> Outcome {
+    let mode = stored.sites.cross_site;
+    if !stored.has_mode || mode == CrossSite::Any {
         return Outcome::skipped("no member has a site");
     }
     Outcome::warning(

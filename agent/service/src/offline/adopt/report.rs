@@ -14,6 +14,8 @@ pub struct Report {
     pub steps: Vec<String>,
     /// The parameters that get another value.
     pub parameters: Vec<ParameterChange>,
+    /// The defaults for replication that differ from the former manager's.
+    pub replication: Vec<String>,
     /// The changes to `pg_hba.conf` and `pg_ident.conf`.
     pub access: Vec<String>,
     /// Other changes to files and replication slots.
@@ -68,6 +70,7 @@ impl Report {
         [
             section("Settings that change", &parameters(false)),
             section("Settings that change at the next restart", &parameters(true)),
+            section("Replication that changes", &self.replication),
             section("Access rules that change", &self.access),
             section("Files and slots that change", &self.files),
             section("Configuration keys without effect", &self.ignored),

@@ -79,6 +79,7 @@ impl Source {
     ) -> PathBuf {
         let settings = &self.settings;
         let postgres = &local.postgres;
+        report.replication = settings.replication_defaults().into_iter().map(str::to_owned).collect();
         report.check(preflight::check_keys(settings, false));
         report.check(try_parameters(settings).await);
         (args.check_host)(settings, report).await;
