@@ -3,14 +3,14 @@
 use super::output::Output;
 use super::{demote, failsafe, fencing, observe, reconfigure, store, suspension};
 use crate::protocol::effect::Effect;
-use crate::protocol::event::{Event, NeedsOperator};
+use crate::protocol::event::{Eligibility, Event, NeedsOperator};
 use crate::protocol::records::{Heartbeat, Key, Record};
 use crate::protocol::transaction::{Request, Txn, TxnResult};
 use crate::protocol::view::View;
 use crate::query::{self, early_failover, heartbeat, lease, lost_wal, maintenance, rollback, strict, timing};
 use crate::state::State;
 use crate::state::lease::{Lease, SentHeartbeat};
-use crate::state::role::{Claim, DemotionReason, LeaseKind};
+use crate::state::role::{Claim, ClaimKind, DemotionReason, LeaseKind};
 use crate::types::{Epoch, NEVER, Name, Nonce, Revision, Span, Time};
 use alloc::vec;
 
@@ -27,6 +27,8 @@ pub(crate) fn begin(state: &mut State, out: &mut Output, claim: &Claim) {
     observe::track_synchronous_end(state);
     state.health.note_healthy(out.now, state.settings.config());
     state.replication.restart_grace_period(out.now);
+    let was_handed_over = claim.kind == ClaimKind::Takeover(Eligibility::HandedOver);
+    state.remote_standbys.begin_lease(was_handed_over && state.options().sites.is_some());
     fencing::arm(state, out);
 }
 

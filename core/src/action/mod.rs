@@ -20,6 +20,7 @@ pub(crate) mod output;
 pub(crate) mod overdue;
 pub(crate) mod peers;
 pub(crate) mod reconfigure;
+pub(crate) mod remote_standbys;
 pub(crate) mod restart;
 pub(crate) mod reverted;
 pub(crate) mod space;

@@ -1,7 +1,7 @@
 //! Applies probe results and the results of PostgreSQL operations.
 
 use super::output::Output;
-use super::{comparison, demote, restart, reverted, switchover};
+use super::{comparison, demote, remote_standbys, restart, reverted, switchover};
 use crate::protocol::event::Event;
 use crate::protocol::instance::{Data, Instance, Observation};
 use crate::protocol::notice::Notice;
@@ -59,6 +59,7 @@ fn apply(state: &mut State, now: Time, mut observation: Observation) {
     if works && !health::cannot_serve(state) {
         state.health.note_healthy(now, state.settings.config());
     }
+    remote_standbys::observe(state, &observation.instance);
     state.local.observe(observation);
     comparison::observe(state);
     if state.local.is_stopped() {

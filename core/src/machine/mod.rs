@@ -8,7 +8,7 @@ pub(crate) use visit::visit;
 use crate::action::output::Output;
 use crate::action::{
     self, command, comparison, crash, cut_off, failsafe, fencing, observe, operation, overdue, peers,
-    reconfigure, restart, store, suspension, switchover,
+    reconfigure, remote_standbys, restart, store, suspension, switchover,
 };
 use crate::protocol::input::Input;
 use crate::protocol::inquiry::Answer;
@@ -48,6 +48,7 @@ pub(crate) fn step(state: &mut State, now: Time, message: Message) -> Vec<Action
         Message::Address(address, standbys) => state.host.observe_address(now, address, standbys),
         Message::Reverted(data_dir) => state.rollback.set_reverted(Some(data_dir)),
         Message::StorageFails(fails) => state.host.set_storage_fails(fails),
+        Message::HostUnreachable(name) => state.remote_standbys.note_probe(name, false),
         Message::Hold(held) => state.requests.set_held(held),
         Message::PostponeSwitchover => switchover::postpone(state, &mut out),
         Message::Found(finding) => state.host.note_finding(finding),
@@ -108,6 +109,7 @@ fn on_answer(state: &mut State, out: &mut Output, id: OpId, answer: Answer) {
     match purpose {
         Purpose::Comparison => comparison::on_answer(state, &inquiry.question, &answer),
         Purpose::Crash => crash::on_answer(state, out, inquiry.question, answer),
+        Purpose::RemoteStandby => remote_standbys::on_answer(state, inquiry.question, &answer),
         Purpose::CutOff => cut_off::on_answer(state, out, inquiry, &answer),
         Purpose::EarlyFailover | Purpose::Failsafe | Purpose::Successor => {
             peers::on_answer(state, out, inquiry, answer)
@@ -141,6 +143,7 @@ fn advance(state: &mut State, out: &mut Output) {
         state.local.learn_lineage(state.store.view());
     }
     crash::forget_outdated(state, out.now);
+    remote_standbys::update(state, out);
     let stable = (0..STEPS_MAX).any(|_| !steps::step(state, out));
     assert!(stable, "the roles do not converge; the last one is {:?}", state.role.get());
     action::lease::check(state, out);
@@ -175,6 +178,7 @@ pub(crate) fn deadline(state: &State, now: Time) -> Option<(Time, Timer)> {
     }
     overdue::timers(state, &mut timers);
     comparison::timers(state, &mut timers);
+    remote_standbys::timers(state, &mut timers);
     cut_off::timers(state, &mut timers);
     peers::timers(state, &mut timers);
     steps::timers(state, &mut timers);

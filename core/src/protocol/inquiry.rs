@@ -33,7 +33,7 @@ pub enum Question {
     Inventory(Quorum, Position),
     /// Can this member take part in an election now?
     Candidacy(Name),
-    /// Does this member, which leads this epoch, accept a connection to its agent or its PostgreSQL?
+    /// Does this member accept a connection to its agent or its PostgreSQL? The epoch is the current one.
     Liveness(Name, Epoch),
     /// Does `member` give a failsafe grant? The other fields are those of [`Command::Promise`](crate::Command::Promise).
     #[allow(missing_docs, reason = "the variant describes its fields")]
@@ -76,7 +76,7 @@ pub enum Answer {
     Candidacy(Option<Candidacy>),
     /// The member has not answered for its candidacy, but is registered in the store. This is what the registration says.
     Registered(Option<Candidacy>),
-    /// Whether the leader has responded within the timeout.
+    /// Whether the member has responded within the timeout.
     Liveness(bool),
     /// The member has given the failsafe grant, or has received the release.
     Granted,

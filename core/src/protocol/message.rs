@@ -50,6 +50,8 @@ pub enum Message {
     /// Whether a volume of PostgreSQL is read-only or returns I/O errors. A primary then shows no sign of working, and a standby is
     /// not promoted.
     StorageFails(bool),
+    /// The host of this remote standby has answered no connection request, so the primary need not wait for it.
+    HostUnreachable(Name),
     /// A leader that cannot reach the store asks this standby to release its lease.
     Release(Release),
     /// Something that the caller has found out on its own.

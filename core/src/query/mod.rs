@@ -16,6 +16,7 @@ pub(crate) mod operator;
 pub(crate) mod procedure;
 pub(crate) mod ranking;
 pub(crate) mod rejoin;
+pub(crate) mod remote_standbys;
 pub(crate) mod replication;
 pub(crate) mod rollback;
 pub(crate) mod routing;

@@ -3,7 +3,7 @@
 //! In synchronous mode a new primary acknowledges no commit until its epoch is activated, by which time enough standbys
 //! have all of the WAL that it started with. In strict mode the former leader can count as one of them. Later changes follow [`crate::policy::quorum`].
 
-use super::sites;
+use super::{remote_standbys, sites};
 use crate::protocol::instance::Instance;
 use crate::protocol::quorum::{Quorum, SyncStandbys};
 use crate::protocol::records::{Member, QuorumRecord};
@@ -104,15 +104,17 @@ pub(crate) fn may_hand_over(state: &State) -> bool {
     state.lease.is_held() && !state.lease.quorum_may_change() && !state.lease.has_unconfirmed()
 }
 
-/// The synchronous quorum to work towards: the streaming standbys, plus the listed ones during the grace period.
-/// After that period, the former leader takes the place of a missing one.
+/// The synchronous quorum to work towards: the streaming standbys, plus the listed ones during the grace period, and
+/// remote ones for longer. After that period, the former leader takes the place of a missing one.
 fn wanted_quorum(state: &State, now: Time) -> Quorum {
     let Instance::Primary { followers, .. } = state.instance() else { return Quorum::default() };
     let config = state.config();
     let active = state.lease.epoch() == Some(state.store.active_epoch());
     let expected = state.store.quorum().filter(|_| active && now < grace_period_end(state));
+    let kept = if active { remote_standbys::kept(state, now) } else { Vec::new() };
     let is_present = |member: &Member| {
         followers.contains_key(&member.name)
+            || kept.contains(&&member.name)
             || expected.is_some_and(|quorum| quorum.lists(&member.name, member.copy))
     };
     let others = state.store.view().members.values().filter(|member| member.name != config.me);
@@ -239,6 +241,10 @@ fn due_synchronous_quorum(state: &State, epoch: Epoch, now: Time) -> Option<Quor
         return None;
     }
     let (config, wanted) = (state.config(), wanted_quorum(state, now));
+    let stays_in_site = sites::own_home(state).is_some_and(|home| !home.survives_loss(&wanted));
+    if stays_in_site && remote_standbys::delay_activation(state, now) {
+        return None;
+    }
     let late = now >= grace_period_end(state);
     let is_complete = wanted.acks == config.acks && !sites::awaits_remote_standby(state, &wanted);
     let enough = wanted.acks > 0 && (is_complete || late);

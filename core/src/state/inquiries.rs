@@ -15,6 +15,7 @@ pub(crate) enum Purpose {
     CutOff,
     EarlyFailover,
     Failsafe,
+    RemoteStandby,
     Successor,
 }
 

@@ -19,6 +19,7 @@ pub(crate) mod local;
 pub(crate) mod maintenance;
 pub(crate) mod operations;
 pub(crate) mod peers;
+pub(crate) mod remote_standbys;
 pub(crate) mod replication;
 pub(crate) mod requests;
 pub(crate) mod role;
@@ -75,6 +76,8 @@ pub(crate) struct State {
     pub cut_off: cut_off::CutOff,
     #[cfg_attr(feature = "serde", serde(default))]
     pub comparison: comparison::Comparison,
+    #[cfg_attr(feature = "serde", serde(default))]
+    pub remote_standbys: remote_standbys::RemoteStandbys,
 }
 
 impl State {
@@ -100,6 +103,7 @@ impl State {
             rollback: rollback::Rollback::default(),
             cut_off: cut_off::CutOff::default(),
             comparison: comparison::Comparison::default(),
+            remote_standbys: remote_standbys::RemoteStandbys::default(),
         }
     }
 

@@ -48,6 +48,7 @@
 //! | I56 | `run` | A short disturbance of the whole cluster changes neither the epoch nor the postmaster. |
 //! | I57 | `site_change` | `promote-cluster` and `demote-cluster` tell the truth about what they lose. |
 //! | I58 | `sites` | The cluster stays able to lose the leader's site while its remote standbys stream. |
+//! | I59 | `run` | Without standbys, a primary blocks commits in strict mode, and otherwise reports that it commits alone. |
 
 pub(crate) mod adjusted_lease;
 pub(crate) mod crash_failover;

@@ -106,7 +106,7 @@ fn remote_members<'a>(
 }
 
 /// Whether the listed standbys outside the other sites are too few to acknowledge a commit.
-fn survives(world: &World, leader: HostId, quorum: &Quorum) -> bool {
+pub(crate) fn survives(world: &World, leader: HostId, quorum: &Quorum) -> bool {
     let remote = remote_members(world, leader, quorum).count();
     remote > 0 && quorum.members.len() - remote < quorum.acks
 }

@@ -39,20 +39,12 @@ pub(super) struct LostWal {
 }
 
 impl Run {
-    /// Decides whether the run has this phase, and repairs the faults of the earlier ones.
+    /// Decides whether the run has this phase. The run of a default seed does not, because it permits no exemption for lost writes.
     pub(super) fn begin_lost_wal(&mut self) -> bool {
-        let is_possible = self.world.setup.remote_site().is_none() && self.routine.is_none();
-        let Some(inquiries) = self.inquiries.as_mut().filter(|_| is_possible) else { return false };
-        let rng = Rng::new(inquiries.rng.next_u64());
-        // No fault returns a lost address.
-        let lacks_address = inquiries.address_loss.as_ref().is_some_and(|loss| loss.noticed.is_some());
-        if lacks_address || !self.world.store.view.rule.as_ref().is_some_and(|record| record.quorum.acks > 0)
-        {
+        let Some(inquiries) = self.inquiries.as_mut().filter(|_| self.routine.is_none()) else {
             return false;
-        }
-        self.repair(None);
-        (0..self.hosts())
-            .for_each(|host| self.send_message(host, primacy_core::Message::StorageFails(false)));
+        };
+        let rng = Rng::new(inquiries.rng.next_u64());
         self.lost_wal = Some(LostWal { rng, steps: [(Step::Plan, 0)].into(), is_idle: false });
         true
     }

@@ -32,6 +32,7 @@ mod routine;
 mod setup;
 mod sites;
 mod slow_hosts;
+mod stalled_standbys;
 mod state;
 mod step;
 mod transitions;

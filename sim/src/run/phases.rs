@@ -10,7 +10,7 @@ use crate::world::event::{Event, Fault, HostId};
 use crate::world::host::Host;
 use crate::world::postgres::Process;
 use primacy_core::event::NeedsOperator;
-use primacy_core::{Node, Role};
+use primacy_core::{Message, Node, Role};
 use std::any::Any;
 use std::panic::{self, AssertUnwindSafe};
 
@@ -194,9 +194,21 @@ impl Run {
             Phase::Handover => match self.advance_handover() {
                 Some(length_us) => self.enter(Phase::Handover, length_us),
                 None if self.plan_procedure() => self.enter(Phase::Procedure, SETTLE_US),
-                None if self.begin_lost_wal() => self.enter(Phase::LostWal, 5 * SETTLE_US),
+                None if self.repair_for_last_phases() => self.enter(Phase::Repaired, 10 * SETTLE_US),
                 None => self.phase = Phase::Over,
             },
+            Phase::Repaired => match self.stall_standbys() {
+                Some((stalled, length_us)) => self.enter(Phase::Stalled(stalled), length_us),
+                None => self.phase = Phase::Over,
+            },
+            Phase::Stalled(stalled) => {
+                self.resume_standbys(stalled);
+                if self.begin_lost_wal() {
+                    self.enter(Phase::LostWal, 3 * SETTLE_US);
+                } else {
+                    self.phase = Phase::Over;
+                }
+            }
             Phase::LostWal => match self.advance_lost_wal() {
                 Some(length_us) => self.enter(Phase::LostWal, length_us),
                 None => self.phase = Phase::Over,
@@ -207,6 +219,21 @@ impl Run {
             },
             Phase::Over => {}
         }
+    }
+
+    /// Repairs the faults of the earlier phases, and returns whether the run has those for synchronous replication.
+    fn repair_for_last_phases(&mut self) -> bool {
+        let Some(inquiries) = &self.inquiries else { return false };
+        // No fault returns a lost address.
+        let lacks_address = inquiries.address_loss.as_ref().is_some_and(|loss| loss.noticed.is_some());
+        let is_synchronous =
+            self.world.hosts.iter().filter_map(Host::node).any(|node| node.config().acks > 0);
+        if lacks_address || !is_synchronous || self.world.setup.remote_site().is_some() {
+            return false;
+        }
+        self.repair(None);
+        (0..self.hosts()).for_each(|host| self.send_message(host, Message::StorageFails(false)));
+        true
     }
 
     /// The limits of the phases suit a `ttl` of up to 10 s. A recovery may wait for a longer lease several times.

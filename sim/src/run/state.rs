@@ -8,6 +8,7 @@ use super::outcome::{Counts, Outcome};
 use super::procedure::Simulated;
 use super::restores::Restores;
 use super::setup::setup;
+use super::stalled_standbys::Stalled;
 use super::transitions::TransitionCounts;
 use super::watch_lag::WatchLag;
 use crate::archive::Archive;
@@ -125,6 +126,10 @@ pub(super) enum Phase {
     Handover,
     /// A restore of the cluster or a rolling restart is interrupted.
     Procedure,
+    /// The faults of the phases before are repaired.
+    Repaired,
+    /// Standbys stop streaming while their agents run.
+    Stalled(Stalled),
     /// The storage of one member loses or damages WAL.
     LostWal,
     /// The run has ended.

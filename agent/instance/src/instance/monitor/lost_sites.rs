@@ -5,10 +5,11 @@
 
 use crate::config::Address;
 use crate::instance::context::Context;
+use crate::status::StatusHandle;
 use futures_util::future::select_ok;
 use primacy_core::policy::sites::{Home, UNREACHABLE_AFTER, WATCH_INTERVAL};
 use primacy_core::quorum::SyncStandbys;
-use primacy_core::{Lsn, Name, Span};
+use primacy_core::{Lsn, Message, Name, Span};
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -59,7 +60,7 @@ impl LostSites {
                 ctx.directory.get().last_seen.get(name.as_str()).and_then(|key| key.api_endpoint());
             if let Some(endpoint) = endpoint.filter(|_| !hosts.contains_key(name)) {
                 hosts.insert(name.clone(), Host::Asked);
-                tokio::spawn(self.clone().ask(name.clone(), endpoint.address, *flushed));
+                tokio::spawn(self.clone().ask(ctx.status.clone(), name.clone(), endpoint.address, *flushed));
             }
         }
     }
@@ -74,10 +75,11 @@ impl LostSites {
         self.found.notified().await;
     }
 
-    async fn ask(self, name: Name, address: Address, flushed: Lsn) {
+    async fn ask(self, status: StatusHandle, name: Name, address: Address, flushed: Lsn) {
         if answers(&address).await {
             self.lock().remove(&name);
         } else {
+            status.tell(Message::HostUnreachable(name.clone()));
             self.lock().insert(name, Host::Silent(flushed));
             self.found.notify_one();
         }
