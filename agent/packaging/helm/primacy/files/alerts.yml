@@ -161,14 +161,6 @@ groups:
           summary: "The primary of cluster {{ $labels.scope }} commits without a standby"
           description: "The loss of its disk would lose commits, and no standby can take over. Run primacy doctor."
           manual: /usr/share/primacy/docs/concepts/replication-modes.md#when-no-standby-is-available
-      - alert: PrimacyCommitsAlone
-        expr: primacy_commits_alone == 1
-        labels:
-          severity: critical
-        annotations:
-          summary: "The primary of cluster {{ $labels.scope }} commits without a standby"
-          description: "The loss of its disk would lose commits, and no standby can take over. Run primacy doctor."
-          manual: /usr/share/primacy/docs/concepts/replication-modes.md#when-no-standby-is-available
       - alert: PrimacyCommitsStayInSite
         expr: primacy_commits_reach_other_site == 0
         for: 2m
