@@ -16,8 +16,8 @@ use crate::protocol::timer::Timer;
 use crate::protocol::view::View;
 use crate::protocol::visitor::StateVisitor;
 use crate::query::{
-    cut_off, early_failover, election, failsafe, lease, lost_wal, maintenance, operator, procedure, rejoin,
-    rollback, routing, sites, status, successor,
+    cut_off, early_failover, election, failsafe, lease, maintenance, operator, procedure, rejoin, rollback,
+    routing, sites, status, successor,
 };
 use crate::rules::address::Verdict;
 use crate::rules::offer::Offer;
@@ -364,7 +364,7 @@ impl Node {
     /// This member's answer to one that has stopped uncleanly; `None` until it knows. `replayed` is the replay position of a running
     /// standby.
     pub fn wal_end(&self, replayed: Option<Lsn>) -> Option<WalEnd> {
-        lost_wal::wal_end(&self.state, replayed)
+        successor::wal_end(&self.state, replayed)
     }
 
     /// This member's answer to a leader in failsafe mode; `None` unless it has just written to the store.

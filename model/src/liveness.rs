@@ -4,8 +4,10 @@
 use crate::step::catch_panic;
 use crate::worlds::WorldSpec;
 use primacy_core::Node;
+use primacy_core::store::{Record, Request};
 use primacy_sim::invariants::{first_violation, progress};
 use primacy_sim::world::event::{Event, Fault};
+use primacy_sim::world::host::Message;
 use primacy_sim::world::{StepOutput, World};
 
 /// The invariant under which a failure of this check is reported.
@@ -92,6 +94,13 @@ fn repair(world: &mut World) {
     }
 }
 
+fn delivers_quorum_record(world: &World, event: &Event) -> bool {
+    let Event::Deliver(id) = event else { return false };
+    let Some(envelope) = world.flights.iter().find(|envelope| envelope.id == *id) else { return false };
+    let Message::Ask(_, Request::Transact(txn)) = &envelope.cargo else { return false };
+    !envelope.stalled && txn.put.iter().any(|record| matches!(record, Record::Rule(_)))
+}
+
 /// Applies the first enabled event that changes the state. Time advances only if there is none.
 fn step(world: &mut World, observe: &mut dyn FnMut(&Event, &StepOutput)) {
     let before = world.clone();
@@ -108,7 +117,10 @@ fn step(world: &mut World, observe: &mut dyn FnMut(&Event, &StepOutput)) {
                 | Event::Fault(Fault::AgentStarts(_))
         )
     };
-    for event in before.events().iter().filter(|event| progresses(event)) {
+    let mut events = before.events();
+    // I58 judges a quorum record in flight by the present state of its sender, so nothing else may precede its arrival.
+    events.sort_by_key(|event| !delivers_quorum_record(&before, event));
+    for event in events.iter().filter(|event| progresses(event)) {
         let mut output = StepOutput::default();
         if world.apply(event, &mut output) && *world != before {
             return observe(event, &output);

@@ -1,4 +1,5 @@
-//! Tells the node whether the dynamic configuration asks for a standby cluster, the members' sites, and which members will not stream.
+//! Tells the node whether the dynamic configuration asks for a standby cluster, the members' sites, and which
+//! members will not stream.
 //!
 //! The answer comes from the `config` key itself rather than from the settings, which stay behind if a reload
 //! fails on this member. A member with outdated settings would otherwise reverse a promotion or a demotion.

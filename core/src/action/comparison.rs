@@ -4,18 +4,16 @@
 //! member can reveal. A member that does not answer is not awaited, because a power failure that destroys a host would otherwise
 //! stop the cluster. Such a member [keeps](crate::query::rejoin::kept_wal) its WAL when it returns.
 
+use super::inquiry;
 use super::output::Output;
-use super::{inquiry, store};
 use crate::protocol::inquiry::{Answer, Question};
 use crate::protocol::instance::Instance;
-use crate::protocol::records::{Key, Record, WalSeal};
 use crate::protocol::timer::{Timer, Timers};
-use crate::query::{election, lease, lost_wal, rejoin, timing};
+use crate::query::{election, lease, timing};
 use crate::state::State;
 use crate::state::inquiries::Purpose;
 use crate::types::{DataDirId, Name, Span};
 use alloc::collections::BTreeMap;
-use alloc::vec;
 
 /// The time that a member has to answer.
 const TIMEOUT: Span = Span::millis(500);
@@ -98,25 +96,6 @@ pub(crate) fn on_answer(state: &mut State, question: &Question, answer: &Answer)
         state.comparison.note_position(end.position);
         // An agent waits for one TTL after its start, and then needs time for the election.
         state.comparison.wait_for(state.config().ttl.times(2));
-    }
-}
-
-/// Shows a leader that is not activated yet that it has lost WAL which this member has, by a withdrawn WAL seal.
-pub(crate) fn report_to_leader(state: &mut State, out: &mut Output) {
-    let epoch = state.store.epoch();
-    let data_dir = state.local.data_dir();
-    let is_listed = state.store.quorum().is_some_and(|quorum| quorum.lists(state.me(), data_dir));
-    if !is_listed || state.store.active_epoch() >= epoch {
-        return;
-    }
-    let Some(data) = state.local.data() else { return };
-    if !rejoin::needs_repair(state, out.now, data) || lost_wal::lost_by_leader(state, data).is_none() {
-        return;
-    }
-    let position = election::comparable_position(state, data);
-    let seal = WalSeal { member: state.me().clone(), epoch, held: false, position, copy: data_dir };
-    if state.store.seal(state.me()).is_none_or(|stored| *stored.value != seal) {
-        store::write(state, out, &[Key::Reign], vec![Record::Pledge(seal)]);
     }
 }
 

@@ -6,9 +6,8 @@
 //! - The heartbeat states how much WAL the synchronous standbys have flushed. The winner of every election has that much, unless
 //!   WAL was lost.
 
-use super::{election, lease, ranking};
+use super::{lease, ranking};
 use crate::protocol::instance::{Data, Instance};
-use crate::protocol::peer::WalEnd;
 use crate::protocol::quorum::Quorum;
 use crate::protocol::records::{Record, WalSeal};
 use crate::rules::lineage;
@@ -21,7 +20,7 @@ const PAGE_BYTES: u64 = 8192;
 
 /// Whether a flush position is known to be the end of a record. PostgreSQL flushes and sends a part of a record only in whole
 /// pages, and recovery rightly discards such a part.
-fn ends_record(flushed: Lsn) -> bool {
+pub(crate) fn ends_record(flushed: Lsn) -> bool {
     !flushed.0.is_multiple_of(PAGE_BYTES)
 }
 
@@ -151,21 +150,4 @@ pub(crate) fn replicated_at_claim(state: &State, own: Lsn) -> Lsn {
     let published = state.store.heartbeat().map_or(Lsn(0), |heartbeat| heartbeat.replicated);
     let sealed = ranking::valid_seals(state).map(|seal| seal.position.lsn).collect();
     published.max(reached_by(quorum.acks.max(2), sealed)).min(own)
-}
-
-/// This member's answer to a comparison; `None` until it has read its data directory and the store. `replayed` is the position
-/// that a running standby has replayed.
-pub(crate) fn wal_end(state: &State, replayed: Option<Lsn>) -> Option<WalEnd> {
-    if *state.instance() == Instance::Unknown || state.store.last_read().is_none() {
-        return None;
-    }
-    let is_streaming = matches!(state.instance(), Instance::Standby { streaming: true, .. });
-    let mut answer = WalEnd { data_dir: state.local.data_dir(), position: Position::default(), is_streaming };
-    if let Some(data) = state.local.data().filter(|data| election::is_in_active_history(state, data)) {
-        answer.position = election::comparable_position(state, data);
-        if state.instance().is_running() && !ends_record(answer.position.lsn) {
-            answer.position.lsn = answer.position.lsn.min(replayed.unwrap_or_default());
-        }
-    }
-    Some(answer)
 }

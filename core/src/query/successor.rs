@@ -1,10 +1,11 @@
 //! Asks whether another running member should lead instead of this one. See [`crate::successor`].
 
-use super::{election, health, lease, operator};
-use crate::protocol::peer::{BACKLOG_MARGIN, Candidacy};
+use super::{election, health, lease, lost_wal, operator};
+use crate::protocol::instance::Instance;
+use crate::protocol::peer::{BACKLOG_MARGIN, Candidacy, WalEnd};
 use crate::state::State;
 use crate::state::role::Role;
-use crate::types::{Name, Time};
+use crate::types::{Lsn, Name, Position, Time};
 use alloc::collections::BTreeMap;
 use alloc::vec::Vec;
 
@@ -60,4 +61,21 @@ pub(crate) fn can_elect(state: &State, answers: &BTreeMap<Name, Candidacy>) -> b
 fn is_listed(state: &State, name: &Name) -> bool {
     let (Some(quorum), Some(member)) = (state.store.quorum(), state.store.member(name)) else { return false };
     quorum.lists(name, member.copy)
+}
+
+/// This member's answer to a comparison; `None` until it has read its data directory and the store. `replayed` is the position
+/// that a running standby has replayed.
+pub(crate) fn wal_end(state: &State, replayed: Option<Lsn>) -> Option<WalEnd> {
+    if *state.instance() == Instance::Unknown || state.store.last_read().is_none() {
+        return None;
+    }
+    let is_streaming = matches!(state.instance(), Instance::Standby { streaming: true, .. });
+    let mut answer = WalEnd { data_dir: state.local.data_dir(), position: Position::default(), is_streaming };
+    if let Some(data) = state.local.data().filter(|data| election::is_in_active_history(state, data)) {
+        answer.position = election::comparable_position(state, data);
+        if state.instance().is_running() && !lost_wal::ends_record(answer.position.lsn) {
+            answer.position.lsn = answer.position.lsn.min(replayed.unwrap_or_default());
+        }
+    }
+    Some(answer)
 }

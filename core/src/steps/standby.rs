@@ -2,7 +2,7 @@
 
 use super::claiming;
 use crate::action::output::Output;
-use crate::action::{self, comparison, exit, operation, restart, space, store};
+use crate::action::{self, exit, operation, restart, space, store};
 use crate::protocol::event::{Eligibility, Event};
 use crate::protocol::instance::{Data, Instance, PersistentState};
 use crate::protocol::notice::Notice;
@@ -30,7 +30,7 @@ pub(super) fn step(state: &mut State, out: &mut Output) -> Option<Role> {
     if !state.local.is_writable() && action::maintenance::release_abandoned_lease(state, out) {
         return None;
     }
-    comparison::report_to_leader(state, out);
+    show_leader_its_loss(state, out);
     match state.instance().clone() {
         Instance::Unknown => operation::start(state, out, Op::Look),
         Instance::Standby { .. } | Instance::Stopped { .. } if procedure::is_replaced(state) => {
@@ -315,5 +315,24 @@ pub(super) fn timers(state: &State, timers: &mut Timers) {
         election::eligibility(state).map(|(_, from)| from).or_else(|| startup::bootstrap_resume_time(state));
     if let Some(from) = from {
         timers.add(from, Timer::Election);
+    }
+}
+
+/// Shows a leader that is not activated yet that it has lost WAL which this member has, by a withdrawn WAL seal.
+fn show_leader_its_loss(state: &mut State, out: &mut Output) {
+    let epoch = state.store.epoch();
+    let data_dir = state.local.data_dir();
+    let is_listed = state.store.quorum().is_some_and(|quorum| quorum.lists(state.me(), data_dir));
+    if !is_listed || state.store.active_epoch() >= epoch {
+        return;
+    }
+    let Some(data) = state.local.data() else { return };
+    if !rejoin::needs_repair(state, out.now, data) || lost_wal::lost_by_leader(state, data).is_none() {
+        return;
+    }
+    let position = election::comparable_position(state, data);
+    let seal = WalSeal { member: state.me().clone(), epoch, held: false, position, copy: data_dir };
+    if state.store.seal(state.me()).is_none_or(|stored| *stored.value != seal) {
+        store::write(state, out, &[Key::Reign], vec![Record::Pledge(seal)]);
     }
 }

@@ -91,3 +91,29 @@ pub(super) struct AddressLoss {
     /// Whether the standbys could elect one of themselves when the address was lost.
     pub has_successor: bool,
 }
+
+#[derive(Clone)]
+pub(super) enum LostWalStep {
+    /// Draws the other steps, if the cluster is healthy.
+    Plan,
+    Fault(Fault),
+    /// The client stops or resumes its commits.
+    Idle(bool),
+    /// The cluster must be healthy by this time, in microseconds.
+    Recover(u64),
+}
+
+#[derive(Clone)]
+pub(super) struct LostWal {
+    pub rng: Rng,
+    /// The remaining steps, each with the time until the next one in microseconds.
+    pub steps: VecDeque<(LostWalStep, u64)>,
+    pub is_idle: bool,
+}
+
+/// The standbys that do not stream.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Stalled {
+    Remote,
+    All,
+}

@@ -2,13 +2,13 @@
 //!
 //! No commit is exempt from I4 here, and the cluster must become healthy without an operator (I10).
 
+use super::inquiries::{LostWal, LostWalStep as Step};
 use super::state::Run;
 use crate::invariants::{Violation, progress};
 use crate::rng::Rng;
 use crate::world::event::{Event, Fault, HostId};
 use primacy_core::Command;
 use primacy_core::rebuild::KeptFor;
-use std::collections::VecDeque;
 
 /// One second in microseconds.
 const SECOND: u64 = 1_000_000;
@@ -18,25 +18,6 @@ const RECOVERY_US: u64 = 90 * SECOND;
 
 /// The agent reads the last segment of the WAL, so only damage before that can escape it. This many records stand for a segment.
 const SEGMENT_RECORDS: u64 = 100;
-
-#[derive(Clone)]
-pub(super) enum Step {
-    /// Draws the other steps, if the cluster is healthy.
-    Plan,
-    Fault(Fault),
-    /// The client stops or resumes its commits.
-    Idle(bool),
-    /// The cluster must be healthy by this time, in microseconds.
-    Recover(u64),
-}
-
-#[derive(Clone)]
-pub(super) struct LostWal {
-    rng: Rng,
-    /// The remaining steps, each with the time until the next one in microseconds.
-    steps: VecDeque<(Step, u64)>,
-    pub is_idle: bool,
-}
 
 impl Run {
     /// Decides whether the run has this phase. The run of a default seed does not, because it permits no exemption for lost writes.

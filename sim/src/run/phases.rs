@@ -224,7 +224,7 @@ impl Run {
     /// Repairs the faults of the earlier phases, and returns whether the run has those for synchronous replication.
     fn repair_for_last_phases(&mut self) -> bool {
         let Some(inquiries) = &self.inquiries else { return false };
-        // No fault returns a lost address.
+        // A host that the loss of its address has cut off stays unreachable.
         let lacks_address = inquiries.address_loss.as_ref().is_some_and(|loss| loss.noticed.is_some());
         let is_synchronous =
             self.world.hosts.iter().filter_map(Host::node).any(|node| node.config().acks > 0);
@@ -232,6 +232,9 @@ impl Run {
             return false;
         }
         self.repair(None);
+        if let Some(loss) = self.inquiries.as_mut().and_then(|inquiries| inquiries.address_loss.as_mut()) {
+            loss.until = 0;
+        }
         (0..self.hosts()).for_each(|host| self.send_message(host, Message::StorageFails(false)));
         true
     }

@@ -5,6 +5,7 @@
 //! I59: without any standby, a primary blocks commits in strict mode, which applies by default if the cluster has a spare standby.
 //! Otherwise it reports that it commits alone.
 
+use super::inquiries::Stalled;
 use super::state::Run;
 use crate::invariants::{Violation, progress, sites};
 use crate::world::event::{Event, Fault, HostId};
@@ -12,13 +13,6 @@ use primacy_core::{Command, Strict};
 
 /// One second in microseconds.
 const SECOND: u64 = 1_000_000;
-
-/// The standbys that do not stream.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub(super) enum Stalled {
-    Remote,
-    All,
-}
 
 impl Run {
     /// Stalls standbys of a healthy cluster, and returns which and for how many microseconds.

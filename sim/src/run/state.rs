@@ -1,14 +1,12 @@
 //! The state of a run, from its creation to its outcome.
 
 use super::bias::Bias;
-use super::inquiries::Inquiries;
+use super::inquiries::{Inquiries, LostWal, Stalled};
 use super::losses::{Commit, LostWrites, Reverted};
-use super::lost_wal_phase::LostWal;
 use super::outcome::{Counts, Outcome};
 use super::procedure::Simulated;
 use super::restores::Restores;
 use super::setup::setup;
-use super::stalled_standbys::Stalled;
 use super::transitions::TransitionCounts;
 use super::watch_lag::WatchLag;
 use crate::archive::Archive;
