@@ -33,7 +33,7 @@ fn a_sweep_uses_the_settings_in_the_files() {
     let directory = Path::new(env!("CARGO_TARGET_TMPDIR")).join("sweep");
     fs::create_dir_all(&directory).unwrap();
     for (dcs, tags, loss) in [
-        ("ttl: 30, retry_timeout: 10", "", "lost as permitted"),
+        ("synchronous_mode: off, ttl: 30, retry_timeout: 10", "", "lost as permitted"),
         ("synchronous_mode: on, synchronous_mode_strict: true", "", "none lost"),
         ("synchronous_mode: quorum", "nofailover: true", "none lost"),
     ] {

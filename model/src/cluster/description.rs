@@ -25,7 +25,8 @@ pub struct Description {
     etcd_voters: Vec<SiteVoters>,
     synchronous_mode: &'static str,
     synchronous_node_count: usize,
-    synchronous_mode_strict: bool,
+    /// `None` if the key is absent, and the layout of the cluster decides.
+    synchronous_mode_strict: Option<bool>,
     failsafe_mode: bool,
     times: Vec<Time>,
     bounds: Vec<&'static str>,
@@ -89,7 +90,7 @@ impl Description {
                 (_, false) => "quorum",
             },
             synchronous_node_count: real.acks,
-            synchronous_mode_strict: real.strict == primacy_core::Strict::On,
+            synchronous_mode_strict: real.strict.into(),
             failsafe_mode: real.failsafe,
             times: times(real, &settings::configs(cluster)[cluster.primary]),
             bounds: bounds::describe(cluster.members.len()),
@@ -150,7 +151,7 @@ impl Display for Description {
             write!(
                 f,
                 "synchronous_node_count {count}, synchronous_mode_strict {}, ",
-                self.synchronous_mode_strict
+                self.synchronous_mode_strict.map_or("automatic".to_owned(), |strict| strict.to_string())
             )?;
         }
         writeln!(f, "failsafe_mode {}", self.failsafe_mode)?;

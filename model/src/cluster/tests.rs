@@ -46,7 +46,7 @@ fn failover_and_loss(cluster: &Cluster, name: &str) -> (bool, bool) {
 #[test]
 fn replication_mode_and_tags_decide_the_answers() {
     let with = |dcs: &str, tags| cluster(&format!("{TWO_MEMBERS}\ndcs: {{{dcs}}}"), tags);
-    assert_eq!(failover_and_loss(&with("", &[]), "primary-host-loss"), (true, true));
+    assert_eq!(failover_and_loss(&with("synchronous_mode: off", &[]), "primary-host-loss"), (true, true));
     assert_eq!(failover_and_loss(&with("maximum_lag_on_failover: 0", &[]), "switchover"), (true, false));
     assert_eq!(failover_and_loss(&with("synchronous_mode: quorum", &[]), "primary-host-loss"), (true, false));
     assert_eq!(failover_and_loss(&with("", &["", "nofailover: true"]), "primary-host-loss"), (false, false));

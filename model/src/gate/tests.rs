@@ -8,6 +8,7 @@ const TWO: &str = "sites: {s: {members: [db1.yml, db2.yml]}}";
 const TWO_SITES: &str =
     "sites: {east: {members: [db1.yml, db3.yml], rtt: {west: 9ms}}, west: {members: [db2.yml]}}";
 const QUORUM: &str = "dcs: {synchronous_mode: quorum}";
+const ASYNCHRONOUS: &str = "dcs: {synchronous_mode: off}";
 const NO_LOSS: &str = "primary-host-loss --require no-loss";
 const FAILOVER: &str = "primary-host-loss --require failover";
 
@@ -101,15 +102,15 @@ fn misspelled_mode_fails_only_with_require() {
     let member = ["bootstrap: {dcs: {synchronus_mode: quorum}}"];
     check(NO_LOSS, &[TWO], &member)
         .expect(2, &["db1.yml: bootstrap.dcs.synchronus_mode", "\"synchronous_mode\""]);
-    let run = check("primary-host-loss", &[TWO], &member);
-    run.expect(0, &["primary-host-loss  possible    possible"]);
-    assert!(!run.text.contains("I4") && !run.json["invariants"].to_string().contains("I4"), "{}", run.text);
+    check("primary-host-loss", &[TWO], &member).expect(0, &["primary-host-loss  possible    impossible"]);
 }
 
 #[test]
 fn asynchronous_mode_fails_over_but_loses_commits() {
-    check(FAILOVER, &[TWO], &[]).expect(0, &[]);
-    let run = check(NO_LOSS, &[TWO], &[]);
+    let run = check(FAILOVER, &[TWO, ASYNCHRONOUS], &[]);
+    run.expect(0, &["primary-host-loss  possible    possible"]);
+    assert!(!run.text.contains("I4") && !run.json["invariants"].to_string().contains("I4"), "{}", run.text);
+    let run = check(NO_LOSS, &[TWO, ASYNCHRONOUS], &[]);
     run.expect(1, &["no-loss FAILED for primary-host-loss:", "set synchronous_mode: quorum"]);
     let row = &run.json["outages"][0];
     assert_eq!((&row["loss"], &row["requirements"][0]["result"]), (&json!("possible"), &json!("failed")));
@@ -154,7 +155,10 @@ fn site_with_enough_synchronous_standbys_fails_until_a_remedy_is_applied() {
     }
     with("quorum, synchronous_node_count: 2", &[]).expect(0, &[]);
     with("quorum", &["", "", "tags: {nosync: true}"]).expect(0, &[]);
-    with("on", &["", "tags: {sync_priority: 2}"]).expect(0, &[]);
+    // No member's file names its site, so strict mode applies by default.
+    let preferred = ["", "tags: {sync_priority: 2}"];
+    with("on", &preferred).expect(1, &["no-loss holds, failover FAILED", "turn off synchronous_mode_strict"]);
+    with("on, synchronous_mode_strict: false", &preferred).expect(0, &[]);
 }
 
 #[test]
@@ -163,13 +167,17 @@ fn settings_outside_the_model_fail() {
     run.expect(1, &["synchronous_commit is \"local\"", "db2.yml; set it to on"]);
     assert!(!run.text.contains("I4"), "{}", run.text);
     check(FAILOVER, &[TWO, "dcs: {pause: true}"], &[]).expect(1, &["remove pause"]);
-    let lagging = [TWO, "dcs: {maximum_lag_on_failover: 1000}", "durations: {replication_lag: 2s}"];
+    let lagging = [
+        TWO,
+        "dcs: {synchronous_mode: off, maximum_lag_on_failover: 1000}",
+        "durations: {replication_lag: 2s}",
+    ];
     check(FAILOVER, &lagging, &[]).expect(1, &["raise maximum_lag_on_failover"]);
 }
 
 #[test]
 fn members_that_would_create_different_clusters_fail() {
-    check(NO_LOSS, &[TWO], &["", "bootstrap: {dcs: {synchronous_mode: quorum}}"])
+    check(NO_LOSS, &[TWO], &["", "bootstrap: {dcs: {synchronous_mode: off}}"])
         .expect(2, &["db1.yml: bootstrap.dcs differs"]);
     check(NO_LOSS, &[TWO, QUORUM], &["", "namespace: /other/"]).expect(2, &["db2.yml: namespace"]);
     check(NO_LOSS, &[TWO, QUORUM], &["", "namespace: /service/"]).expect(0, &[]);

@@ -68,8 +68,12 @@ fn build(topology: Topology, directory: &Path) -> Result<Cluster> {
     let configured: BTreeSet<&str> =
         files.iter().filter_map(|file| file.configured_site.as_deref()).collect();
     let configured = Vec::from_iter(configured);
-    let cross_site =
-        sites::cross_site(dynamic.get(CROSS_SITE).unwrap_or(&Value::Null), &mut Errors::default());
+    let given = dynamic.get(CROSS_SITE).unwrap_or(&Value::Null);
+    let cross_site = if given.is_null() && configured.is_empty() {
+        CrossSite::Any
+    } else {
+        sites::cross_site(given, &mut Errors::default())
+    };
     notes.extend(site_notes(&files, cross_site));
     let members = databases.iter().map(|file| file.member(&dynamic, &names, &configured, &mut notes));
     let members = members.collect::<Result<Vec<_>>>()?;

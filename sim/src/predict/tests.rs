@@ -4,6 +4,7 @@ use crate::cluster::tests::try_load;
 use primacy_core::Span;
 
 const RUNS: u64 = 12;
+const ASYNCHRONOUS: &str = "dcs: {synchronous_mode: off}";
 
 /// Members a and b at east, and c at west, each with an etcd member. `lines` are added to the topology file.
 fn two_sites(rtt: &str, lines: &str) -> Cluster {
@@ -48,7 +49,8 @@ fn every_fault_keeps_the_invariants_at_every_size() {
 
 #[test]
 fn an_asynchronous_failover_waits_for_the_lease_and_a_synchronous_one_does_not() {
-    let (min, max) = outage_ms(&two_sites("1ms", "dcs: {ttl: 20}"), Fault::PrimaryHostLoss);
+    let (min, max) =
+        outage_ms(&two_sites("1ms", "dcs: {ttl: 20, synchronous_mode: off}"), Fault::PrimaryHostLoss);
     assert!(min > 15_000 && max < 23_000, "{min} to {max}");
     let (_, max) =
         outage_ms(&two_sites("1ms", "dcs: {ttl: 20, synchronous_mode: quorum}"), Fault::PrimaryHostLoss);
@@ -81,7 +83,7 @@ fn losing_the_majority_site_needs_an_operator_and_risks_the_commits_in_flight() 
 
 #[test]
 fn commits_of_an_isolated_primary_are_lost_and_count_as_outage() {
-    let cluster = two_sites("1ms", "primary: c");
+    let cluster = two_sites("1ms", &format!("primary: c\n{ASYNCHRONOUS}"));
     let loss = effect(&cluster, Fault::SitePartition(1)).loss.percentile(0).value.unwrap();
     assert!(loss > 200, "the primary accepts 100 commits per second until it is fenced, but {loss} are lost");
     assert!(outage_ms(&cluster, Fault::SitePartition(1)).0 > 3_500);
@@ -105,7 +107,8 @@ fn names_the_reason_for_an_operator() {
     let strict = "dcs: {synchronous_mode: quorum, synchronous_node_count: 2, synchronous_mode_strict: true}";
     let blocked = reasons(&two_sites("1ms", strict), Fault::SiteLoss(1));
     assert_eq!(blocked, [(Intervention::NoSynchronousStandby, RUNS)]);
-    let lagging = two_sites("1ms", "durations: {replication_lag: 5s}\nworkload: {commits_per_second: 1000}");
+    let lag = "durations: {replication_lag: 5s}\nworkload: {commits_per_second: 1000}";
+    let lagging = two_sites("1ms", &format!("{ASYNCHRONOUS}\n{lag}"));
     assert_eq!(reasons(&lagging, Fault::PrimaryHostLoss), [(Intervention::NoCandidate, RUNS)]);
     assert_eq!(reasons(&two_sites("1ms", ""), Fault::EtcdOutage), []);
     let fenced = reasons(&two_sites("1ms", "dcs: {failsafe_mode: false}"), Fault::EtcdOutage);
@@ -146,7 +149,7 @@ fn percentiles_rank_unbounded_values_last() {
 }
 
 fn report(file: &str, faults: &[Fault]) -> Report {
-    let cluster = two_sites("20ms", "");
+    let cluster = two_sites("20ms", ASYNCHRONOUS);
     Report { files: vec![file.to_owned()], effects: predict(&cluster, faults, RUNS).unwrap(), cluster }
 }
 

@@ -197,7 +197,9 @@ mod tests {
             let settings = parse(&format!("postgresql: {{use_slots: false}}, {more}")).unwrap();
             (settings.slots.no_member_slots, settings.ignored.len())
         };
-        assert_eq!(["", CDC, "synchronous_mode: quorum"].map(outcome), [(true, 0), (false, 1), (false, 1)]);
+        let with_cdc = format!("synchronous_mode: off, {CDC}");
+        let outcomes = ["synchronous_mode: off", &with_cdc, "synchronous_mode: quorum"].map(outcome);
+        assert_eq!(outcomes, [(true, 0), (false, 1), (false, 1)]);
     }
 
     #[test]

@@ -174,7 +174,7 @@ mod tests {
         let (running, before) = config("{}");
         for (change, is_agents) in [
             ("{bootstrap: {dcs: {ttl: 9}}}", true),
-            ("{bootstrap: {dcs: {synchronous_mode: quorum}}}", true),
+            ("{bootstrap: {dcs: {synchronous_mode: off}}}", true),
             ("{bootstrap: {dcs: {pause: true}}}", true),
             ("{tags: {nofailover: true}}", true),
             ("{log: {level: DEBUG, type: json}}", true),

@@ -301,7 +301,7 @@ async fn publishes_sync_key() {
     for (acks, expected) in [
         (1, Some(r#"{"leader":"a","quorum":1,"sync_standby":"b,c"}"#)),
         (2, Some(r#"{"leader":"a","quorum":0,"sync_standby":"b,c"}"#)),
-        (0, None),
+        (0, Some(r#"{"leader":"a","quorum":0,"sync_standby":null}"#)),
     ] {
         transact(&store, &[], vec![rule(acks)]).await;
         assert_eq!(etcd.get("sync").await.as_deref(), expected);
