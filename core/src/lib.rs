@@ -18,7 +18,7 @@
 //!     let Action::Effect(effect) = action else { continue };
 //!     let found = Observation { instance: Instance::Absent, ..Observation::NOTHING };
 //!     let result = match effect {
-//!         Effect::Postgres(id, _) => Input::Performed(id, OperationResult { failure: None, found }),
+//!         Effect::Postgres(id, _) => Input::Performed(id, OperationResult { failure: None, found, recovered_to: None }),
 //!         Effect::Store { id, .. } => Input::Answered(id, Response::Read(Some(View::default()))),
 //!         _ => continue,
 //!     };

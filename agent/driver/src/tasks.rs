@@ -259,5 +259,5 @@ fn poll_slot<T>(slot: &mut Option<Pending<'_, T>>, cx: &mut Context<'_>) -> Poll
 }
 
 fn timed_out() -> OperationResult {
-    OperationResult { failure: Some(Failure::TimedOut), found: Observation::NOTHING }
+    OperationResult { failure: Some(Failure::TimedOut), found: Observation::NOTHING, recovered_to: None }
 }

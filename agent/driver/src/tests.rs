@@ -143,7 +143,7 @@ fn observation(instance: Instance) -> Observation {
 }
 
 fn absent() -> OperationResult {
-    OperationResult { failure: None, found: observation(Instance::Absent) }
+    OperationResult { failure: None, found: observation(Instance::Absent), recovered_to: None }
 }
 
 #[test]
@@ -192,7 +192,10 @@ fn overdue_operation_is_cancelled() {
     world.at(Time(1) + Span::secs(60) + OPERATION_GRACE);
     step(running.as_mut());
     let failure = Some(Failure::TimedOut);
-    let late = Input::Performed(OpId(1), OperationResult { failure, found: Observation::NOTHING });
+    let late = Input::Performed(
+        OpId(1),
+        OperationResult { failure, found: Observation::NOTHING, recovered_to: None },
+    );
     assert!(world.inputs().contains(&late));
 }
 

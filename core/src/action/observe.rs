@@ -105,6 +105,8 @@ pub(crate) fn on_result(state: &mut State, out: &mut Output, id: OpId, result: O
     }
     let is_restart = op == Op::StartInPlace;
     let before = state.local.data().map(|data| data.position);
+    let had_crashed = matches!(state.instance(), Instance::Stopped { clean: false, .. });
+    let recovered_to = result.recovered_to.filter(|_| had_crashed);
     apply(state, out.now, result.found);
     let unknown = *state.instance() == Instance::Unknown;
     if unknown {
@@ -128,7 +130,7 @@ pub(crate) fn on_result(state: &mut State, out: &mut Output, id: OpId, result: O
         && state.role.is_primary()
         && let Some(before) = before
     {
-        reverted::check_recovery(state, out, before);
+        reverted::check_recovery(state, out, before, recovered_to);
     }
 }
 

@@ -9,13 +9,15 @@ use crate::protocol::operation::Op;
 use crate::query::rollback;
 use crate::state::State;
 use crate::state::role::DemotionReason;
-use crate::types::Position;
+use crate::types::{Lsn, Position};
 
 /// Compares a primary that has been restarted in place with the `end` that its WAL had before. Only recovery reads all records, so
 /// the damage was not known earlier. Without an electable standby there is no better copy, and the server keeps running.
-pub(crate) fn check_recovery(state: &mut State, out: &mut Output, end: Position) {
+///
+/// The WAL that the server has written since `recovered_to` would hide a small loss.
+pub(crate) fn check_recovery(state: &mut State, out: &mut Output, end: Position, recovered_to: Option<Lsn>) {
     let Instance::Primary { data, .. } = state.instance() else { return };
-    let recovered = data.position;
+    let recovered = Position { lsn: recovered_to.unwrap_or(data.position.lsn), ..data.position };
     if recovered >= end {
         return;
     }

@@ -2,7 +2,7 @@
 
 use super::instance::{Observation, PersistentState};
 use super::quorum::SyncStandbys;
-use crate::types::{Epoch, Name, Position, Time};
+use crate::types::{Epoch, Lsn, Name, Position, Time};
 use alloc::boxed::Box;
 use core::fmt;
 
@@ -143,6 +143,9 @@ pub struct OperationResult {
     pub failure: Option<Failure>,
     /// The state of the instance afterwards.
     pub found: Observation,
+    /// After [`Op::StartInPlace`] on a server that had crashed: the position at which its recovery has ended.
+    #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "Option::is_none"))]
+    pub recovered_to: Option<Lsn>,
 }
 
 /// The reason why an operation failed.

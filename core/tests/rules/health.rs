@@ -335,7 +335,10 @@ fn unobservable_promotion_times_out() {
     let promote = a.take_operation();
     assert_eq!(promote.operation.op, Op::Promote);
     a.postgres = Instance::Unknown;
-    a.input(Input::Performed(promote.id, OperationResult { failure: None, found: Observation::NOTHING }));
+    a.input(Input::Performed(
+        promote.id,
+        OperationResult { failure: None, found: Observation::NOTHING, recovered_to: None },
+    ));
     let until = a.now + AGE + secs(2);
     run_while_leader(&mut a, until, Span::ZERO);
     assert_eq!(a.node.lease(), None);

@@ -222,6 +222,8 @@ pub struct Host {
     pub postgres: Instance,
     /// Whether the data volume is full.
     pub full: bool,
+    /// The end of the crash recovery that operations report.
+    pub recovered_to: Option<Lsn>,
     /// The persistent state as stored on disk, which can lag behind the node's copy.
     pub durable: PersistentState,
     /// The unanswered store requests, in the order in which they were sent.
@@ -244,6 +246,7 @@ impl Host {
     pub fn new(config: Config, saved: PersistentState, store: View, postgres: Instance) -> Host {
         Host {
             full: false,
+            recovered_to: None,
             peers: peers(&[("b", 200), ("c", 200)]),
             backlog: 0,
             node: Node::new(Arc::new(config), Incarnation(7), saved.clone()).with_peer_queries(true),
@@ -562,7 +565,10 @@ impl Host {
             saved: Some(self.durable.clone()),
             full: self.full,
         };
-        self.input(Input::Performed(in_flight.id, OperationResult { failure, found }))
+        self.input(Input::Performed(
+            in_flight.id,
+            OperationResult { failure, found, recovered_to: self.recovered_to },
+        ))
     }
 
     /// Lets the guard acknowledge all pending kill deadlines.

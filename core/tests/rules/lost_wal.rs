@@ -99,6 +99,21 @@ fn a_crashed_primary_restarts_only_if_no_standby_has_more() {
 }
 
 #[test]
+fn new_wal_does_not_hide_that_recovery_has_ended_early() {
+    for (recovered_to, leads) in [(200, true), (192, false)] {
+        let mut a = primary();
+        a.observe(crash_at(200));
+        a.answer(wal_end("b", 200));
+        a.answer(wal_end("c", 150));
+        let restart = a.take_operation();
+        a.recovered_to = Some(Lsn(recovered_to));
+        a.complete(&restart);
+        assert!(a.postgres.data().unwrap().position.lsn >= Lsn(200));
+        assert_eq!(a.role() == "primary", leads);
+    }
+}
+
+#[test]
 fn a_standby_that_does_not_know_its_position_is_awaited_briefly() {
     let mut a = primary();
     a.observe(crash_at(200));

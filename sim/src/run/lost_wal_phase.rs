@@ -16,9 +16,6 @@ const SECOND: u64 = 1_000_000;
 /// The time for the cluster to become healthy after the last host has started, beside a multiple of `ttl`.
 const RECOVERY_US: u64 = 90 * SECOND;
 
-/// The agent reads the last segment of the WAL, so only damage before that can escape it. This many records stand for a segment.
-const SEGMENT_RECORDS: u64 = 100;
-
 impl Run {
     /// Decides whether the run has this phase. The run of a default seed does not, because it permits no exemption for lost writes.
     pub(super) fn begin_lost_wal(&mut self) -> bool {
@@ -80,10 +77,12 @@ impl Run {
         if is_power_failure && rng.permille(500) {
             victim = *standbys.get(rng.between(0, standbys.len() as u64 - 1) as usize)?;
         }
-        let fault = match rng.between(0, 2) {
-            0 => Fault::WalDamaged(victim, rng.between(SEGMENT_RECORDS, 200) as u8),
-            1 => Fault::WalLost(victim, rng.between(1, 3) as u8),
-            _ => Fault::WalLost(victim, rng.between(1, 200) as u8),
+        let records_max = if rng.permille(500) { 3 } else { 200 };
+        let records = rng.between(1, records_max) as u8;
+        let fault = if rng.permille(333) {
+            Fault::WalDamaged(victim, records)
+        } else {
+            Fault::WalLost(victim, records)
         };
         if is_idle {
             steps.push_back((Step::Idle(true), 2 * ttl));

@@ -67,7 +67,9 @@ impl World {
 
     fn send_result(&mut self, host: HostId, op: OpId, failure: Option<Failure>, output: &mut StepOutput) {
         self.host(host).rewinds = false;
-        let result = OperationResult { failure, found: self.observe(host) };
+        let postgres = &self.hosts[usize::from(host)].postgres;
+        let recovered_to = (postgres.process == Process::Primary).then_some(postgres.began);
+        let result = OperationResult { failure, found: self.observe(host), recovered_to };
         self.send(host, Message::Done(op, result), output);
     }
 

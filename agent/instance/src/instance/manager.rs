@@ -20,7 +20,7 @@ use primacy_core::instance::{
     Failure, Instance, Observation, Op, Operation, OperationResult, PersistentState,
 };
 use primacy_core::rebuild::LastSeen;
-use primacy_core::{Epoch, Guard, Span, Time};
+use primacy_core::{Epoch, Guard, Lsn, Span, Time};
 use primacy_guard::client::Location;
 use primacy_guard::server::Options;
 use primacy_postgres::Postgres;
@@ -186,7 +186,7 @@ impl primacy_driver::Postgres for InstanceManager {
             () = sleep_until(operation.until) => Some(Failure::TimedOut),
             // The server hangs. Return without the usual probe, which would hang as well.
             () = self.monitor.wait_for_hang(&operation.op) => {
-                return OperationResult { failure: Some(Failure::TimedOut), found: Observation::NOTHING };
+                return OperationResult { failure: Some(Failure::TimedOut), found: Observation::NOTHING, recovered_to: None };
             }
         };
         let observation = tokio::select! {
@@ -199,7 +199,12 @@ impl primacy_driver::Postgres for InstanceManager {
         let wrong_timeline = operation.op == Op::Promote
             && matches!(&observation.instance, Instance::Primary { data, .. } if data.position.epoch != operation.epoch);
         let failure = failure.map(|failure| if wrong_timeline { Failure::WrongTimeline } else { failure });
-        OperationResult { failure, found: observation }
+        let mut recovered_to = None;
+        if operation.op == Op::StartInPlace && failure.is_none() {
+            // Crash recovery ends with a checkpoint. A later one only makes this position too high.
+            recovered_to = self.ctx.postgres.redo_lsn(probe_deadline()).await.ok().map(Lsn);
+        }
+        OperationResult { failure, found: observation, recovered_to }
     }
 
     async fn report(&self) -> Observation {
