@@ -6,7 +6,7 @@
 
 use crate::config::Settings;
 use crate::store::directory::Directory;
-use crate::store::{addresses, sites};
+use crate::store::{addresses, scale, sites};
 use primacy_core::store::Key;
 use primacy_core::{Name, Node, Options, Revision};
 use std::sync::Arc;
@@ -28,6 +28,9 @@ pub(super) fn options(settings: &Settings, directory: &Directory, node: Option<&
     options.detached_members = addresses::removed(&contents).map(Name::from).collect();
     let without_stream = contents.last_seen.iter().filter(|(_, key)| key.tags().forbid_streaming());
     options.detached_members.extend(without_stream.map(|(name, _)| Name::from(name.as_str())));
+    let recorded = node.into_iter().flat_map(|node| node.view().members.keys());
+    let scaled_away = recorded.filter(|name| scale::is_removed(&contents, &settings.scope, name.as_str()));
+    options.detached_members.extend(scaled_away.cloned());
     // The directory has the configuration once the node has a lease record.
     options.awaits_configuration = node.is_none_or(|node| node.view().reign.is_none());
     options

@@ -174,6 +174,25 @@ pub(super) fn scaling(release: &Release) -> Result<Report> {
     })
 }
 
+/// The pods that scaling removes do not keep the last one in strict mode, whichever pod is the primary.
+pub(super) fn scaling_to_one(release: &Release) -> Result<String> {
+    let mut reports = Vec::new();
+    for primary in ["shop-0", "shop-2"] {
+        release.wait_healthy(3)?;
+        if release.primary()? != primary {
+            release.exec("shop-0", &format!("primacy switchover --force --candidate {primary}"))?;
+        }
+        let report = under_load(release, |workload, _, _| {
+            release.0.sh("kubectl scale statefulset shop --replicas=1")?;
+            release.wait_healthy(1)?;
+            workload.wait_for_commits()?;
+            release.0.sh("kubectl scale statefulset shop --replicas=3").map(drop)
+        })?;
+        reports.push(format!("from {primary}: {report}"));
+    }
+    Ok(reports.join("; "))
+}
+
 pub(super) fn reinstallation(release: &Release) -> Result<String> {
     release.workload()?.finish()?;
     let count = || release.exec(&release.primary()?, "psql -XAt lab -c 'select count(*) from lab_rows'");

@@ -35,7 +35,7 @@ const SEPARATE: usize = 6;
 const RELEASED_IMAGE: &str = "released-image";
 
 /// The checks in their order. They end at the first failure, because each needs a healthy cluster.
-const CHECKS: [Check; 28] = [
+const CHECKS: [Check; 29] = [
     ("lifecycle", lifecycle::run),
     ("restricted-platform", platforms::restricted),
     (RELEASED_IMAGE, released_image::run),
@@ -59,6 +59,7 @@ const CHECKS: [Check; 28] = [
     ("degraded-update", updates::while_degraded),
     ("replay-lag", platforms::replay_lag),
     ("scaling", |release| faults::scaling(release).map(|report| report.to_string())),
+    ("scaling-to-one", faults::scaling_to_one),
     ("reinstallation", faults::reinstallation),
     ("api-outage", faults::api_outage),
     ("after-api-outage", |release| faults::faults_after_api_outage(release).map(|report| report.to_string())),

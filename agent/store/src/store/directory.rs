@@ -19,6 +19,7 @@ use primacy_core::{Epoch, Name};
 use primacy_postgres::Upstream;
 use serde_json::Value;
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 use tokio::sync::{Notify, watch};
@@ -77,6 +78,8 @@ pub struct Contents {
     pub switchover: Option<ScheduledSwitchover>,
     /// The members' reports to operators, by key below `primacy/`.
     pub notes: Notes,
+    /// On Kubernetes, the numbers of the pods that the cluster's StatefulSet should have. Only the leader reads them.
+    pub pod_numbers: Option<Range<u64>>,
     /// When the store last answered, in seconds since the Unix epoch.
     pub last_contact: u64,
     /// Whether the store's keys have been read at least once.

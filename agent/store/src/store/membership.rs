@@ -3,7 +3,7 @@
 use super::client::StoreClient;
 use super::consul::services;
 use super::directory::{Directory, Member};
-use super::kubernetes::routing;
+use super::kubernetes::{routing, scale};
 use super::latency;
 use super::lease::SharedLease;
 use super::patroni_keys::Published;
@@ -36,6 +36,9 @@ impl StoreClient {
         let (published, receiver) = watch::channel(Published { member, ..Published::default() });
         let publisher = Publisher::new(self.clone(), settings.clone(), directory.clone(), lease.clone());
         spawn_permanent(status_key::run(self.clone(), directory.clone(), receiver.clone()));
+        if let StoreClient::Kubernetes(client) = self {
+            spawn_permanent(scale::run(client.clone(), settings.get().name.clone(), directory.clone()));
+        }
         let registrar = match self {
             StoreClient::Consul(client) => {
                 Some(tokio::spawn(services::register(client.clone(), settings.clone(), receiver.clone())))

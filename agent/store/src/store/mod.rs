@@ -48,7 +48,7 @@ pub use client::StoreClient;
 pub use consul::services::{hold_consul_dns, remove_consul_primary};
 #[doc(hidden)]
 pub use etcd::{saved_cluster_id, testing};
-pub use kubernetes::{node, stateful_set};
+pub use kubernetes::{node, scale, stateful_set};
 pub use lease_watch::Sighting;
 pub use membership::Membership;
 pub use patroni_keys::Published;

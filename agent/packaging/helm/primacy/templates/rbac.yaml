@@ -31,6 +31,10 @@ rules:
     resources: [pods]
     resourceNames: {{ include "primacy.podNames" . }}
     verbs: [get, patch]
+  - apiGroups: [apps]
+    resources: [statefulsets]
+    resourceNames: [{{ .Release.Name | quote }}]
+    verbs: [get]
 ---
 apiVersion: rbac.authorization.k8s.io/v1
 kind: RoleBinding

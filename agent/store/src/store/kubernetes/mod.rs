@@ -6,6 +6,7 @@ mod entries;
 mod keys;
 pub mod node;
 pub(super) mod routing;
+pub mod scale;
 pub mod stateful_set;
 
 pub(super) use keys::KubernetesKeys;
