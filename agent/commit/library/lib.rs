@@ -6,6 +6,8 @@
 //! A second after the first signal, it disconnects the client, for which the outcome is then unknown. The backend keeps
 //! waiting. Only a shutdown ends the wait, after another second in which the sessions that could see the commit end.
 //!
+//! It also delays a subscription's reports to its publisher until the standbys have the changes that they confirm.
+//!
 //! This file has the rules, and `sys` has all unsafe code. An error in PostgreSQL jumps across these functions, so no value in
 //! them may have a destructor.
 #![no_std]
@@ -19,7 +21,7 @@ mod sys;
 use core::ffi::{CStr, c_int};
 use core::ops::RangeInclusive;
 use core::sync::atomic::Ordering::SeqCst;
-use core::sync::atomic::{AtomicBool, AtomicI32};
+use core::sync::atomic::{AtomicBool, AtomicI32, AtomicU64};
 use sys::{Server, Signal};
 
 /// The values of `server_version_num` for which the declarations in `sys` have been compared with PostgreSQL's source.
@@ -55,6 +57,9 @@ static IS_TERMINATED: AtomicBool = AtomicBool::new(false);
 /// That signal may have come from the postmaster, which also sends it to end a single background worker.
 static MAY_BE_SHUTDOWN: AtomicBool = AtomicBool::new(false);
 
+/// The last flush position that this subscription worker has reported to its publisher.
+static REPORTED: AtomicU64 = AtomicU64::new(0);
+
 /// Runs in the postmaster, once it has read its configuration.
 fn on_startup(server: &Server) {
     if server.version().is_some_and(|version| KNOWN_VERSIONS.contains(&version)) {
@@ -66,6 +71,10 @@ fn on_startup(server: &Server) {
 }
 
 fn on_transaction_event(server: &Server, event: c_int) {
+    // A worker reads its subscription in a transaction before it connects to the publisher.
+    if event == COMMIT && server.is_subscription_worker() {
+        server.intercept_reports();
+    }
     match event {
         PRE_COMMIT if server.has_transaction_id() => begin_commit(server),
         PRE_PREPARE => begin_commit(server),
@@ -83,11 +92,50 @@ fn on_utility_statement(server: &Server, tag: &CStr) {
     }
 }
 
-fn begin_commit(server: &Server) {
+/// Runs before a subscription worker sends `message` to its publisher, and returns whether it may.
+///
+/// The publisher never resends the changes up to a reported flush position. PostgreSQL reports them once they are flushed locally,
+/// so one wait for the local flush position covers all of them, and costs far less than a wait after each transaction.
+fn on_report(server: &Server, message: &[u8]) -> bool {
+    let Some(position) = flush_position(message) else { return true };
+    let reported = REPORTED.load(SeqCst);
+    if position <= reported {
+        return true;
+    }
+    // A new worker takes the commits of its predecessor for flushed.
+    if reported == 0 {
+        server.flush_applied_changes();
+    }
+    raise_level(server);
+    begin_commit(server);
+    server.wait_for_standbys();
+    // A shutdown or the postmaster's death ends the wait early, and then the worker.
+    let is_replicated = server.pending(Signal::Terminate).load(SeqCst) == 0;
+    end_commit(server);
+    if is_replicated {
+        REPORTED.store(position, SeqCst);
+    }
+    is_replicated
+}
+
+/// The flush position of a standby status update, which follows its type and the write position.
+fn flush_position(message: &[u8]) -> Option<u64> {
+    let positions = message.strip_prefix(b"r")?;
+    Some(u64::from_be_bytes(*positions.get(8..)?.first_chunk()?))
+}
+
+/// Makes `synchronous_commit` at least `on` until [`end_commit`].
+fn raise_level(server: &Server) {
     let level = server.synchronous_commit();
-    if level < LEVEL_ON && ENFORCES.load(SeqCst) && (server.has_client() || server.is_subscription_worker()) {
+    if level < LEVEL_ON {
         OWN_LEVEL.store(level, SeqCst);
         server.set_synchronous_commit(LEVEL_ON);
+    }
+}
+
+fn begin_commit(server: &Server) {
+    if ENFORCES.load(SeqCst) && server.has_client() {
+        raise_level(server);
     }
     if server.synchronous_commit() <= LEVEL_LOCAL || IS_DEFERRING.swap(true, SeqCst) {
         return;

@@ -20,6 +20,7 @@ type Pointer = *mut c_void;
 type Text = *const c_char;
 type StartupHook = unsafe extern "C" fn();
 type UtilityHook = unsafe extern "C" fn(Pointer, Text, bool, c_int, Pointer, Pointer, Pointer, Pointer);
+type SendMessage = unsafe extern "C" fn(Pointer, *const u8, c_int);
 type DefineFlag = unsafe extern "C" fn(Text, Text, Text, *mut bool, bool, c_int, c_int, Text, Text, Text);
 
 const PGC_SUSET: c_int = 5;
@@ -122,6 +123,13 @@ symbols! {
     is_transaction_block = c"IsTransactionBlock": extern "C" fn() -> bool,
     is_logical_worker = c"IsLogicalWorker": extern "C" fn() -> bool,
     process_interrupts = c"ProcessInterrupts": extern "C" fn(),
+    holdoff_count = c"InterruptHoldoffCount": &'static AtomicI32,
+    // A table of functions, or null in a process that has not loaded `libpqwalreceiver`.
+    receiver_functions = c"WalReceiverFunctions": &'static AtomicPtr<SendMessage>,
+    origin_progress = c"replorigin_session_get_progress": unsafe extern "C" fn(bool) -> u64,
+    // Version 14 has no parameter, and ignores the argument.
+    flush_position = c"GetFlushRecPtr": unsafe extern "C" fn(Pointer) -> u64,
+    wait_for_lsn = c"SyncRepWaitForLSN": unsafe extern "C" fn(u64, bool),
 }
 
 const NO_ACTION: Action = Action { handler: None, mask: [0; 16], flags: 0, restorer: 0 };
@@ -129,6 +137,7 @@ const NO_ACTION: Action = Action { handler: None, mask: [0; 16], flags: 0, resto
 static mut SERVER: Option<Server> = None;
 static mut NEXT_STARTUP_HOOK: Option<StartupHook> = None;
 static mut NEXT_UTILITY_HOOK: Option<UtilityHook> = None;
+static mut NEXT_SEND: Option<SendMessage> = None;
 static mut CANCEL_ACTION: Action = NO_ACTION;
 static mut TERMINATE_ACTION: Action = NO_ACTION;
 static mut TIMER: Option<Pointer> = None;
@@ -193,6 +202,15 @@ unsafe extern "C" fn utility_hook(
     }
 }
 
+unsafe extern "C" fn send_hook(connection: Pointer, message: *const u8, length: c_int) {
+    // SAFETY: the message has this length, and the original function gets PostgreSQL's own arguments.
+    unsafe {
+        if crate::on_report(server(), core::slice::from_raw_parts(message, length.cast_unsigned() as usize)) {
+            NEXT_SEND.inspect(|next| next(connection, message, length));
+        }
+    }
+}
+
 extern "C" fn signal_handler(number: c_int, info: &SignalInfo, _: Pointer) {
     // SAFETY: the C library returns this thread's `errno`.
     let errno = unsafe { *__errno_location() };
@@ -238,6 +256,33 @@ impl Server {
             let next = self.utility_hook.swap(utility_hook as Pointer, SeqCst);
             NEXT_UTILITY_HOOK = core::mem::transmute::<Pointer, Option<UtilityHook>>(next);
         }
+    }
+
+    /// Replaces `walrcv_send` in this process, once. A parallel apply worker has no connection, and therefore no such function.
+    pub fn intercept_reports(&self) {
+        let table = self.receiver_functions.load(SeqCst);
+        // SAFETY: the table is writable, and has the function at this index.
+        unsafe {
+            let next = NEXT_SEND;
+            if next.is_none() && !table.is_null() {
+                let index = if self.version() < Some(170_000) { 10 } else { 11 };
+                NEXT_SEND = Some(table.add(index).replace(send_hook));
+            }
+        }
+    }
+
+    /// Flushes the WAL of all transactions that this worker's subscription has committed. Only for a worker that streams.
+    pub fn flush_applied_changes(&self) {
+        // SAFETY: a worker sets up its replication origin before it starts to stream.
+        unsafe { (self.origin_progress)(true) };
+    }
+
+    /// Waits until the synchronous standbys have flushed all WAL that this server has flushed.
+    pub fn wait_for_standbys(&self) {
+        self.holdoff_count.fetch_add(1, SeqCst);
+        // SAFETY: the pointer is optional, and interrupts are held off as the wait requires.
+        unsafe { (self.wait_for_lsn)((self.flush_position)(null_mut()), false) };
+        self.holdoff_count.fetch_sub(1, SeqCst);
     }
 
     pub fn has_transaction_id(&self) -> bool {

@@ -29,14 +29,15 @@ const BASIC_IMPORTS: [&str; 7] = ["bcmp", "memcmp", "memcpy", "memmove", "memset
 const IMITATION: &str = r#"
 #include <stdio.h>
 void (*shmem_startup_hook)(void);
-void *ProcessUtility_hook, *MyProcPort, *ActivePortal;
-int QueryCancelPending, ProcDiePending, PostmasterPid, synchronous_commit;
+void *ProcessUtility_hook, *MyProcPort, *ActivePortal, *WalReceiverFunctions;
+int QueryCancelPending, ProcDiePending, PostmasterPid, InterruptHoldoffCount, synchronous_commit;
 static const char *version;
 const char *GetConfigOption(void) { return version; }
 #define REPORT(name) void name(void) { puts(#name); }
 REPORT(assign_synchronous_commit) REPORT(DefineCustomBoolVariable) REPORT(RegisterXactCallback)
 REPORT(standard_ProcessUtility) REPORT(CreateCommandTag) REPORT(GetCommandTagName)
 REPORT(GetTopTransactionIdIfAny) REPORT(IsTransactionBlock) REPORT(IsLogicalWorker) REPORT(ProcessInterrupts)
+REPORT(replorigin_session_get_progress) REPORT(GetFlushRecPtr) REPORT(SyncRepWaitForLSN)
 int main(int count, char **arguments) {
     version = arguments[1];
     for (int start = 0; start < 2 && shmem_startup_hook; start++) shmem_startup_hook();

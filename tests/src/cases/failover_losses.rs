@@ -343,6 +343,8 @@ fn wait_status(node: &Node, expected: Value) -> Result<()> {
 fn unreplicated_is_reported(cluster: &Cluster) -> Result<()> {
     cluster.mode("on");
     cluster.parameters(json!({ "wal_level": "logical" }));
+    // With the commit library, a subscription is no exception.
+    cluster.configure(json!({"primacy": {"commit_library": false}}));
     let [primary, standby] = cluster.start()?;
     cluster.wait_electable(&[&standby])?;
     wait_early_failover(cluster)?;

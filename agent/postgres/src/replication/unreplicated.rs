@@ -19,8 +19,10 @@ const SHARED_LEVELS: &str = "\
   SELECT concat_ws(' in ', coalesce('role ' || rolname, 'all roles'), 'database ' || datname), split_part(said, '=', 2)
     FROM pg_db_role_setting CROSS JOIN unnest(setconfig) AS said
     LEFT JOIN pg_roles ON pg_roles.oid = setrole LEFT JOIN pg_database ON pg_database.oid = setdatabase
-   WHERE said LIKE 'synchronous_commit=%'
-  UNION ALL
+   WHERE said LIKE 'synchronous_commit=%'";
+
+/// The `synchronous_commit` of each subscription, which matters only without the commit library.
+const SUBSCRIPTION_LEVELS: &str = "\
   SELECT 'subscription ' || subname || ' in database ' || datname, subsynccommit
     FROM pg_subscription JOIN pg_database ON pg_database.oid = subdbid";
 
@@ -49,7 +51,10 @@ const REMEDIES: [(&str, &str); 5] = [
     ),
     ("role", "use ALTER ROLE ... RESET synchronous_commit"),
     ("all", "use ALTER DATABASE ... or ALTER ROLE ALL RESET synchronous_commit"),
-    ("subscription", "use ALTER SUBSCRIPTION ... SET (synchronous_commit = on), because its default is off"),
+    (
+        "subscription",
+        "restart PostgreSQL with the commit library, or use ALTER SUBSCRIPTION ... SET (synchronous_commit = on)",
+    ),
     ("function", "remove the setting from the function"),
 ];
 
@@ -66,13 +71,18 @@ fn parse<T: serde::de::DeserializeOwned>(what: &str, json: &str) -> Result<T, Er
 
 impl Postgres {
     /// The configuration files, roles, databases and subscriptions whose `synchronous_commit` does not wait for standbys, in the
-    /// form `role bob in database app: off`.
+    /// form `role bob in database app: off`. The commit library protects subscriptions with any setting.
     ///
     /// # Errors
     /// If the server does not answer by the deadline.
     pub async fn async_commit_overrides(&self, deadline: Instant) -> Result<Vec<String>, Error> {
         let what = "read the synchronous_commit defaults";
-        parse(what, &self.sql.value(what, &format!("SELECT {}", lowered(SHARED_LEVELS)), deadline).await?)
+        let levels = if self.has_commit_library(deadline).await? {
+            SHARED_LEVELS.to_owned()
+        } else {
+            format!("{SHARED_LEVELS} UNION ALL {SUBSCRIPTION_LEVELS}")
+        };
+        parse(what, &self.sql.value(what, &format!("SELECT {}", lowered(&levels)), deadline).await?)
     }
 
     /// The remedies for entries of [`Postgres::async_commit_overrides`] and [`UnreplicatedObjects::functions`].

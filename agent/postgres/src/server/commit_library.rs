@@ -51,13 +51,9 @@ impl Postgres {
     /// # Errors
     /// If the server does not answer by the deadline.
     pub async fn commit_library(&self, deadline: Instant) -> Result<CommitLibrary, Error> {
-        // A mere placeholder for the parameter has no row.
-        let name = literal(&ENFORCE_PARAMETER.to_string_lossy());
-        let query = format!("SELECT count(*) FROM pg_show_all_settings() WHERE name = {name}");
-        let rows = self.sql.value("look for the commit library", &query, deadline).await?;
         let in_state = |state| CommitLibrary { state, error: None };
         let failed = |error| CommitLibrary { state: LibraryState::Failed, error: Some(error) };
-        if rows != "0" {
+        if self.has_commit_library(deadline).await? {
             return Ok(in_state(LibraryState::Active));
         }
         if !self.setup().commit_library {
@@ -72,6 +68,14 @@ impl Postgres {
             Ok(_) => Ok(in_state(LibraryState::PendingRestart)),
             Err(error) => Ok(failed(error)),
         }
+    }
+
+    pub(crate) async fn has_commit_library(&self, deadline: Instant) -> Result<bool, Error> {
+        // A mere placeholder for the parameter has no row.
+        let name = literal(&ENFORCE_PARAMETER.to_string_lossy());
+        let query = format!("SELECT count(*) FROM pg_show_all_settings() WHERE name = {name}");
+        let rows = self.sql.value("look for the commit library", &query, deadline).await?;
+        Ok(rows != "0")
     }
 
     /// The value of `LD_PRELOAD` for a start; `None` if the server must start without the library.

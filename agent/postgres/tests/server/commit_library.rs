@@ -189,6 +189,60 @@ fn enforcement_raises_synchronous_commit_except_for_the_agent() {
     }
 }
 
+/// A subscriber with default options whose commits wait until [`release`], and its publisher, which has sent it one row since then.
+async fn blocked_subscription() -> (Node, Node) {
+    let publisher = start_new_primary(Node::with("publisher", &[], &[("wal_level", "logical")])).await;
+    publisher.query("CREATE TABLE t (n int PRIMARY KEY); CREATE PUBLICATION p FOR TABLE t");
+    let subscriber = blocked_primary("subscriber").await;
+    release(&subscriber).await;
+    let source =
+        format!("host={} port={} user=postgres", publisher.root.join("run").display(), publisher.port);
+    subscriber.query(&format!("CREATE SUBSCRIPTION s CONNECTION '{source}' PUBLICATION p"));
+    wait_for(&subscriber, "SELECT srsubstate FROM pg_subscription_rel", "r");
+    subscriber.postgres.set_sync_standbys(&SyncStandbys::block_all(), soon()).await.unwrap();
+    publisher.query("INSERT INTO t VALUES (1)");
+    wait_for_waiters(&subscriber, 1);
+    (publisher, subscriber)
+}
+
+/// The query for whether the publisher may discard all changes that it has now.
+fn is_confirmed(publisher: &Node) -> String {
+    let end = publisher.query("SELECT pg_current_wal_lsn()");
+    format!("SELECT confirmed_flush_lsn >= '{end}' FROM pg_replication_slots WHERE slot_name = 's'")
+}
+
+#[test]
+fn a_subscription_confirms_only_replicated_changes() {
+    if as_postgres("commit_library::a_subscription_confirms_only_replicated_changes") {
+        runtime().block_on(async {
+            let (publisher, subscriber) = blocked_subscription().await;
+            let is_confirmed = is_confirmed(&publisher);
+            for function in ["pg_cancel_backend", "pg_terminate_backend"] {
+                subscriber.query(&format!("SELECT {function}(pid), pg_sleep(1.5) {WAITING}"));
+                assert_eq!(publisher.query(&is_confirmed), "f", "after {function}");
+            }
+            assert_eq!(subscriber.postgres.async_commit_overrides(soon()).await.unwrap(), [""; 0]);
+            release(&subscriber).await;
+            wait_for(&publisher, &is_confirmed, "t");
+            assert_eq!(subscriber.query("TABLE t"), "1");
+        });
+    }
+}
+
+#[test]
+fn a_shutdown_ends_a_waiting_subscription_without_a_report() {
+    if as_postgres("commit_library::a_shutdown_ends_a_waiting_subscription_without_a_report") {
+        runtime().block_on(async {
+            let (publisher, subscriber) = blocked_subscription().await;
+            let is_confirmed = is_confirmed(&publisher);
+            subscriber.postgres.stop(&subscriber.runner, soon()).await.unwrap();
+            assert!(subscriber.inspected().await.clean);
+            wait_for(&publisher, "SELECT active FROM pg_replication_slots WHERE slot_name = 's'", "f");
+            assert_eq!(publisher.query(&is_confirmed), "f");
+        });
+    }
+}
+
 async fn restart(node: &Node) {
     node.postgres.stop(&node.runner, soon()).await.unwrap();
     node.postgres.start_primary(&node.runner, soon()).await.unwrap();
