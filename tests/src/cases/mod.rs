@@ -45,6 +45,7 @@ mod restore;
 mod rolling_restart;
 mod rotation;
 mod routes;
+mod safe_defaults;
 mod setup;
 mod sites;
 mod slot_copies;
@@ -109,6 +110,7 @@ pub const AREAS: &[(&str, &[Case])] = &[
     ("sql", sql::CASES),
     ("synchronous", synchronous::CASES),
     ("commit-library", commit_library::CASES),
+    ("safe-defaults", safe_defaults::CASES),
     ("member-name", member_name::CASES),
     ("formats", formats::CASES),
     ("upgrade", upgrade::CASES),
