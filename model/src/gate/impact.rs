@@ -176,7 +176,7 @@ impl Impact<'_> {
         (suffice && self.removes_primary() && lost.len() < ranked.len()).then(|| {
             format!(
                 "the standbys that fail with the primary suffice to acknowledge a commit; set site on each member and \
-                 synchronous_cross_site: prefer_remote, raise synchronous_node_count to {}, or set nosync on {}",
+                 leave synchronous_cross_site at prefer_remote, raise synchronous_node_count to {}, or set nosync on {}",
                 lost.len() + 1,
                 lost.join(" and ")
             )
