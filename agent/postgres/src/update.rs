@@ -39,7 +39,7 @@ impl Postgres {
             && self.identity().is_some()
             && self.runs_as_primary()
         {
-            self.ensure_roles(Duration::ZERO).await;
+            self.ensure_roles(Duration::ZERO);
         }
         let this = self.clone();
         files::off_thread(move || this.setup().write_passfile()).await?;

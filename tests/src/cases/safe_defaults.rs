@@ -10,6 +10,7 @@ pub const CASES: &[Case] = &[
     Case::quick("primary-loses-wal", primary_loses_wal),
     Case::full("restart-ends-at-damage", restart_ends_at_damage),
     Case::full("strict-by-default", strict_by_default),
+    Case::full("strict-with-outdated-password", strict_with_outdated_password),
     Case::full("subscription-failover", subscription_failover),
 ];
 
@@ -82,6 +83,18 @@ fn strict_by_default(cluster: &Cluster) -> Result<()> {
     wait_until("the primary reports that it commits alone", TIMEOUT, || {
         Ok(primary.has_logged_event("commits_alone"))
     })
+}
+
+/// As in the middle of a rotation, the role has another password than the members' files when the primary is lost.
+fn strict_with_outdated_password(cluster: &Cluster) -> Result<()> {
+    let [primary, b, c] = start(cluster)?;
+    let role = primary.sql("SELECT DISTINCT usename FROM pg_stat_replication")?;
+    primary
+        .sql_in("postgres", &[&format!("ALTER ROLE {role} PASSWORD 'former'"), "INSERT INTO t VALUES (1)"])?;
+    b.wait_sql(ROWS, "1")?;
+    c.wait_sql(ROWS, "1")?;
+    primary.crash()?;
+    cluster.wait_primary()?.sql("INSERT INTO t VALUES (2)").map(drop)
 }
 
 /// The primary applies and flushes rows that reach no standby, and is then lost.

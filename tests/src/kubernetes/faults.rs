@@ -37,6 +37,9 @@ pub(super) fn commands(release: &Release) -> Result<String> {
     let list = release.exec("shop-0", "primacy list")?;
     ensure!(["shop-0", "shop-1", "shop-2"].iter().all(|name| list.contains(name)), "{list}");
     retry("doctor finds no problem", 60, || release.exec("shop-0", "primacy doctor"))?;
+    let library =
+        "psql -XAtc \"select count(*) from pg_settings where name = 'primacy.enforce_synchronous_commit'\"";
+    ensure!(release.exec(&primary, library)? == "1", "the commit library is not active");
     let psql = postgres::packaged_bin_dir()?.join("psql");
     for (service, is_standby) in [("shop", "f"), ("shop-replicas", "t")] {
         let script = format!(

@@ -12,7 +12,7 @@ use postgres_protocol::password::scram_sha_256;
 use primacy_process::spawn_blocking;
 use std::collections::BTreeSet;
 use std::time::Duration;
-use tokio::time::{Instant, sleep, timeout};
+use tokio::time::{Instant, sleep};
 
 /// The functions that `pg_rewind` calls on its source.
 pub(crate) const REWIND_FUNCTIONS: [&str; 4] = [
@@ -34,11 +34,11 @@ const RETRY_MAX: Duration = Duration::from_secs(30);
 
 impl Postgres {
     /// Runs [`Postgres::prepare_roles`] in the background until it succeeds or this server is no longer a primary.
-    /// Waits for at most `wait`.
-    pub async fn ensure_roles(&self, wait: Duration) {
+    /// It begins after `delay`, and replaces the work of an earlier call.
+    pub fn ensure_roles(&self, delay: Duration) {
         let this = self.clone();
-        let (done, finished) = tokio::sync::oneshot::channel();
         let task = tokio::spawn(async move {
+            sleep(delay).await;
             let mut pause = Duration::from_millis(250);
             while let Err(error) = this.prepare_roles(Instant::now() + ATTEMPT).await {
                 if !this.runs_as_primary() {
@@ -52,12 +52,10 @@ impl Postgres {
                 sleep(pause).await;
                 pause = RETRY_MAX.min(pause * 2);
             }
-            let _ = done.send(());
         });
         if let Some(earlier) = self.role_task.lock().replace(task.abort_handle()) {
             earlier.abort();
         }
-        let _ = timeout(wait, finished).await;
     }
 
     pub(crate) fn runs_as_primary(&self) -> bool {

@@ -112,7 +112,8 @@ fn roles_are_written_once_despite_odd_names_triggers_and_locks() {
 
             a.query("ALTER ROLE replicator NOLOGIN");
             a.query("BEGIN; LOCK pg_authid IN EXCLUSIVE MODE; PREPARE TRANSACTION 'lock'");
-            next.ensure_roles(Duration::from_secs(2)).await;
+            next.ensure_roles(Duration::ZERO);
+            tokio::time::sleep(Duration::from_secs(2)).await;
             let can_log_in =
                 || a.query("SELECT rolcanlogin FROM pg_roles WHERE rolname = 'replicator'") == "t";
             assert!(!can_log_in());

@@ -20,6 +20,9 @@ const CHECKPOINT_TIMEOUT: Span = Span::secs(3_600);
 /// How long a restarted primary waits for its standbys, which usually reconnect within 100 ms.
 const RECONNECT_WAIT: Span = Span::millis(200);
 
+/// The time in which standbys usually connect to a new primary. Checking the roles earlier would slow them down.
+const ROLES_DELAY: Duration = Duration::from_secs(1);
+
 /// The steps that follow a promotion or a start as primary.
 pub struct PrimarySetup {
     ctx: Context,
@@ -42,11 +45,15 @@ impl PrimarySetup {
         let by = instant(operation.until.min(now() + STEP_TIMEOUT));
         let nonce = operation.saved.lineage.last().map_or(Nonce(0), |(_, nonce)| *nonce);
         let epoch = Some((operation.epoch, nonce));
+        let is_bootstrap = self.ctx.with_node(|node| node.view().rule.is_none()).unwrap_or(true);
+        if !is_bootstrap {
+            // In strict mode, `finish_promotion` follows only once a standby streams, and none can log in with an outdated password.
+            postgres.ensure_roles(ROLES_DELAY);
+        }
         if self.initialized.get() == epoch {
             self.wait_for_standbys().await;
             return Ok(());
         }
-        let is_bootstrap = self.ctx.with_node(|node| node.view().rule.is_none()).unwrap_or(true);
         if operation.op == Op::StartInPlace && is_bootstrap {
             while let Err(error) = postgres.prepare_roles(by).await {
                 if Instant::now() >= by || !self.guard.has_processes().await {
@@ -89,7 +96,7 @@ impl PrimarySetup {
         let by = by.min(deadline(STEP_TIMEOUT));
         // The configured names and passwords may have changed since the roles were created. This does not wait, because
         // another session may hold a lock on the roles.
-        postgres.ensure_roles(Duration::ZERO).await;
+        postgres.ensure_roles(Duration::ZERO);
         // Apply the primary's parameters before enabling the archiver, because they may include
         // `archive_command`.
         postgres.apply_primary_config(by).await.map_err(failure)?;
