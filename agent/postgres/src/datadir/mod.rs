@@ -17,6 +17,7 @@ pub(crate) mod loss;
 pub(crate) mod lost_found;
 pub(crate) mod manifest;
 pub(crate) mod orphans;
+pub(crate) mod partial_record;
 pub(crate) mod quarantine;
 pub(crate) mod recovery_marker;
 pub(crate) mod retention;

@@ -24,6 +24,17 @@ pub(crate) fn end_before(lsn: u64, segment: u64) -> u64 {
     if begins_page { lsn - lsn % PAGE } else { lsn }
 }
 
+/// The position of the record that follows WAL which ends at `end`.
+pub(crate) fn record_start(end: u64, segment: u64) -> u64 {
+    if end.is_multiple_of(segment) {
+        end + LONG_HEADER
+    } else if end.is_multiple_of(PAGE) {
+        end + SHORT_HEADER
+    } else {
+        end
+    }
+}
+
 impl Settings {
     /// The end of the last complete record, following timeline switches.
     pub(crate) async fn wal_end(&self, control: &ControlData, deadline: Instant) -> Result<Position, Error> {

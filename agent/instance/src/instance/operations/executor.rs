@@ -219,6 +219,7 @@ impl Executor {
                 self.delay_restart().await;
                 self.slots.before_standby_start().await;
                 accept_reset_wal(ctx, by).await?;
+                rewind::erase_partial_record(ctx, &self.monitor.last(), by).await?;
                 let history = ctx.history_of(&operation.saved);
                 postgres.start_standby_in(&history, &runner, by).await.map_err(failure)
             }

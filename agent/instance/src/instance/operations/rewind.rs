@@ -149,6 +149,18 @@ pub fn accept_own_recovery(ctx: &Context, instance: &Instance) -> Result<(), Fai
     Ok(())
 }
 
+/// Prepares a stopped standby to follow a timeline that begins exactly after its last complete record. It needs no rewind.
+pub async fn erase_partial_record(ctx: &Context, instance: &Instance, by: Instant) -> Result<(), Failure> {
+    let Instance::Stopped { data, signal: true, .. } = instance else { return Ok(()) };
+    let is_switch_point =
+        |node: &Node| node.view().epochs.values().any(|record| record.fork == Some(data.position));
+    if ctx.with_node(is_switch_point).unwrap_or(false) {
+        let end = Position { timeline: data.position.epoch.0, lsn: data.position.lsn.0 };
+        ctx.postgres.erase_partial_record(end, by).await.map_err(failure)?;
+    }
+    Ok(())
+}
+
 /// Kills programs such as `pg_rewind` that an earlier operation or agent left running on the data directory.
 pub async fn kill_leftover_programs(ctx: &Context) {
     if let Err(error) = ctx.postgres.kill_orphans(probe_deadline()).await {
