@@ -1,11 +1,12 @@
 //! Tells the node whether the dynamic configuration asks for a standby cluster, the members' sites, and which
-//! members will not stream.
+//! members count for strict mode.
 //!
 //! The answer comes from the `config` key itself rather than from the settings, which stay behind if a reload
 //! fails on this member. A member with outdated settings would otherwise reverse a promotion or a demotion.
 
 use crate::config::Settings;
 use crate::store::directory::Directory;
+use crate::store::member_key::field;
 use crate::store::{addresses, scale, sites};
 use primacy_core::store::Key;
 use primacy_core::{Name, Node, Options, Revision};
@@ -28,9 +29,17 @@ pub(super) fn options(settings: &Settings, directory: &Directory, node: Option<&
     options.detached_members = addresses::removed(&contents).map(Name::from).collect();
     let without_stream = contents.last_seen.iter().filter(|(_, key)| key.tags().forbid_streaming());
     options.detached_members.extend(without_stream.map(|(name, _)| Name::from(name.as_str())));
-    let recorded = node.into_iter().flat_map(|node| node.view().members.keys());
-    let scaled_away = recorded.filter(|name| scale::is_removed(&contents, &settings.scope, name.as_str()));
-    options.detached_members.extend(scaled_away.cloned());
+    for name in node.into_iter().flat_map(|node| node.view().members.keys()) {
+        if scale::is_removed(&contents, &settings.scope, name.as_str()) {
+            options.detached_members.insert(name.clone());
+        }
+        if contents.last_seen.get(name.as_str()).is_some_and(|key| key.is_set(field::DELAYED_REPLAY)) {
+            options.delayed_members.insert(name.clone());
+        }
+        if !contents.members.contains_key(name.as_str()) {
+            options.absent_members.insert(name.clone());
+        }
+    }
     // The directory has the configuration once the node has a lease record.
     options.awaits_configuration = node.is_none_or(|node| node.view().reign.is_none());
     options

@@ -25,9 +25,14 @@ pub(crate) fn is_due(state: &State, records: &[Record]) -> bool {
     if !has_standbys && !state.is_strict() {
         return false;
     }
+    let options = state.options();
     let acknowledging = members(state).filter(|member| member.may_acknowledge());
-    let names: Vec<_> = acknowledging.map(|member| &member.name).collect();
-    strict::tolerates_one_failure(&names, config.acks, state.options().sites.as_deref())
+    let mut names: Vec<_> = acknowledging.map(|member| &member.name).collect();
+    names.retain(|name| !options.delayed_members.contains(*name));
+    if !state.is_strict() {
+        names.retain(|name| !options.absent_members.contains(*name));
+    }
+    strict::tolerates_one_failure(&names, config.acks, options.sites.as_deref())
 }
 
 fn members(state: &State) -> impl Iterator<Item = &Member> {

@@ -88,6 +88,15 @@ pub struct Options {
     #[cfg_attr(feature = "serde", serde(skip_serializing_if = "BTreeSet::is_empty"))]
     pub detached_members: BTreeSet<Name>,
 
+    /// The members with `recovery_min_apply_delay`. They cannot reconnect before they have replayed their WAL, so automatic strict
+    /// mode does not count on them.
+    #[cfg_attr(feature = "serde", serde(skip_serializing_if = "BTreeSet::is_empty"))]
+    pub delayed_members: BTreeSet<Name>,
+
+    /// The members whose agents are not running. They may be gone for good, so automatic strict mode does not begin because of them.
+    #[cfg_attr(feature = "serde", serde(skip_serializing_if = "BTreeSet::is_empty"))]
+    pub absent_members: BTreeSet<Name>,
+
     /// For a model in which time advances in steps of this length. It replaces the fixed delays, pauses and timeouts of leader probes
     /// and failsafe requests, as the model replaces the durations in [`Config`](super::Config).
     #[cfg_attr(feature = "serde", serde(skip_serializing_if = "Option::is_none"))]

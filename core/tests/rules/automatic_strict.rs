@@ -53,6 +53,24 @@ fn removing_a_member_ends_strict_mode() {
 }
 
 #[test]
+fn a_delayed_standby_is_no_spare() {
+    let a = promoted(automatic()).with_options(|options| options.delayed_members = ["c".into()].into());
+    let a = without_standbys(a);
+    assert_eq!(a.postgres, sync_primary(100, &[], SyncStandbys::default()));
+    assert!(a.node.status(a.now).commits_alone);
+}
+
+#[test]
+fn an_absent_member_keeps_strict_mode_but_does_not_begin_it() {
+    let without_c = |a: Host| a.with_options(|options| options.absent_members = ["c".into()].into());
+    let never_strict = without_standbys(without_c(promoted(automatic())));
+    assert_eq!(never_strict.postgres, sync_primary(100, &[], SyncStandbys::default()));
+    let mut strict = without_c(without_standbys(promoted(automatic())));
+    next_heartbeat(&mut strict);
+    assert_eq!(strict.postgres, sync_primary(100, &[], sync_standbys(1, &["b", "c"])));
+}
+
+#[test]
 fn a_cluster_whose_standbys_have_never_streamed_serves() {
     let mut a = promoted(automatic());
     next_heartbeat(&mut a);
