@@ -29,7 +29,7 @@ use crate::tally::Tally;
 type Check = (&'static str, fn(&Release) -> Result<String>);
 
 /// The number of [`CHECKS`] that install a release of their own, in a namespace of their name. The others share one in `default`.
-const SEPARATE: usize = 6;
+const SEPARATE: usize = 5;
 
 /// The check that needs a released agent.
 const RELEASED_IMAGE: &str = "released-image";
