@@ -59,6 +59,8 @@ static MAY_BE_SHUTDOWN: AtomicBool = AtomicBool::new(false);
 
 /// The last flush position that this subscription worker has reported to its publisher.
 static REPORTED: AtomicU64 = AtomicU64::new(0);
+/// This worker has finished the initial copy of a table, and only records that from now on.
+static HAS_FINISHED_COPY: AtomicBool = AtomicBool::new(false);
 
 /// Runs in the postmaster, once it has read its configuration.
 fn on_startup(server: &Server) {
@@ -73,7 +75,7 @@ fn on_startup(server: &Server) {
 fn on_transaction_event(server: &Server, event: c_int) {
     // A worker reads its subscription in a transaction before it connects to the publisher.
     if event == COMMIT && server.is_subscription_worker() {
-        server.intercept_reports();
+        server.intercept_stream();
     }
     match event {
         PRE_COMMIT if server.has_transaction_id() => begin_commit(server),
@@ -92,30 +94,42 @@ fn on_utility_statement(server: &Server, tag: &CStr) {
     }
 }
 
-/// Runs before a subscription worker sends `message` to its publisher, and returns whether it may.
+/// Runs before a subscription worker sends `message` to its publisher.
 ///
 /// The publisher never resends the changes up to a reported flush position. PostgreSQL reports them once they are flushed locally,
 /// so one wait for the local flush position covers all of them, and costs far less than a wait after each transaction.
-fn on_report(server: &Server, message: &[u8]) -> bool {
-    let Some(position) = flush_position(message) else { return true };
+fn on_report(server: &Server, message: &[u8]) {
+    let Some(position) = flush_position(message) else { return };
     let reported = REPORTED.load(SeqCst);
     if position <= reported {
-        return true;
+        return;
     }
     // A new worker takes the commits of its predecessor for flushed.
     if reported == 0 {
         server.flush_applied_changes();
     }
+    wait_for_standbys(server);
+    REPORTED.store(position, SeqCst);
+}
+
+/// Runs before a subscription worker ends its stream.
+///
+/// After the initial copy of a table, the worker then drops its slot on the publisher, and only afterwards commits that the table is
+/// complete. A successor without that commit cannot continue the table. The wait shows that the standbys are reachable just before.
+fn on_end_of_stream(server: &Server) {
+    server.flush_transaction();
+    wait_for_standbys(server);
+    HAS_FINISHED_COPY.store(true, SeqCst);
+}
+
+/// Returns only once the synchronous standbys have all flushed WAL.
+fn wait_for_standbys(server: &Server) {
     raise_level(server);
     begin_commit(server);
     server.wait_for_standbys();
-    // A shutdown or the postmaster's death ends the wait early, and then the worker.
-    let is_replicated = server.pending(Signal::Terminate).load(SeqCst) == 0;
     end_commit(server);
-    if is_replicated {
-        REPORTED.store(position, SeqCst);
-    }
-    is_replicated
+    // A shutdown or the postmaster's death ends the wait early. The worker then exits here.
+    server.process_interrupts();
 }
 
 /// The flush position of a standby status update, which follows its type and the write position.
@@ -134,7 +148,10 @@ fn raise_level(server: &Server) {
 }
 
 fn begin_commit(server: &Server) {
-    if ENFORCES.load(SeqCst) && server.has_client() {
+    if server.is_exiting() {
+        // This commit drops the session's temporary tables. Nothing could end its wait, not even a shutdown.
+        server.set_synchronous_commit(LEVEL_LOCAL);
+    } else if HAS_FINISHED_COPY.load(SeqCst) || (ENFORCES.load(SeqCst) && server.has_client()) {
         raise_level(server);
     }
     if server.synchronous_commit() <= LEVEL_LOCAL || IS_DEFERRING.swap(true, SeqCst) {

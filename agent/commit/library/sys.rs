@@ -14,13 +14,14 @@ use crate::names::{CHECK_ANSWER, CHECK_VARIABLE};
 use core::ffi::{CStr, c_char, c_int, c_void};
 use core::ptr::{null, null_mut};
 use core::sync::atomic::Ordering::SeqCst;
-use core::sync::atomic::{AtomicBool, AtomicI32, AtomicPtr};
+use core::sync::atomic::{AtomicBool, AtomicI32, AtomicPtr, AtomicU64};
 
 type Pointer = *mut c_void;
 type Text = *const c_char;
 type StartupHook = unsafe extern "C" fn();
 type UtilityHook = unsafe extern "C" fn(Pointer, Text, bool, c_int, Pointer, Pointer, Pointer, Pointer);
 type SendMessage = unsafe extern "C" fn(Pointer, *const u8, c_int);
+type EndStream = unsafe extern "C" fn(Pointer, Pointer);
 type DefineFlag = unsafe extern "C" fn(Text, Text, Text, *mut bool, bool, c_int, c_int, Text, Text, Text);
 
 const PGC_SUSET: c_int = 5;
@@ -123,9 +124,12 @@ symbols! {
     is_transaction_block = c"IsTransactionBlock": extern "C" fn() -> bool,
     is_logical_worker = c"IsLogicalWorker": extern "C" fn() -> bool,
     process_interrupts = c"ProcessInterrupts": extern "C" fn(),
+    is_exiting = c"proc_exit_inprogress": &'static AtomicBool,
+    last_record_end = c"XactLastRecEnd": &'static AtomicU64,
+    flush = c"XLogFlush": unsafe extern "C" fn(u64),
     holdoff_count = c"InterruptHoldoffCount": &'static AtomicI32,
     // A table of functions, or null in a process that has not loaded `libpqwalreceiver`.
-    receiver_functions = c"WalReceiverFunctions": &'static AtomicPtr<SendMessage>,
+    receiver_functions = c"WalReceiverFunctions": &'static AtomicPtr<Pointer>,
     origin_progress = c"replorigin_session_get_progress": unsafe extern "C" fn(bool) -> u64,
     // Version 14 has no parameter, and ignores the argument.
     flush_position = c"GetFlushRecPtr": unsafe extern "C" fn(Pointer) -> u64,
@@ -138,6 +142,7 @@ static mut SERVER: Option<Server> = None;
 static mut NEXT_STARTUP_HOOK: Option<StartupHook> = None;
 static mut NEXT_UTILITY_HOOK: Option<UtilityHook> = None;
 static mut NEXT_SEND: Option<SendMessage> = None;
+static mut NEXT_END_STREAM: Option<EndStream> = None;
 static mut CANCEL_ACTION: Action = NO_ACTION;
 static mut TERMINATE_ACTION: Action = NO_ACTION;
 static mut TIMER: Option<Pointer> = None;
@@ -205,10 +210,15 @@ unsafe extern "C" fn utility_hook(
 unsafe extern "C" fn send_hook(connection: Pointer, message: *const u8, length: c_int) {
     // SAFETY: the message has this length, and the original function gets PostgreSQL's own arguments.
     unsafe {
-        if crate::on_report(server(), core::slice::from_raw_parts(message, length.cast_unsigned() as usize)) {
-            NEXT_SEND.inspect(|next| next(connection, message, length));
-        }
+        crate::on_report(server(), core::slice::from_raw_parts(message, length.cast_unsigned() as usize));
+        NEXT_SEND.inspect(|next| next(connection, message, length));
     }
+}
+
+unsafe extern "C" fn end_stream_hook(connection: Pointer, next_timeline: Pointer) {
+    crate::on_end_of_stream(server());
+    // SAFETY: the original function gets PostgreSQL's own arguments.
+    unsafe { NEXT_END_STREAM.inspect(|next| next(connection, next_timeline)) };
 }
 
 extern "C" fn signal_handler(number: c_int, info: &SignalInfo, _: Pointer) {
@@ -258,17 +268,24 @@ impl Server {
         }
     }
 
-    /// Replaces `walrcv_send` in this process, once. A parallel apply worker has no connection, and therefore no such function.
-    pub fn intercept_reports(&self) {
+    /// Replaces `walrcv_endstreaming` and `walrcv_send` in this process, once. A parallel apply worker has neither.
+    pub fn intercept_stream(&self) {
         let table = self.receiver_functions.load(SeqCst);
-        // SAFETY: the table is writable, and has the function at this index.
+        // SAFETY: the table is writable, and has functions of these types at these indexes.
         unsafe {
             let next = NEXT_SEND;
             if next.is_none() && !table.is_null() {
-                let index = if self.version() < Some(170_000) { 10 } else { 11 };
-                NEXT_SEND = Some(table.add(index).replace(send_hook));
+                let (end_stream, send) = if self.version() < Some(170_000) { (8, 10) } else { (9, 11) };
+                NEXT_END_STREAM = Some(table.add(end_stream).cast::<EndStream>().replace(end_stream_hook));
+                NEXT_SEND = Some(table.add(send).cast::<SendMessage>().replace(send_hook));
             }
         }
+    }
+
+    /// Flushes the WAL that the open transaction has written, if any.
+    pub fn flush_transaction(&self) {
+        // SAFETY: the position is 0, or the end of a record.
+        unsafe { (self.flush)(self.last_record_end.load(SeqCst)) };
     }
 
     /// Flushes the WAL of all transactions that this worker's subscription has committed. Only for a worker that streams.
@@ -283,6 +300,10 @@ impl Server {
         // SAFETY: the pointer is optional, and interrupts are held off as the wait requires.
         unsafe { (self.wait_for_lsn)((self.flush_position)(null_mut()), false) };
         self.holdoff_count.fetch_sub(1, SeqCst);
+    }
+
+    pub fn is_exiting(&self) -> bool {
+        self.is_exiting.load(SeqCst)
     }
 
     pub fn has_transaction_id(&self) -> bool {

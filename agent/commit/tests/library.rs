@@ -31,13 +31,14 @@ const IMITATION: &str = r#"
 void (*shmem_startup_hook)(void);
 void *ProcessUtility_hook, *MyProcPort, *ActivePortal, *WalReceiverFunctions;
 int QueryCancelPending, ProcDiePending, PostmasterPid, InterruptHoldoffCount, synchronous_commit;
+long XactLastRecEnd, proc_exit_inprogress;
 static const char *version;
 const char *GetConfigOption(void) { return version; }
 #define REPORT(name) void name(void) { puts(#name); }
 REPORT(assign_synchronous_commit) REPORT(DefineCustomBoolVariable) REPORT(RegisterXactCallback)
 REPORT(standard_ProcessUtility) REPORT(CreateCommandTag) REPORT(GetCommandTagName)
 REPORT(GetTopTransactionIdIfAny) REPORT(IsTransactionBlock) REPORT(IsLogicalWorker) REPORT(ProcessInterrupts)
-REPORT(replorigin_session_get_progress) REPORT(GetFlushRecPtr) REPORT(SyncRepWaitForLSN)
+REPORT(replorigin_session_get_progress) REPORT(GetFlushRecPtr) REPORT(SyncRepWaitForLSN) REPORT(XLogFlush)
 int main(int count, char **arguments) {
     version = arguments[1];
     for (int start = 0; start < 2 && shmem_startup_hook; start++) shmem_startup_hook();

@@ -11,6 +11,8 @@ pub const CASES: &[Case] = &[
     Case::full("restart-ends-at-damage", restart_ends_at_damage),
     Case::full("strict-by-default", strict_by_default),
     Case::full("strict-with-outdated-password", strict_with_outdated_password),
+    Case::full("strict-with-partial-record", strict_with_partial_record),
+    Case::full("strict-with-delayed-standby", strict_with_delayed_standby),
     Case::full("subscription-failover", subscription_failover),
 ];
 
@@ -95,6 +97,34 @@ fn strict_with_outdated_password(cluster: &Cluster) -> Result<()> {
     c.wait_sql(ROWS, "1")?;
     primary.crash()?;
     cluster.wait_primary()?.sql("INSERT INTO t VALUES (2)").map(drop)
+}
+
+/// Both standbys have the start of a large record, up to the end of a segment, when the primary is lost.
+fn strict_with_partial_record(cluster: &Cluster) -> Result<()> {
+    let [primary, b, c] = start(cluster)?;
+    let writer = primary.sql("SELECT pid FROM pg_stat_activity WHERE backend_type = 'walwriter'")?;
+    primary.sh(&format!("kill -STOP {writer}"))?;
+    let record = "SELECT pg_logical_emit_message(false, 'large', repeat('x', 30000000))";
+    let _session = primary.spawn_sql("postgres", &[record, "SELECT pg_sleep(100)"])?;
+    for standby in [&b, &c] {
+        standby.wait_sql("SELECT pg_last_wal_receive_lsn() - pg_last_wal_replay_lsn() > 10000000", "t")?;
+    }
+    primary.crash()?;
+    cluster.wait_primary()?.spawn_sql("postgres", &["INSERT INTO t VALUES (1)"])?.wait(TIMEOUT)?.checked()?;
+    [b, c].iter().try_for_each(|node| node.wait_sql(ROWS, "1"))
+}
+
+/// The delayed standby cannot follow a new primary, which therefore commits alone.
+fn strict_with_delayed_standby(cluster: &Cluster) -> Result<()> {
+    let [.., delayed] = cluster.nodes::<3>();
+    delayed.configure(json!({"postgresql": {"parameters": {"recovery_min_apply_delay": "1h"}}}));
+    cluster.dcs(json!({"synchronous_mode": null}));
+    let [primary, standby, _] = cluster.start()?;
+    cluster.wait_electable(&[&standby])?;
+    primary.sql(TABLE)?;
+    primary.crash()?;
+    standby.wait_ok("/primary")?;
+    standby.spawn_sql("postgres", &["INSERT INTO t VALUES (1)"])?.wait(TIMEOUT)?.checked().map(drop)
 }
 
 /// The primary applies and flushes rows that reach no standby, and is then lost.

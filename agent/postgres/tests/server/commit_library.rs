@@ -189,15 +189,24 @@ fn enforcement_raises_synchronous_commit_except_for_the_agent() {
     }
 }
 
-/// A subscriber with default options whose commits wait until [`release`], and its publisher, which has sent it one row since then.
-async fn blocked_subscription() -> (Node, Node) {
+async fn publisher() -> Node {
     let publisher = start_new_primary(Node::with("publisher", &[], &[("wal_level", "logical")])).await;
     publisher.query("CREATE TABLE t (n int PRIMARY KEY); CREATE PUBLICATION p FOR TABLE t");
-    let subscriber = blocked_primary("subscriber").await;
-    release(&subscriber).await;
+    publisher
+}
+
+fn subscription_to(publisher: &Node) -> String {
     let source =
         format!("host={} port={} user=postgres", publisher.root.join("run").display(), publisher.port);
-    subscriber.query(&format!("CREATE SUBSCRIPTION s CONNECTION '{source}' PUBLICATION p"));
+    format!("CREATE SUBSCRIPTION s CONNECTION '{source}' PUBLICATION p")
+}
+
+/// A subscriber with default options whose commits wait until [`release`], and its publisher, which has sent it one row since then.
+async fn blocked_subscription() -> (Node, Node) {
+    let publisher = publisher().await;
+    let subscriber = blocked_primary("subscriber").await;
+    release(&subscriber).await;
+    subscriber.query(&subscription_to(&publisher));
     wait_for(&subscriber, "SELECT srsubstate FROM pg_subscription_rel", "r");
     subscriber.postgres.set_sync_standbys(&SyncStandbys::block_all(), soon()).await.unwrap();
     publisher.query("INSERT INTO t VALUES (1)");
@@ -239,6 +248,46 @@ fn a_shutdown_ends_a_waiting_subscription_without_a_report() {
             assert!(subscriber.inspected().await.clean);
             wait_for(&publisher, "SELECT active FROM pg_replication_slots WHERE slot_name = 's'", "f");
             assert_eq!(publisher.query(&is_confirmed), "f");
+        });
+    }
+}
+
+#[test]
+fn a_table_keeps_its_slot_while_the_end_of_its_copy_cannot_be_replicated() {
+    if as_postgres("commit_library::a_table_keeps_its_slot_while_the_end_of_its_copy_cannot_be_replicated") {
+        runtime().block_on(async {
+            let publisher = publisher().await;
+            publisher.query("INSERT INTO t VALUES (1)");
+            let subscriber = blocked_primary("subscriber").await;
+            release(&subscriber).await;
+            // The copy cannot insert its row until the other session ends.
+            let holder = client(&subscriber, &["BEGIN", "INSERT INTO t VALUES (1)", "SELECT pg_sleep(60)"]);
+            let sleeper = "FROM pg_stat_activity WHERE wait_event = 'PgSleep'";
+            wait_for(&subscriber, &format!("SELECT count(*) {sleeper}"), "1");
+            subscriber.query(&subscription_to(&publisher));
+            wait_for(&subscriber, "SELECT count(*) FROM pg_locks WHERE NOT granted", "1");
+            wait_for(&publisher, &is_confirmed(&publisher), "t");
+            subscriber.postgres.set_sync_standbys(&SyncStandbys::block_all(), soon()).await.unwrap();
+            subscriber.query(&format!("SELECT pg_terminate_backend(pid) {sleeper}"));
+            errors(holder);
+            wait_for(&subscriber, &format!("SELECT count(*) > 0 {WAITING}"), "t");
+            subscriber.query("SELECT pg_sleep(2)");
+            assert_eq!(publisher.query("SELECT count(*) FROM pg_replication_slots"), "2");
+            release(&subscriber).await;
+            wait_for(&subscriber, "SELECT srsubstate FROM pg_subscription_rel", "r");
+            assert_eq!(publisher.query("SELECT slot_name FROM pg_replication_slots"), "s");
+        });
+    }
+}
+
+#[test]
+fn a_session_with_a_temporary_table_ends_without_a_standby() {
+    if as_postgres("commit_library::a_session_with_a_temporary_table_ends_without_a_standby") {
+        runtime().block_on(async {
+            let a = blocked_primary("temporary").await;
+            let statements = ["SET synchronous_commit = local", "CREATE TEMP TABLE x ()", "RESET ALL"];
+            assert_eq!(errors(client(&a, &statements)), "");
+            wait_for(&a, "SELECT count(*) FROM pg_class WHERE relname = 'x'", "0");
         });
     }
 }
