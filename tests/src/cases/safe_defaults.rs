@@ -87,16 +87,16 @@ fn strict_by_default(cluster: &Cluster) -> Result<()> {
     })
 }
 
-/// As in the middle of a rotation, the role has another password than the members' files when the primary is lost.
+/// As in the middle of a rotation, the role has another password than the members' files when all hosts lose power.
 fn strict_with_outdated_password(cluster: &Cluster) -> Result<()> {
-    let [primary, b, c] = start(cluster)?;
-    let role = primary.sql("SELECT DISTINCT usename FROM pg_stat_replication")?;
-    primary
-        .sql_in("postgres", &[&format!("ALTER ROLE {role} PASSWORD 'former'"), "INSERT INTO t VALUES (1)"])?;
-    b.wait_sql(ROWS, "1")?;
-    c.wait_sql(ROWS, "1")?;
-    primary.crash()?;
-    cluster.wait_primary()?.sql("INSERT INTO t VALUES (2)").map(drop)
+    let nodes = start(cluster)?;
+    let [primary, ..] = &nodes;
+    primary.sql("ALTER ROLE replicator PASSWORD 'former'")?;
+    // The next heartbeat begins strict mode.
+    primary.sql("SELECT pg_sleep(3)")?;
+    nodes.iter().try_for_each(Node::crash)?;
+    nodes.iter().try_for_each(Node::start)?;
+    cluster.wait_healthy()?.sql("INSERT INTO t VALUES (1)").map(drop)
 }
 
 /// Both standbys have the start of a large record, up to the end of a segment, when the primary is lost.
