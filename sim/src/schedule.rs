@@ -98,6 +98,11 @@ impl Schedule {
         self.queue.insert(index, (at, event));
     }
 
+    /// Removes this event wherever it is queued.
+    pub(crate) fn cancel(&mut self, event: &Event) {
+        self.queue.retain(|(_, other)| other != event);
+    }
+
     /// Whether an event is queued for exactly this time, in microseconds.
     pub(crate) fn has_event_at(&self, at: u64) -> bool {
         self.queue.iter().any(|(other, _)| *other == at)

@@ -35,9 +35,10 @@ pub(crate) fn update(state: &mut State, out: &mut Output, kill_deadline: Time) -
 }
 
 fn before_deadline(state: &mut State, out: &mut Output) -> bool {
-    if state.lease.is_suspended() {
+    if let Some(until) = state.lease.suspended_until() {
         out.report(Notice::PrimaryResumed);
-        state.health.note_healthy(out.now, state.settings.config());
+        let since = until - state.options().suspend_timeout.unwrap_or_default();
+        state.health.skip_suspension(since, out.now, state.settings.config());
         state.lease.set_disturbance(Some(Disturbance::LeaseEnds));
     }
     let is_decided = state.lease.disturbance() == Some(Disturbance::LeaseEnds);

@@ -9,10 +9,11 @@
 use super::{lease, ranking};
 use crate::protocol::instance::{Data, Instance};
 use crate::protocol::quorum::Quorum;
-use crate::protocol::records::{Record, WalSeal};
+use crate::protocol::records::{EpochRecord, Record, WalSeal};
+use crate::protocol::view::View;
 use crate::rules::lineage;
 use crate::state::State;
-use crate::types::{Lsn, Position};
+use crate::types::{Epoch, Lsn, Position};
 use alloc::vec::Vec;
 
 /// The size of a page of WAL.
@@ -90,6 +91,17 @@ pub(crate) fn missing_before_promotion(state: &State, data: &Data) -> Option<Lsn
     sealed.or_else(|| missing_replicated(state, *fork))
 }
 
+/// The position that this new leader had sealed, if its promotion has ended earlier, at a damaged record. It may have been the only
+/// standby with those commits, so its heartbeat must [publish](replicated_end) the position before it gives up.
+pub(crate) fn missing_sealed(state: &State) -> Option<Lsn> {
+    if !state.role.is_promoting() || !state.store.has_synchronous_quorum() {
+        return None;
+    }
+    let (_, fork) = state.local.data()?.forks.range(state.store.active_epoch().next()..).next()?;
+    let own = seals_beyond(state, *fork).find(|seal| seal.member == *state.me() && seal.held)?;
+    Some(own.position.lsn)
+}
+
 /// The position at which a leader has begun a new timeline from its own, if this data directory has more of that timeline.
 pub(crate) fn lost_by_leader(state: &State, data: &Data) -> Option<Position> {
     let view = state.store.view();
@@ -99,12 +111,22 @@ pub(crate) fn lost_by_leader(state: &State, data: &Data) -> Option<Position> {
     if own_end <= from.lsn || state.store.is_standby_cluster() {
         return None;
     }
-    let path = lineage::path(view, view.epoch())?;
-    let (child, _) = path.iter().find(|(epoch, _)| *epoch > from.epoch)?;
-    let child = view.epochs.get(child)?;
     let writer = &view.epochs.get(&from.epoch)?.holder;
     // The records that a rebuild or a restore writes name no leader.
-    (child.fork == Some(from) && child.holder == *writer && !writer.as_str().is_empty()).then_some(from)
+    if writer.as_str().is_empty() {
+        return None;
+    }
+    let is_continuation = |child: &EpochRecord| {
+        child.holder == *writer && child.fork.is_some_and(|fork| fork.epoch == from.epoch && fork <= from)
+    };
+    let mut continuations = view.epochs.values().filter(|child| is_continuation(child));
+    continuations.any(|child| has_had_followers(view, child.epoch)).then_some(from)
+}
+
+/// Whether `epoch` leads to the present one, or to one that members could rewind to before a forced failover abandoned it.
+fn has_had_followers(view: &View, epoch: Epoch) -> bool {
+    let mut ends = view.epochs.values().filter(|end| end.checkpointed || end.epoch == view.epoch());
+    ends.any(|end| lineage::path(view, end.epoch).is_some_and(|path| path.iter().any(|(it, _)| *it == epoch)))
 }
 
 /// The value of [`Heartbeat::replicated`](crate::store::Heartbeat::replicated) for a heartbeat that also writes `records`.
@@ -121,7 +143,7 @@ pub(crate) fn replicated_end(state: &State, records: &[Record]) -> Lsn {
         Some(record) if Some(record.epoch) == state.lease.epoch() => {
             published.max(flushed_by(state, &record.quorum))
         }
-        Some(_) | None => published,
+        Some(_) | None => published.max(missing_sealed(state).unwrap_or_default()),
     }
 }
 

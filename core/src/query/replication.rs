@@ -3,7 +3,7 @@
 //! In synchronous mode a new primary acknowledges no commit until its epoch is activated, by which time enough standbys
 //! have all of the WAL that it started with. In strict mode the former leader can count as one of them. Later changes follow [`crate::policy::quorum`].
 
-use super::{remote_standbys, sites};
+use super::{lost_wal, remote_standbys, sites};
 use crate::protocol::instance::Instance;
 use crate::protocol::quorum::{Quorum, SyncStandbys};
 use crate::protocol::records::{Member, QuorumRecord};
@@ -237,7 +237,7 @@ fn due_synchronous_quorum(state: &State, epoch: Epoch, now: Time) -> Option<Quor
             Step::Server(_) => None,
         };
     }
-    if lacks_initial_setting(state) {
+    if lacks_initial_setting(state) || lost_wal::missing_sealed(state).is_some() {
         return None;
     }
     let (config, wanted) = (state.config(), wanted_quorum(state, now));

@@ -47,6 +47,18 @@ impl PrimaryHealth {
         }
     }
 
+    /// Leaves out a suspension that has lasted from `since` until `now`. Restarting the timeout instead would let repeated suspensions
+    /// hide a hung server.
+    pub fn skip_suspension(&mut self, since: Time, now: Time, config: &Config) {
+        if config.health_age == Span::ZERO {
+            return;
+        }
+        self.liveness.last_healthy = now.min(self.liveness.last_healthy + now.since(since));
+        if self.can_extend() {
+            self.extend(now, config);
+        }
+    }
+
     /// Records the time of an input and returns that of the previous one.
     pub fn note_input(&mut self, now: Time) -> Time {
         core::mem::replace(&mut self.liveness.last_input, now)

@@ -75,7 +75,7 @@ fn await_activation(
     {
         // Activation is waiting for standbys, which may never connect.
         abort_for_exit(state, out);
-    } else if replication::is_synchronous(state) {
+    } else if replication::is_synchronous(state) && lost_wal::missing_sealed(state).is_none() {
         prepare_for_standbys(state, out);
     }
     None

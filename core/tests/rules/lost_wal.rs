@@ -126,6 +126,21 @@ fn a_standby_that_does_not_know_its_position_is_awaited_briefly() {
     assert_eq!((a.op(), a.now), (Some(&Op::StartInPlace), crash + secs(2)));
 }
 
+#[test]
+fn a_promotion_that_ends_before_the_own_seal_publishes_that_position() {
+    let mut b = member_at("b", store(1, 200, 150), 200);
+    b.write_watched([Record::Pledge(wal_seal("c", 2, at(2, 150)))]);
+    b.wake_at(START + secs(5));
+    b.settle_until("promoting");
+    b.postgres = in_recovery(at(2, 192));
+    b.settle();
+    b.wake_at(b.now + ms(1_250));
+    b.settle();
+    assert_eq!(b.store.beat.as_ref().unwrap().replicated, Lsn(200));
+    assert_eq!(b.store.rule.as_ref().unwrap().epoch, Epoch(2));
+    assert_ne!(b.role(), "promoting");
+}
+
 /// The store after `holder` has begun timeline 3 at byte 200 of the timeline of `a`.
 fn continued_by(holder: &str) -> View {
     let mut store = store(1, 200, 0);
@@ -145,6 +160,16 @@ fn a_standby_keeps_the_wal_that_its_leader_has_lost() {
     assert_eq!(*b.store.pledges[&"b".into()].value, report);
     b.command(Command::Reinit { consent: true });
     assert_eq!(b.node.status(b.now).kept_wal, None);
+}
+
+#[test]
+fn that_wal_is_also_kept_after_a_forced_failover_to_another_member() {
+    let mut store = continued_by("a");
+    let forced = EpochRecord { checkpointed: true, ..epoch_record(4, "c", Some(at(2, 204))) };
+    write(&mut store, [Record::Epoch(forced), Record::Reign(lease_record(4, "c")), heartbeat(4, 204)]);
+    let mut b = member_at("b", store, 208);
+    b.settle();
+    assert_eq!(b.node.status(b.now).kept_wal.map(|wal| wal.cause), Some(KeptFor::LostWal));
 }
 
 #[test]

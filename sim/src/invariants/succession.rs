@@ -54,6 +54,14 @@ pub fn eligible_successor(world: &World) -> Option<HostId> {
         others.filter(|(host, machine)| !rolled_back && may_lead(world, world.setup.name(*host), machine));
     // In synchronous mode, enough members must take part that one of them has every commit.
     let quorum_record = world.store.view.rule.as_ref()?;
+    // If storage has lost replicated commits, and only the last leader still has them, a promotion would lose them.
+    if world.record.forgetful && quorum_record.quorum.acks > 0 {
+        let replicated = world.store.view.beat.as_ref()?.replicated;
+        let copies = candidates.clone().filter_map(|(_, machine)| machine.postgres.data.as_ref());
+        if copies.filter_map(|data| elected_end(world, data)).all(|end| end < replicated) {
+            return None;
+        }
+    }
     candidates
         .nth(if quorum_record.quorum.acks > 0 { quorum_record.quorum.seals_needed() - 1 } else { 0 })
         .map(|(host, _)| host)

@@ -41,6 +41,8 @@ impl Run {
         let length = rng.between(100_000, longest);
         let start = self.world.now + ttl.0 + rng.between(0, 1_000_000);
         for Interruption { begins, ends } in interruptions(kind, leader, self.hosts()) {
+            // A fault of the plan has been repaired early. Its own repair would end this disturbance for only some hosts.
+            self.schedule.cancel(&Event::Fault(ends));
             self.schedule.at(start, Event::Fault(begins));
             self.schedule.at(start + length, Event::Fault(ends));
         }

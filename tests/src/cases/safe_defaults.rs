@@ -8,6 +8,7 @@ use crate::network::CLIENT;
 
 pub const CASES: &[Case] = &[
     Case::quick("primary-loses-wal", primary_loses_wal),
+    Case::full("standby-loses-wal", standby_loses_wal),
     Case::full("restart-ends-at-damage", restart_ends_at_damage),
     Case::full("strict-by-default", strict_by_default),
     Case::full("strict-with-outdated-password", strict_with_outdated_password),
@@ -50,6 +51,28 @@ fn primary_loses_wal(cluster: &Cluster) -> Result<()> {
     nodes.iter().try_for_each(Node::start)?;
     ensure!(cluster.wait_healthy()? != *primary, "the member that has lost WAL leads");
     nodes.iter().try_for_each(|node| node.wait_sql(ROWS, "100"))
+}
+
+/// The only standby has lost commits, so it waits for the primary's host instead of taking over.
+fn standby_loses_wal(cluster: &Cluster) -> Result<()> {
+    cluster.dcs(json!({"synchronous_mode": null, "ttl": 10}));
+    cluster.configure(json!({"primacy": {"early_failover": false}}));
+    let [primary, standby] = cluster.start()?;
+    cluster.wait_electable(&[&standby])?;
+    primary.sql(TABLE)?;
+    let lost = wal_end(&primary)?;
+    // The next heartbeat publishes the replicated position.
+    primary.sql_in("postgres", &["INSERT INTO t SELECT generate_series(1, 100)", "SELECT pg_sleep(4)"])?;
+    primary.crash()?;
+    standby.crash()?;
+    standby.sh(&format!("dd if=/dev/zero {lost} bs=1M count=1"))?;
+    standby.start()?;
+    wait_until("the standby explains its wait", TIMEOUT, || {
+        Ok(standby.get("/patroni")?.body["waits"].to_string().contains("storage has lost WAL"))
+    })?;
+    primary.start()?;
+    cluster.wait_healthy()?;
+    [primary, standby].iter().try_for_each(|node| node.wait_sql(ROWS, "100"))
 }
 
 /// The damage is in an earlier segment than the end of the WAL, so only crash recovery finds it.
