@@ -107,7 +107,9 @@ impl WorkloadOptions {
     fn configure(&self, cluster: &Cluster, archive: Option<&Archive>, pooler: Option<&Pooler>) {
         if let Some(pooler) = pooler {
             cluster.configure(pgbouncer::section(&[pooler]));
-            cluster.configure(json!({ "postgresql": { "parameters": { "wal_level": "logical" } } }));
+            // A soak has a subscriber, and five pools of ten connections.
+            let parameters = json!({ "wal_level": "logical", "max_connections": 100 });
+            cluster.configure(json!({ "postgresql": { "parameters": parameters } }));
         }
         if let Some(size) = &self.shared_buffers {
             cluster.configure(json!({ "postgresql": { "parameters": { "shared_buffers": size } } }));

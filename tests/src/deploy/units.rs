@@ -34,6 +34,11 @@ pub(super) fn doctor(hosts: &Hosts) -> Result<String> {
                 "on {}: {check}",
                 host.name
             );
+            ensure!(
+                check["id"] != "postgres.commit_library" || check["status"] == "ok",
+                "on {}: {check}",
+                host.name
+            );
             if check["status"] == "warning" {
                 warnings.insert(check["id"].to_string());
             }
