@@ -1,6 +1,5 @@
 //! The crate's public paths, which are independent of its internal layers.
 
-pub use crate::compat::root::*;
 pub use crate::node::Node;
 pub use crate::policy::{archive, rebuild, rejoin, signals};
 pub use crate::protocol::conditions::{Conditions, Finding};
@@ -41,14 +40,12 @@ pub mod election {}
 
 /// The events that a node reports, and the conditions that need an operator.
 pub mod event {
-    pub use crate::compat::event::*;
     pub use crate::protocol::event::{Eligibility, Event, FieldValue, NeedsOperator};
     pub use crate::protocol::notice::RecoveryReason;
 }
 
 /// The inputs of a node.
 pub mod input {
-    pub use crate::compat::input::*;
     pub use crate::protocol::input::{Command, Guard, Input};
     pub use crate::protocol::peer::ProbeResult;
 }
@@ -61,7 +58,6 @@ pub mod inquiry {
 
 /// The state of the local PostgreSQL instance, and the operations on it.
 pub mod instance {
-    pub use crate::compat::instance::*;
     pub use crate::protocol::instance::{Data, Foreign, Instance, Observation, PersistentState};
     pub use crate::protocol::operation::{Failure, Op, Operation, OperationResult};
 }
@@ -73,7 +69,6 @@ pub mod lease {
 
 /// Decides whether a data directory belongs to the elected history. See [`policy::lineage`](crate::policy::lineage).
 pub mod lineage {
-    pub use crate::compat::lineage::*;
     pub use crate::policy::lineage::*;
 }
 
@@ -98,14 +93,12 @@ pub mod pause {
 
 /// The synchronous standbys and the election quorum. See [`policy::quorum`](crate::policy::quorum) for how they change.
 pub mod quorum {
-    pub use crate::compat::quorum::*;
     pub use crate::policy::quorum::{Step, is_safe, next};
     pub use crate::protocol::quorum::{Quorum, SyncStandbys};
 }
 
 /// The roles of a node, and their data.
 pub mod role {
-    pub use crate::compat::role::*;
     pub use crate::state::role::{Candidate, Claim, ClaimKind, Demoting, DemotionReason, PrimaryState, Role};
 }
 
@@ -116,7 +109,6 @@ pub mod status {
 
 /// The records in the store, and the requests that read and write them.
 pub mod store {
-    pub use crate::compat::store::*;
     pub use crate::protocol::records::{
         EpochRecord, Heartbeat, Initialize, Key, Leader, LeaseRecord, Member, QuorumRecord, Record, Refusal,
         Released, Switchover, WalSeal,

@@ -16,7 +16,6 @@ use alloc::sync::Arc;
 /// One line of a journal of any release. Besides the times, at most one field is set.
 #[derive(Default, serde::Deserialize)]
 #[serde(from = "StoredEntry")]
-#[non_exhaustive]
 pub struct Entry {
     /// The time on the node's clock.
     pub t: Time,
@@ -63,59 +62,17 @@ impl From<StoredEntry> for Entry {
     }
 }
 
-/// The part of an [`Entry`] that concerns callers of [`Node::handle`]. A [`ConfigChange`] line sets only the time.
-#[derive(serde::Deserialize)]
-pub struct Line {
-    /// The time on the node's clock.
-    #[serde(default)]
-    pub t: Time,
-    /// The wall-clock time in RFC 3339 format. Only `start` and `node` lines have it.
-    #[serde(default)]
-    pub at: Option<String>,
-    /// The agent started.
-    pub start: Option<Start>,
-    /// A snapshot taken after the previous input. Events of that input may still follow.
-    pub node: Option<Box<Node>>,
-    /// An input that the node handled.
-    pub input: Option<Input>,
-    /// An event that the node reported.
-    pub event: Option<Event>,
-    /// The number of lines dropped so far because the disk was slow.
-    pub dropped: Option<u64>,
-}
-
-/// A journal line that records a call of [`Node::reconfigure`].
-#[derive(serde::Deserialize)]
-pub struct ConfigChange {
-    /// The time on the node's clock.
-    pub t: Time,
-    /// The new configuration.
-    pub config: Config,
-}
-
-/// The node's options in a start line or a [`ConfigChange`] line.
-#[derive(serde::Deserialize)]
-#[non_exhaustive]
-pub struct RecordedOptions {
-    /// The defaults if the line has none.
-    #[serde(default)]
-    pub options: Options,
-}
-
 /// The arguments with which an agent created its node.
 #[derive(serde::Deserialize)]
-pub struct Start {
-    /// See [`Incarnation`].
-    pub boot: Incarnation,
-    /// See [`Config`].
-    pub config: Config,
-    /// See [`PersistentState`].
-    pub saved: PersistentState,
+struct Start {
+    boot: Incarnation,
+    config: Config,
+    saved: PersistentState,
 }
 
 impl Start {
     /// The node in its initial state.
-    pub fn node(self) -> Node {
+    fn node(self) -> Node {
         Node::new(Arc::new(self.config), self.boot, self.saved).with_peer_queries(true)
     }
 }

@@ -56,8 +56,6 @@ extern crate std;
 // Each layer imports only the layers after it.
 mod exports;
 
-mod compat;
-
 #[cfg(feature = "serde")]
 pub mod journal;
 

@@ -1,9 +1,7 @@
 //! The public interface of one member's state machine.
 
 use crate::machine;
-use crate::protocol::effect::Effect;
 use crate::protocol::event::{Eligibility, NeedsOperator};
-use crate::protocol::input::Input;
 use crate::protocol::inquiry::Inquiry;
 use crate::protocol::instance::{Instance, PersistentState};
 use crate::protocol::message::{Action, Message};
@@ -68,7 +66,7 @@ impl Node {
         machine::step(&mut self.state, now, message)
     }
 
-    /// The next time after `now` at which the node needs [`Input::Wake`], and the reason.
+    /// The next time after `now` at which the node needs [`Input::Wake`](crate::Input::Wake), and the reason.
     #[must_use]
     pub fn deadline(&self, now: Time) -> Option<(Time, Timer)> {
         machine::deadline(&self.state, now)
@@ -82,31 +80,6 @@ impl Node {
     /// Passes every relative value of the state to a visitor, which may rewrite it.
     pub fn visit(&mut self, visitor: &mut dyn StateVisitor) {
         machine::visit(&mut self.state, visitor);
-    }
-}
-
-/// Adapters of [`Node::step`] for callers that know only [`Input`] and [`Effect`].
-impl Node {
-    /// Processes a [`Message::Input`].
-    #[must_use]
-    pub fn handle(&mut self, now: Time, input: Input) -> Vec<Effect> {
-        self.effects(now, input.into())
-    }
-
-    /// Processes a [`Message::Configure`] without options.
-    #[must_use]
-    pub fn reconfigure(&mut self, now: Time, config: Arc<Config>) -> Vec<Effect> {
-        self.effects(now, Message::Configure(config, None))
-    }
-
-    /// Processes a [`Message::Configure`] with options.
-    #[must_use]
-    pub fn reconfigure_with(&mut self, now: Time, config: &Config, options: Options) -> Vec<Effect> {
-        self.effects(now, Message::Configure(Arc::new(config.clone()), Some(options)))
-    }
-
-    fn effects(&mut self, now: Time, message: Message) -> Vec<Effect> {
-        self.step(now, message).into_iter().filter_map(Action::into_effect).collect()
     }
 }
 
@@ -320,12 +293,12 @@ impl Node {
 
 /// Requests to other members. Only a caller that does not set [`Options::asks_peers`] polls for those to send.
 impl Node {
-    /// The leader to probe directly now, because its heartbeats are missing. The result is an [`Input::Contact`].
+    /// The leader to probe directly now, because its heartbeats are missing. The result is an [`Input::Contact`](crate::Input::Contact).
     pub fn probe_target(&self, now: Time) -> Option<ProbeTarget> {
         early_failover::probe_target(&self.state, now)
     }
 
-    /// The failsafe request to send now, because heartbeats are unconfirmed. Each grant is an [`Input::Promised`].
+    /// The failsafe request to send now, because heartbeats are unconfirmed. Each grant is an [`Input::Promised`](crate::Input::Promised).
     pub fn failsafe_request(&self, now: Time) -> Option<FailsafeRequest> {
         early_failover::failsafe_request(&self.state, now)
     }
@@ -389,7 +362,7 @@ impl Node {
     }
 
     /// Evaluates the answers to a query sent at `asked`. If they show a successor, returns the result to pass to
-    /// [`Input::Contact`].
+    /// [`Input::Contact`](crate::Input::Contact).
     pub fn find_successor(
         &self,
         asked: Time,

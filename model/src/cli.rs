@@ -31,7 +31,6 @@ pub enum Command {
     #[command(after_help = "Exit status: 0 proved, 1 failed, 2 bad input or no solver, 3 unknown.")]
     Prove(proof::Options),
     /// Inject known bugs into a copy of the core and check that the model checker catches them. Needs a checkout.
-    #[command(alias = "mistakes")]
     Bugs(bugs::Options),
     /// Step through a world in a browser, with stateright's Explorer.
     Explore {
@@ -129,7 +128,7 @@ impl Source {
 }
 
 impl Worlds {
-    /// The world with this name or alias, or the one that stands for this outage.
+    /// The world with this name, or the one that stands for this outage.
     ///
     /// # Errors
     /// There is none.
@@ -137,7 +136,7 @@ impl Worlds {
         let covers = |spec: &WorldSpec| {
             self.cluster.iter().flat_map(|it| cluster::outage_names(it, spec)).any(|outage| outage == name)
         };
-        self.all.iter().find(|spec| spec.is_named(name) || covers(spec)).with_context(|| {
+        self.all.iter().find(|spec| spec.name == name || covers(spec)).with_context(|| {
             let known: Vec<_> = self.all.iter().map(|spec| spec.name).collect();
             let is_file = std::path::Path::new(name).is_file();
             let hint = match (is_file, &self.cluster) {

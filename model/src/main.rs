@@ -45,9 +45,8 @@ fn main() -> Result<ExitCode> {
         Command::Worlds(source) => {
             for spec in or_usage_error(source.load()).all {
                 let long = if spec.long { " (long: only with --full)" } else { "" };
-                let alias = spec.alias.map(|alias| format!(" (alias: {alias})")).unwrap_or_default();
                 let (name, question, limits) = (spec.name, spec.question, spec.limits);
-                writeln!(stdout, "{name}{alias}{long}\n    checks: {question}\n    limits: {limits}")?;
+                writeln!(stdout, "{name}{long}\n    checks: {question}\n    limits: {limits}")?;
             }
             Ok(ExitCode::SUCCESS)
         }

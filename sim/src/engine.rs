@@ -43,12 +43,6 @@ impl Engine {
         self.run_all(seed, self.new_run(seed, plan, with_trace))
     }
 
-    /// The same as [`Engine::run`].
-    #[doc(hidden)]
-    pub fn run_cluster(self, seed: u64, plan: &Plan, with_trace: bool) -> Outcome {
-        self.run(seed, plan, with_trace)
-    }
-
     /// Runs a seed with nodes that make inquiries, as in the agent. One seed in four has configuration changes for the running nodes,
     /// and one in eight has cascading standbys.
     ///

@@ -11,7 +11,6 @@ use primacy_core::journal::{CORE_VERSION, Entry, Header};
 use primacy_core::{Action, Message, Node, Time};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::PathBuf;
-deprecated_aliases!(journal);
 /// The replay state of one agent process.
 struct AgentReplay {
     node: Node,
@@ -236,8 +235,8 @@ mod tests {
         for (t, input) in [(5, json!("wake")), (7, read), (9, foreign)] {
             lines.push(json!({"t": t, "input": input}).to_string());
             let input: Input = serde_json::from_value(input).unwrap();
-            for effect in node.handle(Time(t), input) {
-                if let Effect::Tell(event) = effect {
+            for effect in node.step(Time(t), input.into()) {
+                if let Action::Effect(Effect::Tell(event)) = effect {
                     lines.push(json!({"t": t, "event": event}).to_string());
                 }
             }
@@ -321,7 +320,7 @@ mod tests {
         let mut node = last.snapshot.expect("the journal ends with a snapshot");
         let config = Config { priority: 7, ..node.config().clone() };
         let change = json!({"t": 10, "config": config});
-        drop(node.reconfigure(Time(10), Arc::new(config)));
+        drop(node.step(Time(10), primacy_core::Message::Configure(Arc::new(config), None)));
         let snapshot = json!({"at": "today", "core": CORE_VERSION, "t": 10, "node": node});
         let report = replay_text(&format!("{journal}{change}\n{snapshot}\n"));
         assert_eq!((report.inputs, report.wrong), (4, Vec::new()));

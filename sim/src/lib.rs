@@ -7,10 +7,6 @@
 // Some functions serve only the madsim engine.
 #![cfg_attr(not(madsim), allow(dead_code))]
 
-// Declared first: the other modules invoke its macro.
-#[macro_use]
-mod compat;
-
 mod archive;
 pub mod bugs;
 pub mod checkout;
@@ -23,8 +19,6 @@ pub mod exhaust;
 pub mod invariants;
 pub mod journal;
 pub mod junit;
-#[doc(hidden)]
-pub mod mistakes;
 pub mod picture;
 pub mod plan;
 mod policies;
@@ -39,9 +33,7 @@ pub mod run;
 pub mod scenario;
 pub mod schedule;
 pub mod shrink;
-#[doc(hidden)]
 pub mod spec;
 pub mod states;
-#[doc(hidden)]
 pub mod subject;
 pub mod world;

@@ -305,7 +305,7 @@ mod tests {
             let (mut wanted, mut after) = (old.clone(), before.clone());
             change.apply(&mut wanted, 1_000);
             assert!(check_delivery(&before, &after, &wanted, Time(1)).is_err(), "{change}");
-            drop(after.reconfigure(Time(1), Arc::new(wanted.clone())));
+            drop(after.step(Time(1), primacy_core::Message::Configure(Arc::new(wanted.clone()), None)));
             assert_eq!(check_delivery(&before, &after, &wanted, Time(1)), Ok(()));
         }
     }

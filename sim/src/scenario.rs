@@ -11,7 +11,6 @@ use primacy_scenarios::{Expect, ROLES, RejoinMethod, Scenario, Step};
 use std::fmt::Write as _;
 use std::fs;
 use std::path::PathBuf;
-deprecated_aliases!(scenario);
 /// The seed of every scenario. It determines message delays and which member is the first primary.
 pub const SEED: u64 = 0;
 

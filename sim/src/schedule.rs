@@ -8,7 +8,6 @@ use crate::world::postgres::Postgres;
 use primacy_core::OpId;
 use primacy_core::instance::Op;
 use primacy_core::store::{Record, Request, WatchEvent};
-deprecated_aliases!(schedule);
 
 /// The entry of `wakes` for an agent with no timer queued.
 const NO_TIMER: (u64, u64) = (u64::MAX, u64::MAX);

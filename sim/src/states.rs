@@ -6,7 +6,6 @@ use crate::world::Transition;
 use crate::{plan, report};
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write as _;
-deprecated_aliases!(states);
 /// The page is generated from the seeds `0..SEEDS`.
 const SEEDS: u64 = 600;
 

@@ -9,8 +9,9 @@ use crate::{picture, report, shrink};
 use anyhow::Result;
 use std::path::{Path, PathBuf};
 
-#[non_exhaustive]
+/// The cluster to simulate, and how.
 pub struct Subject {
+    /// The engine that runs the nodes.
     pub engine: Engine,
     length_ms: u64,
     members: Option<Vec<MemberSettings>>,
@@ -21,6 +22,7 @@ pub struct Subject {
 }
 
 impl Subject {
+    /// The cluster that each seed draws, with a fault phase of this length.
     pub fn new(engine: Engine, length_ms: u64) -> Subject {
         Subject { engine, length_ms, members: None, arguments: String::new(), heading: String::new() }
     }
@@ -54,6 +56,7 @@ impl Subject {
         self.members.is_none()
     }
 
+    /// Generates the plan of a seed, and runs it.
     pub fn run_seed(&self, seed: u64, with_trace: bool) -> (Plan, Outcome) {
         let Some(members) = &self.members else {
             return self.engine.run_seed(seed, self.length_ms, with_trace);

@@ -59,6 +59,4 @@ pub mod tools;
 #[cfg(feature = "full")]
 pub mod watchdog;
 
-#[doc(hidden)]
-pub use primacy_verify::runner as verify;
 pub use primacy_verify::system;

@@ -11,6 +11,5 @@ mod tidy {
     mod modules;
     mod repository;
     mod shell_blocks;
-    mod sizes;
     mod style;
 }

@@ -9,7 +9,6 @@
 #![cfg_attr(test, allow(clippy::disallowed_methods, reason = "tests start their own programs"))]
 #![allow(missing_docs, rustdoc::private_intra_doc_links, reason = "only the agent uses this crate")]
 
-mod compat;
 pub mod config;
 #[doc(hidden)]
 pub mod fixtures;

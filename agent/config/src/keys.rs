@@ -5,7 +5,6 @@ use std::any::Any;
 
 /// How a changed value takes effect.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Reload {
     /// A reload applies it to the agent.
     Agent,
@@ -30,7 +29,6 @@ pub(super) enum Kind {
 
 /// A key of the file.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct Key {
     /// The path of the enclosing section; empty at the top level.
     pub section: String,

@@ -83,14 +83,12 @@ sections! {
     }
 
     /// The sections of the file for stores other than etcd.
-    #[non_exhaustive]
     struct Stores {
         pub Consul: consul;
         pub ZooKeeper: zookeeper;
         pub Kubernetes: kubernetes;
     }
 
-    #[non_exhaustive]
     struct Consul {
         pub Text.env(): host, url, port, scheme = "http", cacert, cert, key, dc;
         pub Flag.env(): verify = true;
@@ -101,7 +99,6 @@ sections! {
         Ignored: checks, consistency;
     }
 
-    #[non_exhaustive]
     struct ZooKeeper {
         pub CommaList.env(): hosts;
         pub Flag.env(): use_ssl = false, verify = true;
@@ -110,7 +107,6 @@ sections! {
         pub Lenient.env(): set_acls;
     }
 
-    #[non_exhaustive]
     struct Kubernetes {
         pub Text.env(): namespace = "default", scope_label = "cluster-name", role_label = "role", tmp_role_label;
         pub Text.env(): leader_label_value = "primary", follower_label_value = "replica";
@@ -142,7 +138,6 @@ sections! {
         BackupSecrets: backup_secrets;
     }
 
-    #[non_exhaustive]
     struct BackupSecrets {
         pub Text: encryption_key, s3_key, s3_secret, dir;
     }
@@ -264,7 +259,6 @@ sections! {
         Backup: backup;
     }
 
-    #[non_exhaustive]
     struct Backup {
         pub Text: repository, stanza, s3_endpoint, s3_region = "us-east-1", s3_ca_file;
         pub Flag: encrypted = false;

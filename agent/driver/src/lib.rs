@@ -19,7 +19,6 @@
 
 #![forbid(unsafe_code)]
 
-mod compat;
 mod ports;
 mod run;
 mod tasks;
@@ -27,6 +26,5 @@ mod tasks;
 mod tests;
 mod timeout;
 
-pub use compat::*;
 pub use ports::{ARM_TIMEOUT, Clock, ExternalIo, OPERATION_GRACE, Postgres, Store};
 pub use run::{Exit, run};

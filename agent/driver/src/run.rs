@@ -43,7 +43,6 @@ where
                 Action::Suspend { epoch, until } => tasks.suspend(epoch, until),
                 Action::Ask(inquiry) => tasks.ask(inquiry),
                 Action::Report(notice) => io.record_notice(now, &notice),
-                _ => {}
             }
         }
         tasks.cancel_closed_inquiries(&node);

@@ -27,7 +27,6 @@ pub struct Admin {
 
 /// An active alarm. While there is one, the whole cluster rejects writes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Alarm {
     /// The member that raised it.
     pub member_id: u64,
@@ -37,7 +36,6 @@ pub struct Alarm {
 
 /// The fault that an [`Alarm`] reports.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum AlarmKind {
     /// The member's database has reached its quota.
     NoSpace,

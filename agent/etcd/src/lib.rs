@@ -46,7 +46,6 @@ mod admin;
 mod client;
 mod coalesce;
 mod compare;
-mod compat;
 mod config;
 mod connect;
 mod connection;

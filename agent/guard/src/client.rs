@@ -19,10 +19,6 @@ use tokio::net::unix::{OwnedReadHalf, OwnedWriteHalf};
 use tokio::sync::{mpsc, oneshot};
 use tokio::time::{Instant, sleep, timeout_at};
 
-#[doc(hidden)]
-#[allow(deprecated)]
-pub use crate::compat::Place;
-
 /// The location of a guard's socket, and the means to start a guard there.
 #[derive(Clone, Debug)]
 pub struct Location {

@@ -71,7 +71,6 @@ impl FileId {
 
 /// An executable, and the file that its path named when it was checked.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Executable {
     /// The absolute path.
     pub path: PathBuf,

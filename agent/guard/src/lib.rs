@@ -35,7 +35,6 @@ mod broadcast;
 pub mod cgroup;
 pub mod client;
 mod clock;
-mod compat;
 pub mod exec;
 #[cfg(any(test, fuzzing))]
 pub mod fuzz;

@@ -24,10 +24,6 @@ use std::path::PathBuf;
 use std::sync::{Arc, Condvar, Mutex, MutexGuard, PoisonError, mpsc};
 use std::time::Duration;
 
-#[doc(hidden)]
-#[allow(deprecated)]
-pub use crate::compat::Wish;
-
 /// The longest time that the guard waits for the device. The agent is waiting for a reply meanwhile.
 const REQUEST_TIMEOUT: Duration = Duration::from_millis(350);
 /// The time limit for testing a device.
@@ -55,7 +51,6 @@ pub struct WatchdogConfig {
 
 /// Makes the watchdog reset an unresponsive host some time before the lease deadline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Margin {
     /// The time from a renewal to the early reset, in seconds. It has no effect unless it is shorter than the lease.
     pub timeout: u64,

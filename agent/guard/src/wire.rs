@@ -4,10 +4,6 @@
 use serde::{Deserialize, Serialize};
 use std::path::PathBuf;
 
-#[doc(hidden)]
-#[allow(deprecated)]
-pub use crate::compat::{Ask, News, Say, Why};
-
 /// A request from the agent.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]

@@ -21,7 +21,6 @@ use self::stage::Stage;
 /// Builds a .deb, an .rpm and a tarball for this machine's architecture.
 #[derive(Clone, Debug, Parser)]
 #[command(name = "cargo package-release")]
-#[non_exhaustive]
 pub struct Options {
     /// Packages this executable instead of building one with the `dist` profile.
     #[arg(long, value_name = "PATH")]
@@ -52,7 +51,6 @@ pub struct Options {
 
 /// A package format.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, ValueEnum)]
-#[non_exhaustive]
 pub enum Format {
     /// For Debian and Ubuntu.
     Deb,

@@ -19,7 +19,6 @@ use tokio::time::{Instant, timeout_at};
 #[derive(Clone, Debug)]
 pub struct Postgres {
     pub(crate) setup: LiveSetup,
-    pub(crate) initial_settings: Arc<Settings>,
     pub(crate) options: Arc<Options>,
     pub(crate) postmaster: Postmaster,
     pub(crate) sql: Sessions,
@@ -60,7 +59,6 @@ impl Postgres {
             sockets: Sockets::new(setup.clone()),
             slots: Slots::new(setup.clone(), sql.clone()),
             setup,
-            initial_settings: settings,
             options,
             postmaster,
             sql,

@@ -30,7 +30,6 @@
 
 pub mod adoption;
 pub mod archive;
-mod compat;
 mod config;
 mod datadir;
 mod error;
@@ -57,12 +56,9 @@ mod version;
 
 /// File operations that survive a power failure.
 pub mod files {
-    #[allow(deprecated, reason = "the old names stay exported")]
-    pub use crate::compat::old_files::*;
     pub use crate::util::files::{persist, replace, sync_parent, update, wait_for_writes, write};
 }
 
-pub use compat::*;
 pub use config::sockets::runs_as;
 pub use datadir::accepted::{AcceptedCopy, Upgraded};
 pub use datadir::backup::is_unidentified_backup;

@@ -75,7 +75,6 @@ pub struct Settings {
 
 /// How a server uses replication slots. Start from [`Default`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct SlotSettings {
     /// A standby streams and clones without a slot, except in synchronous mode.
     pub no_member_slot: bool,
@@ -98,7 +97,6 @@ pub struct Upstream {
 
 /// Settings that have a default. Unlike [`Settings`], this type can gain fields without breaking its users.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Options {
     /// The database that the agent and `pg_rewind` connect to first.
     pub database: String,

@@ -12,7 +12,6 @@ const NEWEST: u32 = 19;
 
 /// A behavior that only some supported versions have.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Feature {
     /// The parameter `promote_trigger_file`.
     PromoteTriggerFile,

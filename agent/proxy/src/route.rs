@@ -5,7 +5,6 @@ use std::time::Duration;
 
 /// A PostgreSQL server. Two values denote the same server only if all fields are equal.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Backend {
     /// The member's name.
     pub name: String,
@@ -29,7 +28,6 @@ impl Backend {
 /// Sessions on a server that is in neither `backends` nor `keep` are cut. Cancel requests go to both lists, subject to
 /// `primary`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Route {
     /// Servers that receive new connections.
     pub backends: Vec<Backend>,

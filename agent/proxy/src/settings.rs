@@ -5,7 +5,6 @@ use std::time::Duration;
 
 /// Limits and timeouts, which apply to all ports together.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Limits {
     /// Maximum number of sessions, including held connections. Cancel requests do not count.
     pub max_connections: usize,
@@ -43,7 +42,6 @@ impl Default for Limits {
 
 /// How a port chooses among several backends.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Balance {
     /// The backend with the fewest sessions, and equally loaded backends in turn.
     #[default]
@@ -58,7 +56,6 @@ pub enum Balance {
 
 /// A port on which the proxy accepts clients.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct Listener {
     /// Name of the port in log messages, such as `read-write`.
     pub name: String,

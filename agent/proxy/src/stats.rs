@@ -5,7 +5,6 @@ use std::time::Duration;
 
 /// The state of one port, and its totals since the proxy started.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Stats {
     /// Sessions on each server of the current route, including those that are still connecting.
     pub sessions: Vec<(Backend, usize)>,

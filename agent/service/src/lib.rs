@@ -23,7 +23,6 @@
 
 pub mod api;
 pub mod backup;
-mod compat;
 pub mod control;
 pub mod doctor;
 #[cfg(test)]

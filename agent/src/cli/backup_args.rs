@@ -219,8 +219,10 @@ impl Access {
 
     /// Reads the files with the secrets.
     pub fn secrets(&self) -> Result<Secrets, Failure> {
-        let mut secrets = Secrets::default();
-        secrets.encryption_key = self.encryption_key_file.as_deref().map(read_secret).transpose()?;
+        let mut secrets = Secrets {
+            encryption_key: self.encryption_key_file.as_deref().map(read_secret).transpose()?,
+            ..Secrets::default()
+        };
         if secrets
             .encryption_key
             .as_ref()

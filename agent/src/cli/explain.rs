@@ -153,8 +153,8 @@ mod tests {
         for (t, input) in inputs {
             lines.push(json!({"t": t, "input": input}));
             let input: Input = serde_json::from_value(input).expect("an input");
-            let result = node.handle(Time(t), input).into_iter().filter_map(|effect| match effect {
-                Effect::Tell(event) => Some(json!({"t": t, "event": event})),
+            let result = node.step(Time(t), input.into()).into_iter().filter_map(|effect| match effect {
+                primacy_core::Action::Effect(Effect::Tell(event)) => Some(json!({"t": t, "event": event})),
                 _ => None,
             });
             lines.extend(result);

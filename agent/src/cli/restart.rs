@@ -60,8 +60,7 @@ async fn roll(args: &RestartArgs, contents: &Contents, names: Vec<String>) -> Re
         "rolling restart complete; running and replicating: {}",
         Vec::from_iter(contents.members.keys().cloned()).join(", ")
     );
-    let mut goal = Restart::default();
-    goal.timeout = args.timeout;
+    let mut goal = Restart { timeout: args.timeout, ..Restart::default() };
     goal.selection.pending = args.pending;
     goal.selection.names = Some(names.into_iter().collect());
     goal.selection.older_than = args.pg_version.clone();

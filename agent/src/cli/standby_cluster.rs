@@ -95,8 +95,7 @@ async fn demote_in_store(
              the standby"
         )));
     }
-    let mut facts = Demotion::default();
-    facts.own = risks::elected_wal(&snapshot.view);
+    let facts = Demotion { own: risks::elected_wal(&snapshot.view), ..Demotion::default() };
     let risk = risks::of_demotion(settings, upstream, facts).await;
     confirm(args, risk, &demotion_question(upstream))?;
     store(args, settings, section).await?;
@@ -142,9 +141,7 @@ async fn demote_member(
     let own = &instance.data;
     report(&format!("the store was not reached; {name} is stopped, and its WAL ends at {}", own.position));
     let others = contact_members(settings, &Snapshot::default(), Some(name.as_str())).await;
-    let mut facts = Demotion::default();
-    facts.own = Some(own.clone());
-    facts.is_stopped = true;
+    let mut facts = Demotion { own: Some(own.clone()), is_stopped: true, ..Demotion::default() };
     if upstream.hosts.is_empty()
         && let Some(command) = &upstream.restore_command
     {
@@ -285,8 +282,7 @@ mod tests {
         assert!(why.contains("the upgrade to PostgreSQL 18 is in progress"), "{why}");
         upgrade.enter(Stage::Complete);
         assert!(demotion_during(&upgrade).is_ok());
-        let mut restart = Restart::default();
-        restart.is_automatic = true;
+        let restart = Restart { is_automatic: true, ..Restart::default() };
         assert!(demotion_during(&begin(Goal::Restart(restart))).is_ok());
     }
 }

@@ -195,9 +195,7 @@ async fn delete_old(settings: &Settings, args: &UpgradePostgresArgs) -> Result<(
     let store = store_client(settings)?;
     require_none(&contents)?;
     require_recent_agents(&contents)?;
-    let mut goal = Cleanup::default();
-    goal.waives_backup = args.without_backup;
-    goal.is_check = true;
+    let mut goal = Cleanup { waives_backup: args.without_backup, is_check: true, ..Cleanup::default() };
     if run_cleanup(&store, &goal).await?.members.is_empty() {
         return print_line("no member has a directory of an old version to delete");
     }

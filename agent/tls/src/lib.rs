@@ -12,7 +12,6 @@
 
 mod ciphers;
 mod client;
-mod compat;
 mod files;
 mod reloading;
 mod server;
@@ -23,7 +22,6 @@ mod verify;
 
 pub use ciphers::Ciphers;
 pub use client::{Client, ClientStream};
-pub use compat::*;
 pub use files::{Error, Files, Secret, decrypt_key};
 pub use reloading::reload_all;
 pub use server::{ClientAuth, Server, ServerStream, has_client_certificate};

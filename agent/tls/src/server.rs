@@ -67,7 +67,6 @@ impl Server {
     }
 
     /// An acceptor with the current certificates, for any kind of stream.
-    #[doc(hidden)]
     pub fn acceptor(&self) -> TlsAcceptor {
         TlsAcceptor::from(self.0.current())
     }

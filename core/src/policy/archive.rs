@@ -144,7 +144,6 @@ impl History {
 /// The files of one history that are known to be archived. Members publish their ledgers and merge all they see.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(default))]
-#[non_exhaustive]
 pub struct Ledger {
     /// The newest timeline of the history.
     pub timeline: Epoch,

@@ -84,7 +84,6 @@ pub struct Transaction<K> {
 
 /// What to do after a read.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Step<K: Ord, V> {
     /// Apply the writes to this document, and store it if the one that was read is unchanged. If the store confirms that, the
     /// transaction has committed. After any other answer, or none, make a linearizable read.

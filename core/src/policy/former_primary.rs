@@ -10,7 +10,6 @@ use crate::types::{Epoch, Span, Time};
 
 /// The member that serves writers, as one agent sees it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Serving {
     /// The agent's own member.
     Here,
@@ -40,7 +39,6 @@ impl Serving {
 
 /// The state that must survive a restart of the agent. Store it before acting on it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Stage {
     /// No writer is on this member.
     #[default]

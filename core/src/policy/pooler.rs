@@ -51,7 +51,6 @@ pub const CRASH_NOTICE: Span = Span::millis(500);
 
 /// Why a pooler could not log in to the server.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub enum LoginFailure {
     /// The reason is unknown, or concerns one role or database.
     Other,
@@ -61,7 +60,6 @@ pub enum LoginFailure {
 
 /// The settings of the policy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Options {
     /// The longest time for which a shutdown waits for open transactions.
     pub drain_timeout: Span,
@@ -79,7 +77,6 @@ impl Default for Options {
 
 /// The state of the agent's own member.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Member {
     /// Since when the member has been the primary and has admitted clients; `None` if it does not now.
     pub primary_since: Option<Time>,
@@ -95,7 +92,6 @@ pub struct Member {
 
 /// A set of pools that is paused as a whole, and has one marker.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Group {
     /// The marker is set.
     pub is_marked: bool,
@@ -105,7 +101,6 @@ pub struct Group {
 
 /// The server to which a pooler connects.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Target {
     /// A proxy or a virtual address, which needs no repointing.
     #[default]
@@ -120,7 +115,6 @@ pub enum Target {
 
 /// The state of a pooler at one time.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Observation {
     /// When the agent began to read the state.
     pub at: Time,
@@ -138,7 +132,6 @@ pub struct Observation {
 
 /// The commands for a pooler. Groups are named by their index in [`Observation::groups`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Step {
     /// Observe again after this time, or when the [`Member`] changes.
     Wait(Span),

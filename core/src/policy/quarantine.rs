@@ -7,7 +7,6 @@ const MIN_AGE: Span = Span::secs(3_600);
 
 /// A quarantined data directory.
 #[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
 pub struct Directory {
     /// It is a whole data directory, and not the remains of a clone.
     pub is_complete: bool,

@@ -10,7 +10,6 @@ use alloc::vec::Vec;
 
 /// The old data directories that the operator allows the agent to delete when a clone needs their space.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub enum Consent {
     /// None of them.
     #[default]

@@ -12,7 +12,6 @@ use alloc::vec::Vec;
 
 /// The new name is that of another member which leads or can be elected.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct NameInUse;
 
 /// The records to write in one transaction when the member `old`, with the data directory `id`, becomes `new`. There are none

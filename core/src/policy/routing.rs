@@ -27,7 +27,6 @@ pub const SETTLE_TIME: Span = Span::secs(1);
 
 /// The settings of the read-only port.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ReadOnly {
     /// The most WAL, in bytes, that a standby may have left to replay.
     pub max_lag: u64,
@@ -43,7 +42,6 @@ impl Default for ReadOnly {
 
 /// The decisions for one port.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Route {
     /// The members that get new sessions. If there are none, connections are held.
     pub open: Vec<Name>,
@@ -55,7 +53,6 @@ pub struct Route {
 
 /// The decisions at one instant.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Routes {
     /// The epoch of the newest known leader; 0 if there is none.
     pub epoch: Epoch,

@@ -16,7 +16,6 @@ use alloc::collections::{BTreeMap, BTreeSet};
 
 /// The members that get or keep a slot. The slots of all other members are dropped.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct SlotPlan {
     /// These members need a slot; it is created if it is missing.
     pub create: BTreeSet<Name>,

@@ -26,7 +26,6 @@ use core::fmt;
 
 /// Where a standby gets its WAL.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-#[non_exhaustive]
 pub enum Upstream {
     /// It streams from the leader.
     #[default]
@@ -39,7 +38,6 @@ pub enum Upstream {
 
 /// What a running member reports about itself. Start from [`Default`], which is a member without tags that follows no leader.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
-#[non_exhaustive]
 pub struct Report {
     /// Its `replicatefrom` tag.
     pub replicate_from: Option<Name>,
@@ -61,7 +59,6 @@ pub struct Report {
 
 /// The reason why a member's `replicatefrom` tag cannot be obeyed.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Problem {
     /// The tags of these members form a cycle. Each one names the next, and the last names the first.
     Cycle(Vec<Name>),

@@ -6,7 +6,6 @@ use alloc::collections::BTreeMap;
 /// The free space of all members.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(default))]
-#[non_exhaustive]
 pub struct Conditions {
     /// The level of this member's fullest volume.
     pub space: Level,
@@ -19,7 +18,6 @@ pub struct Conditions {
 /// The state of a volume, or of a member's fullest one, from best to worst.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(rename_all = "snake_case"))]
-#[non_exhaustive]
 pub enum Level {
     /// There is enough space to take over from a full primary.
     #[default]
@@ -39,7 +37,6 @@ pub enum Level {
 /// What has become of the local address behind `postgresql.connect_address`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(rename_all = "snake_case"))]
-#[non_exhaustive]
 pub enum LocalAddress {
     /// The host still has it, or it is unknown.
     Present,
@@ -52,7 +49,6 @@ pub enum LocalAddress {
 /// What the standbys that could replace this member report in the store.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(rename_all = "snake_case"))]
-#[non_exhaustive]
 pub enum Standbys {
     /// None runs, or this member does not lead.
     Absent,
@@ -65,7 +61,6 @@ pub enum Standbys {
 /// The subject of a [`Message::Found`](crate::Message::Found). It holds until the next one of its kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(rename_all = "snake_case"))]
-#[non_exhaustive]
 pub enum Finding {
     /// The range for [`Options::commit_free_wal`](crate::Options::commit_free_wal).
     CommitFreeWal(Position, Position),

@@ -10,7 +10,6 @@ use alloc::string::String;
 /// during an operation.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
-#[non_exhaustive]
 pub struct Inquiry {
     /// Identifies the answer. A node's later inquiries have higher numbers.
     pub id: OpId,
@@ -25,7 +24,6 @@ pub struct Inquiry {
 /// The subject of an [`Inquiry`].
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(rename_all = "snake_case"))]
-#[non_exhaustive]
 pub enum Question {
     /// How much would crash recovery replay of the local WAL, which ends here?
     ReplayBytes(Position),
@@ -64,7 +62,6 @@ impl Question {
 /// The result of an [`Inquiry`].
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(rename_all = "snake_case"))]
-#[non_exhaustive]
 pub enum Answer {
     /// The caller could not find out. This answers any question, and permits nothing.
     Unknown,
@@ -89,7 +86,6 @@ pub enum Answer {
 /// What the primary and its standbys are known to have. `None` and a missing standby mean "unknown", never "nothing".
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
-#[non_exhaustive]
 pub struct Inventory {
     /// The primary's WAL has no record after this position that commits a transaction, prepares one, or ends a prepared one.
     pub commits_end: Option<Lsn>,

@@ -14,7 +14,6 @@ use alloc::vec::Vec;
 /// Anything that can change a node.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(rename_all = "snake_case"))]
-#[non_exhaustive]
 pub enum Message {
     /// A timer, a command, or news from the store, PostgreSQL or the guard.
     Input(Input),
@@ -74,7 +73,6 @@ impl From<Input> for Message {
 ///
 /// A caller may ignore the variants that it does not know: the node depends on them only if one of its [`Options`] says so.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Action {
     /// A request to the store, PostgreSQL or the guard, a reply, an event or the exit.
     Effect(Effect),

@@ -8,7 +8,6 @@ use core::fmt;
 /// A decision worth reporting. Unlike [`Event`](crate::Event), this type can gain variants. `Display` gives the log message.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(rename_all = "snake_case"))]
-#[non_exhaustive]
 #[allow(missing_docs, reason = "each variant describes its fields")]
 pub enum Notice {
     /// The primary has crashed, and a failover replaces the recovery, which would replay `replay_bytes` of WAL.
@@ -58,7 +57,6 @@ pub enum Notice {
 /// The reason why a failover cannot replace crash recovery.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(rename_all = "snake_case"))]
-#[non_exhaustive]
 pub enum RecoveryReason {
     /// The primary's WAL, its slots or the standbys' positions could not be examined.
     Unknown,

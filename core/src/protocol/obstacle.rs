@@ -5,7 +5,6 @@ use core::fmt;
 
 /// Why a member cannot be promoted by a manual failover. The text names the remedy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Obstacle {
     /// The member takes no action until an operator resolves this condition.
     NeedsOperator(NeedsOperator),

@@ -55,7 +55,6 @@ pub struct FailsafeGrant {
 /// The status of a running standby that can take part in an election now.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
-#[non_exhaustive]
 pub struct Candidacy {
     /// The end of its WAL.
     pub end: Lsn,
@@ -87,7 +86,6 @@ pub struct WalEnd {
 /// The status of a running standby that can write to the store while the leader cannot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
-#[non_exhaustive]
 pub struct StoreAccess {
     /// For how long its test writes have succeeded since the last heartbeat.
     pub duration: Span,
@@ -102,7 +100,6 @@ pub struct StoreAccess {
 /// The release of a lease, which a standby writes for a leader that cannot reach the store. That leader's PostgreSQL has stopped.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
-#[non_exhaustive]
 pub struct Release {
     /// The leader's epoch.
     pub epoch: Epoch,

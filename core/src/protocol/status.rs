@@ -8,7 +8,6 @@ use alloc::vec::Vec;
 ///
 /// Leadership ends with time alone, so compute a new status for each answer instead of caching one.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Status {
     /// The state machine's role, as returned by [`Role::label`](crate::Role::label).
     pub role: &'static str,
@@ -68,7 +67,6 @@ pub struct Status {
 
 /// WAL that the leader lacks, and that may contain acknowledged commits.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct KeptWal {
     /// The last position that the leader also has; `None` if it is unknown.
     pub from: Option<Position>,
@@ -91,7 +89,6 @@ pub enum KeptFor {
 
 /// A member's role in the terms of Patroni's REST API.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum MemberRole {
     /// Holds a valid lease and accepts commits.
     Primary,

@@ -18,7 +18,6 @@ const HARMLESS_AFTER: Span = Span::secs(120);
 /// The decision after one observation.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(rename_all = "snake_case"))]
-#[non_exhaustive]
 pub enum Verdict {
     /// Nothing is to be done.
     #[default]

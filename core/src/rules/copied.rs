@@ -14,7 +14,6 @@ use core::fmt;
 
 /// The reason why a restored backup cannot become a standby of the cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Mismatch {
     /// The backup is of another database system.
     OtherSystem {

@@ -22,7 +22,6 @@ pub const STANDBY_TIMEOUT: Span = Span::millis(700);
 
 /// The facts about a crashed primary.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Crash {
     /// The bytes from the redo point of the last checkpoint to the end of the WAL.
     pub replay_bytes: u64,

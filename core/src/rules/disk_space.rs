@@ -138,7 +138,6 @@ impl Gauge {
 
 /// How a member with a reserve keeps PostgreSQL from using more space.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-#[non_exhaustive]
 pub enum Restriction {
     /// PostgreSQL runs as configured.
     #[default]

@@ -16,7 +16,6 @@ const CLOCK_RATE_PARTS: u64 = 500;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 #[cfg_attr(feature = "serde", serde(tag = "role", rename_all = "snake_case"))]
-#[non_exhaustive]
 pub enum Offer {
     /// The member holds the lease.
     Leader {
@@ -48,7 +47,6 @@ pub enum Offer {
 /// An offer with the times, on the member's clock, that let a proxy convert its deadline.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
-#[non_exhaustive]
 pub struct Answer {
     /// The offer at `answered`.
     pub offer: Offer,

@@ -6,7 +6,6 @@
 
 /// What was observed of a server since the previous probe. Start from `Signals::default()`, which means no sign of life.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Signals {
     /// A new or persistent session answered a statement, with a result or an error.
     pub session_answered: bool,

@@ -57,7 +57,6 @@ pub fn common_end(own: &Data, source: &Data) -> Position {
 
 /// The result of comparing the contents of two WALs just before their [`common_end`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Contents {
     /// Both have the same bytes.
     Same,
@@ -69,7 +68,6 @@ pub enum Contents {
 
 /// Whether a server may receive the WAL of a source.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Verdict {
     /// The source continues the server's WAL.
     Continues,

@@ -10,7 +10,6 @@ use alloc::sync::Arc;
 /// [`Options::default`], which turns every feature off, and change fields.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(default))]
-#[non_exhaustive]
 pub struct Options {
     /// The configuration asks for a standby cluster, whose leader replicates from another cluster and is never writable.
     pub standby_cluster: bool,
@@ -109,7 +108,6 @@ pub struct Options {
 /// the store even after further elections, and although a restored store reuses revisions.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
-#[non_exhaustive]
 pub struct LastSeen {
     /// The member's data directory. The value is void in a copy, which may belong to another cluster.
     pub data_dir: DataDirId,

@@ -7,7 +7,6 @@ use alloc::string::String;
 /// Patroni's `synchronous_cross_site`. Local and remote are relative to the primary's site.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(rename_all = "snake_case"))]
-#[non_exhaustive]
 pub enum CrossSite {
     /// Sites do not affect the choice.
     #[default]
@@ -61,7 +60,6 @@ impl CrossSite {
 /// The site of each member that has one. A site is a group of hosts that can fail together, such as an availability zone.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(default))]
-#[non_exhaustive]
 pub struct Sites {
     /// How the leader chooses its synchronous standbys.
     pub cross_site: CrossSite,

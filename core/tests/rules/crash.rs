@@ -34,10 +34,12 @@ fn examined(mut a: Host) -> Host {
 }
 
 fn inventory(commits_end: Option<u64>) -> Answer {
-    let mut found = Inventory::default();
-    found.commits_end = commits_end.map(Lsn);
-    found.slots = Some([].into());
-    found.flushed = ["b", "c"].map(|name| (name.into(), Lsn(190))).into();
+    let found = Inventory {
+        commits_end: commits_end.map(Lsn),
+        slots: Some([].into()),
+        flushed: ["b", "c"].map(|name| (name.into(), Lsn(190))).into(),
+        ..Inventory::default()
+    };
     Answer::Inventory(found)
 }
 

@@ -143,9 +143,7 @@ fn manual_failover_can_promote_full_member() {
 }
 
 fn measure(host: &mut Host, space: Level, other: (&str, Level)) -> Vec<Notice> {
-    let mut conditions = Conditions::default();
-    conditions.space = space;
-    conditions.has_reserve = true;
+    let mut conditions = Conditions { space, has_reserve: true, ..Conditions::default() };
     conditions.others.insert(other.0.into(), other.1);
     host.step(Message::Conditions(conditions))
 }

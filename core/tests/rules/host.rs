@@ -353,18 +353,23 @@ impl Host {
     /// Passes an input to the node, answers any successor query from `peers`, and queues the resulting
     /// effects.
     pub fn input(&mut self, input: Input) -> Vec<Effect> {
-        let mut effects = self.node.handle(self.now, input);
+        let mut effects = self.effects(input.into());
         if !self.node.peers_to_query(self.now, self.backlog).is_empty()
             && let Some(contact) = self.node.find_successor(self.now, self.backlog, &self.peers)
         {
-            effects.extend(self.node.handle(self.now, Input::Contact(contact)));
+            effects.extend(self.effects(Input::Contact(contact).into()));
         }
         self.queue(effects)
     }
 
+    /// Passes a message to the node, and returns its effects without queueing them.
+    pub fn effects(&mut self, message: Message) -> Vec<Effect> {
+        self.node.step(self.now, message).into_iter().filter_map(Action::into_effect).collect()
+    }
+
     /// Changes the configuration of the running node and queues the resulting effects.
     pub fn reconfigure(&mut self, config: Config) -> Vec<Effect> {
-        let effects = self.node.reconfigure(self.now, config.into());
+        let effects = self.effects(Message::Configure(config.into(), None));
         self.queue(effects)
     }
 

@@ -89,9 +89,8 @@ fn wal_that_a_rebuild_left_out_is_discarded_only_with_consent() {
 fn left_out_wal_without_commits_needs_no_consent() {
     let is_kept = |commit_free| {
         let mut b = returns_after_rebuild(&[1, 2], at(2, 260));
-        let mut options = Options::default();
-        options.commit_free_wal = Some(commit_free);
-        let effects = b.node.reconfigure_with(b.now, &config("b"), options);
+        let options = Options { commit_free_wal: Some(commit_free), ..Options::default() };
+        let effects = b.effects(primacy_core::Message::Configure(config("b").into(), Some(options)));
         assert_eq!(b.node.status(b.now).kept_wal.is_some(), effects.is_empty(), "{effects:?}");
         effects.is_empty()
     };

@@ -136,7 +136,7 @@ fn diverged_member_of_a_demoted_cluster_keeps_its_commits() {
     let is_kept = |examined_to| {
         let (mut b, mut options) = (diverged(), Options::default());
         options.commit_free_wal = Some((at(2, 100), at(2, examined_to)));
-        b.node.reconfigure_with(b.now, &config("b"), options).is_empty()
+        b.effects(primacy_core::Message::Configure(config("b").into(), Some(options))).is_empty()
     };
     assert_eq!([is_kept(299), is_kept(300)], [true, false]);
 }

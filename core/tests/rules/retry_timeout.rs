@@ -11,9 +11,8 @@ fn leader(standbys: &[&str], retry_timeout: Option<Span>) -> Host {
     let config = Config { failsafe: true, health_age: Span::ZERO, store_patience: secs(4), ..timing };
     let mut a = Host::primary_with(config.clone());
     a.write_watched([Record::Rule(quorum_record(2, "a", standbys))]);
-    let mut options = Options::default();
-    options.retry_timeout = retry_timeout;
-    assert_eq!(a.node.reconfigure_with(a.now, &config, options), []);
+    let options = Options { retry_timeout, ..Options::default() };
+    assert_eq!(a.effects(primacy_core::Message::Configure(config.into(), Some(options))), []);
     a
 }
 

@@ -21,8 +21,7 @@ fn member_on_a_later_timeline_follows_once_the_leader_has_its_wal() {
 fn standby_leader_ignores_a_guard_that_another_cluster_has_armed() {
     let former_primary = PersistentState { highest: Epoch(0), led: Epoch(1), ..persistent_state("a", &[1]) };
     let mut host = Host::new(config("a"), former_primary, View::default(), stopped(at(1, 100)));
-    let mut options = Options::default();
-    options.standby_cluster = true;
+    let options = Options { standby_cluster: true, ..Options::default() };
     host.node = host.node.clone().with_options(options);
     host.input(Input::Guard(Guard::Armed { epoch: Epoch(1), until: Time(0) + Span::secs(3_600) }));
     host.complete_startup();
@@ -40,8 +39,7 @@ fn returning_leader(options: Options) -> Host {
 
 #[test]
 fn no_election_before_the_configuration_is_known() {
-    let mut options = Options::default();
-    options.awaits_configuration = true;
+    let options = Options { awaits_configuration: true, ..Options::default() };
     let mut host = returning_leader(options);
     host.settle();
     assert_eq!(host.role(), "standby");
@@ -85,8 +83,7 @@ fn timeline_from_before_the_promotion_of_the_cluster_is_not_a_newer_one() {
 #[test]
 fn findings_postpone_an_election_and_raise_its_timeline() {
     for finding in [Finding::DemotionPending, Finding::OtherSitePromoted] {
-        let mut options = Options::default();
-        options.awaits_configuration = true;
+        let options = Options { awaits_configuration: true, ..Options::default() };
         let mut host = returning_leader(options);
         host.step(Message::Found(finding(true)));
         host.step(Message::Found(Finding::ArchivedTimeline(Epoch(3))));

@@ -45,7 +45,6 @@ fn one_fault_after_failover() -> Bounds {
 pub const WORLDS: &[WorldSpec] = &[
     WorldSpec {
         name: "leader-key-loss",
-        alias: Some("key"),
         question: "does any decision depend on the Patroni-compatible leader key?",
         limits: "no message loss, exact clocks, punctual timers, no crashes; stops at the first failover",
         bounds: || Bounds { epoch_max: 1, leader_key_goes: true, slow_stops: true, ..Bounds::default() },
@@ -54,7 +53,6 @@ pub const WORLDS: &[WorldSpec] = &[
     },
     WorldSpec {
         name: "switchover-lease-release",
-        alias: Some("handover"),
         question: "is the lease released only after PostgreSQL has stopped?",
         limits: "one switchover, no message loss, exact clocks, no crashes; stops at the first failover",
         bounds: || Bounds { epoch_max: 1, switchovers: 1, slow_orders: true, ..Bounds::default() },
@@ -63,7 +61,6 @@ pub const WORLDS: &[WorldSpec] = &[
     },
     WorldSpec {
         name: "switchover-durability",
-        alias: Some("heir"),
         question: "does the new primary have every commit after a switchover?",
         limits: "one switchover, one commit, one power loss or stalled request, exact clocks; only stops take time; one failover",
         bounds: || Bounds {
@@ -105,7 +102,6 @@ pub const WORLDS: &[WorldSpec] = &[
     },
     WorldSpec {
         name: "agent-shutdown",
-        alias: Some("stop"),
         question: "does an agent shut down cleanly on request, and rejoin afterwards?",
         limits: "one shutdown, one fault, exact clocks, no commits; only stops take time; one failover",
         bounds: || Bounds {
@@ -123,7 +119,6 @@ pub const WORLDS: &[WorldSpec] = &[
     },
     WorldSpec {
         name: "maintenance-mode",
-        alias: Some("pause"),
         question: "can a second primary be elected while one runs unfenced in maintenance mode?",
         limits: "two hosts, one maintenance period, one shutdown, one fault, exact clocks; only stops take time; stops at \
              the first failover",
@@ -144,7 +139,6 @@ pub const WORLDS: &[WorldSpec] = &[
     },
     WorldSpec {
         name: "postgres-restart",
-        alias: Some("renewal"),
         question: "can a requested restart cost the primary its lease or create two leaders, also in maintenance mode?",
         limits: "two hosts, one maintenance period, one restart, one fault, exact clocks; only stops take time; stops at \
              the first failover",
@@ -165,7 +159,6 @@ pub const WORLDS: &[WorldSpec] = &[
     },
     WorldSpec {
         name: "bootstrap",
-        alias: Some("first"),
         question: "is exactly one cluster bootstrapped, whichever host starts first and whichever step is interrupted?",
         limits: "two hosts, one fault, exact clocks; only stops take time; stops at the second epoch",
         prepare: |_| {},
@@ -202,7 +195,6 @@ pub const WORLDS: &[WorldSpec] = &[
     },
     WorldSpec {
         name: "sync-failover",
-        alias: Some("waits"),
         question: "is a synchronous commit on every later primary?",
         limits: "three hosts, one commit, one fault, exact clocks; only stops take time; one failover",
         hosts: 3,
@@ -234,7 +226,6 @@ pub const WORLDS: &[WorldSpec] = &[
     },
     WorldSpec {
         name: "early-failover",
-        alias: Some("doubts"),
         question: "does a synchronous commit survive when a leader that seems unresponsive is replaced before its lease expires?",
         limits: "three hosts, one commit, one fault, exact clocks; only stops take time; one failover",
         hosts: 3,
@@ -257,7 +248,6 @@ pub const WORLDS: &[WorldSpec] = &[
     },
     WorldSpec {
         name: "flapping-leader-probe",
-        alias: Some("wavers"),
         question: "is early failover safe when the leader answers only some probes and the store is slow?",
         limits: "two hosts, three stalled requests (or two and one agent freeze), exact clocks; operations take no time; \
              stops at the first failover",
@@ -276,7 +266,6 @@ pub const WORLDS: &[WorldSpec] = &[
     },
     WorldSpec {
         name: "sync-double-failover",
-        alias: Some("heirs"),
         question: "does a synchronous commit survive two failovers in a row?",
         limits: "three hosts, one commit, two power losses or stalled requests, exact clocks; only stops take time; two \
              failovers",
@@ -336,7 +325,6 @@ pub const WORLDS: &[WorldSpec] = &[
     },
     WorldSpec {
         name: "heartbeat-loss",
-        alias: Some("silence"),
         question: "does a leader stop in time when heartbeats and their responses are late or lost?",
         limits: "exact clocks, punctual timers, no crashes; stops at the first failover",
         bounds: || Bounds { epoch_max: 1, loss: true, slow_stops: true, ..Bounds::default() },
@@ -345,7 +333,6 @@ pub const WORLDS: &[WorldSpec] = &[
     },
     WorldSpec {
         name: "failsafe",
-        alias: Some("promises"),
         question: "can a leader without the store safely stay primary on a failsafe grant from the only candidate?",
         limits: "two hosts, the first isolated from the store for any length of time, one fault, exact clocks; operations \
              take no time; stops at the first failover",
@@ -398,7 +385,6 @@ pub const WORLDS: &[WorldSpec] = &[
     },
     WorldSpec {
         name: "agent-freeze",
-        alias: Some("freeze"),
         question: "does PostgreSQL stop in time if its agent freezes at any moment?",
         limits: "one freeze, no message loss, exact clocks, no crashes; stops at the first failover",
         bounds: || Bounds { epoch_max: 1, agent_freezes: 1, slow_stops: true, ..Bounds::default() },
@@ -407,7 +393,6 @@ pub const WORLDS: &[WorldSpec] = &[
     },
     WorldSpec {
         name: "heartbeat-loss-long-ttl",
-        alias: Some("unsettled"),
         question: "with up to three unanswered heartbeats per lease, is the lease extended from the right one?",
         limits: "exact clocks, punctual timers, no crashes; stops at the first failover",
         configure: |config| config.ttl = Span(8),
@@ -417,7 +402,6 @@ pub const WORLDS: &[WorldSpec] = &[
     },
     WorldSpec {
         name: "slow-clock",
-        alias: Some("clocks"),
         question: "does PostgreSQL stop in time on a host with a slow clock?",
         limits: "one freeze, no message loss, no crashes; stops at the first failover",
         configure: |config| config.drift = Span(2),
@@ -433,7 +417,6 @@ pub const WORLDS: &[WorldSpec] = &[
     },
     WorldSpec {
         name: "cloned-machine",
-        alias: Some("twin"),
         question: "does an agent on a cloned machine mistake the original's lease for its own?",
         limits: "one host and its clone, two faults, exact clocks, punctual timers; stops at the first failover",
         checks_liveness: false,
@@ -449,7 +432,6 @@ pub const WORLDS: &[WorldSpec] = &[
     },
     WorldSpec {
         name: "old-primary-rejoin",
-        alias: Some("rejoin"),
         question: "is a diverged old primary ever started half-rewound, or discarded while its data is needed?",
         limits: "two hosts, one fault after the old primary's power loss, one commit, exact clocks, no freezes; stops at \
              the next failover",
@@ -471,7 +453,6 @@ pub const WORLDS: &[WorldSpec] = &[
     },
     WorldSpec {
         name: "watch-interruption",
-        alias: Some("watch"),
         question: "is an election safe when a candidate's watch has missed events?",
         limits: "no other message loss, exact clocks, punctual timers, no crashes; stops at the first failover",
         bounds: || Bounds { epoch_max: 1, watch_breaks: true, slow_stops: true, ..Bounds::default() },
@@ -480,7 +461,6 @@ pub const WORLDS: &[WorldSpec] = &[
     },
     WorldSpec {
         name: "agent-restart",
-        alias: Some("restart"),
         question: "does an agent act safely after it was killed and restarted?",
         limits: "one crash, exact clocks, punctual timers; stops at the first failover",
         bounds: || Bounds { epoch_max: 1, loss: true, agent_dies: 1, slow_stops: true, ..Bounds::default() },
@@ -489,7 +469,6 @@ pub const WORLDS: &[WorldSpec] = &[
     },
     WorldSpec {
         name: "frozen-successor",
-        alias: Some("successor"),
         question: "is a failover safe when the winner freezes during it?",
         limits: "one switchover, one freeze, no message loss, exact clocks, no crashes, one failover",
         bounds: || Bounds {
@@ -504,7 +483,6 @@ pub const WORLDS: &[WorldSpec] = &[
     },
     WorldSpec {
         name: "message-loss-failover",
-        alias: Some("lease"),
         question: "can two hosts be writable at once when any requests and responses are late or lost?",
         limits: "two hosts, one failover, exact clocks, punctual timers, no crashes, no commits; only stops take time",
         bounds: || Bounds { epoch_max: 2, loss: true, slow_stops: true, ..Bounds::default() },
@@ -513,7 +491,6 @@ pub const WORLDS: &[WorldSpec] = &[
     },
     WorldSpec {
         name: "any-single-fault",
-        alias: Some("three"),
         question: "can two of three hosts be writable at once after any single fault?",
         limits: "one fault of any kind, exact clocks; only stops take time; one failover",
         hosts: 3,
@@ -529,7 +506,6 @@ pub const WORLDS: &[WorldSpec] = &[
     },
     WorldSpec {
         name: "slow-clock-two-faults",
-        alias: Some("drift"),
         question: "is a tick lost by a slow clock harmless in combination with any two faults?",
         limits: "three hosts, no store outage or broken watch; only stops take time; stops at the first failover",
         hosts: 3,
@@ -559,7 +535,6 @@ pub const WORLDS: &[WorldSpec] = &[
     },
     WorldSpec {
         name: "any-two-faults",
-        alias: Some("pairs"),
         question: "can two of three hosts be writable at once after any two faults?",
         limits: "two faults of any kind, exact clocks; only stops take time; one failover",
         long: true,
@@ -572,9 +547,9 @@ pub const WORLDS: &[WorldSpec] = &[
 
 #[cfg(test)]
 impl WorldSpec {
-    /// The world with this name or alias.
+    /// The world with this name.
     pub fn find(name: &str) -> Option<&'static WorldSpec> {
-        WORLDS.iter().find(|spec| spec.is_named(name))
+        WORLDS.iter().find(|spec| spec.name == name)
     }
 
     /// A world with a violation: without a margin, the guard may kill PostgreSQL in the tick in which the lease expires.
@@ -610,15 +585,6 @@ mod tests {
 
     fn allows_fault(world: &World) -> bool {
         world.events().iter().any(|event| matches!(event, Event::Stall(_) | Event::Fault(_)))
-    }
-
-    #[test]
-    fn older_world_names_still_resolve() {
-        let older = "key handover heir stop pause renewal first waits doubts wavers heirs silence promises freeze \
-                     unsettled clocks twin rejoin watch restart successor lease three drift pairs";
-        for name in older.split(' ') {
-            assert_eq!(WorldSpec::find(name).and_then(|spec| spec.alias), Some(name));
-        }
     }
 
     #[test]

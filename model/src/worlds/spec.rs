@@ -15,8 +15,6 @@ use std::sync::Arc;
 pub struct WorldSpec {
     /// The name on the command line and in `states.txt`.
     pub name: &'static str,
-    /// An older name that the command line still accepts.
-    pub alias: Option<&'static str>,
     /// The question that the world checks.
     pub question: &'static str,
     /// The limits of the world: the faults that it rules out or bounds.
@@ -54,7 +52,6 @@ pub struct WorldSpec {
 /// The values that a world has unless it sets its own: a healthy cluster of two hosts with default settings.
 pub const DEFAULT: WorldSpec = WorldSpec {
     name: "",
-    alias: None,
     question: "",
     limits: "",
     long: false,
@@ -112,11 +109,6 @@ pub fn ticks(me: &str) -> Config {
 }
 
 impl WorldSpec {
-    /// Whether this is the world's name or alias.
-    pub fn is_named(&self, name: &str) -> bool {
-        self.name == name || self.alias == Some(name)
-    }
-
     /// The member name of a host.
     pub fn name_of(&self, host: u8) -> &'static str {
         NAMES[usize::from(host)]

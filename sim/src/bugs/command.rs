@@ -15,7 +15,7 @@ use std::time::{Duration, Instant};
 #[derive(clap::Args, Clone, Debug, Default)]
 pub struct Options {
     /// The bugs to run, by their file names in sim/bugs. Default: all.
-    #[arg(value_parser = canonical_name)]
+    #[arg(value_parser = known_name)]
     names: Vec<String>,
     /// Start no further bug this many seconds after the build. The first bug depends on the commit.
     #[arg(long, value_name = "SECONDS", conflicts_with = "names")]
@@ -34,12 +34,12 @@ pub struct Options {
     build: bool,
 }
 
-/// Resolves a bug's name or alias on the command line.
-fn canonical_name(text: &str) -> Result<String, String> {
+/// Checks a bug's name on the command line.
+fn known_name(text: &str) -> Result<String, String> {
     checkout::require("bugs").map_err(|error| error.to_string())?;
     let bugs = definition::all().map_err(|error| format!("{error:#}"))?;
     let names = || bugs.iter().map(|bug| &*bug.name).collect::<Vec<_>>().join(", ");
-    let bug = bugs.iter().find(|bug| bug.is_named(text));
+    let bug = bugs.iter().find(|bug| bug.name == text);
     bug.map(|bug| bug.name.clone()).ok_or_else(|| format!("no such bug; available: {}", names()))
 }
 
@@ -201,9 +201,8 @@ mod tests {
     }
 
     #[test]
-    fn resolves_aliases_and_rejects_unknown_names() {
-        assert_eq!(canonical_name("lag-ignored").as_deref(), Ok("lag-ignored"));
-        assert_eq!(canonical_name("no-fence").as_deref(), Ok("kill-deadline-too-late"));
-        assert!(canonical_name("no").unwrap_err().contains("lag-ignored"));
+    fn rejects_unknown_names() {
+        assert_eq!(known_name("lag-ignored").as_deref(), Ok("lag-ignored"));
+        assert!(known_name("no").unwrap_err().contains("lag-ignored"));
     }
 }

@@ -13,14 +13,10 @@ const CHECKERS: [&str; 3] = ["sim", "model", "rules"];
 /// An injected bug, as its file describes it.
 #[derive(Clone, Debug, Default, Deserialize, PartialEq, Eq)]
 #[serde(deny_unknown_fields)]
-#[non_exhaustive]
 pub struct Bug {
     /// The file name without its extension.
     #[serde(skip)]
     pub name: String,
-    /// Former names that the command line still accepts.
-    #[serde(default)]
-    pub aliases: Vec<String>,
     /// The wrong behavior, in one sentence.
     pub description: String,
     /// The rule that the bug breaks.
@@ -40,7 +36,6 @@ pub struct Bug {
 /// One replacement within a function body.
 #[derive(Clone, Debug, Deserialize, PartialEq, Eq)]
 #[serde(deny_unknown_fields)]
-#[non_exhaustive]
 pub struct Edit {
     /// The function, as `name`, `Type::name` or `module::name`.
     pub function: String,
@@ -89,11 +84,6 @@ impl Bug {
         directory().join(format!("{}.toml", self.name))
     }
 
-    /// Whether `name` is this bug's name or one of its aliases.
-    pub fn is_named(&self, name: &str) -> bool {
-        self.name == name || self.aliases.iter().any(|alias| alias == name)
-    }
-
     /// Whether the checker of this name must catch the bug.
     pub fn is_caught_by(&self, checker: &str) -> bool {
         self.caught_by.iter().any(|name| name == checker)
@@ -112,14 +102,6 @@ mod tests {
         assert!(Bug::parse("x", VALID).unwrap().is_caught_by("sim"));
         for (from, to) in [("['sim']", "[]"), ("['sim']", "['simulator']"), ("[[edit]]", "[[edits]]")] {
             assert!(Bug::parse("x", &VALID.replace(from, to)).is_err(), "{to}");
-        }
-    }
-
-    #[test]
-    fn names_and_aliases_are_unique() {
-        let bugs = all().unwrap();
-        for name in bugs.iter().flat_map(|bug| bug.aliases.iter().chain([&bug.name])) {
-            assert_eq!(bugs.iter().filter(|bug| bug.is_named(name)).count(), 1, "{name}");
         }
     }
 }

@@ -30,7 +30,7 @@ struct Function {
     returns_iterator: bool,
 }
 
-/// The parsed sources, without tests and deprecated aliases.
+/// The parsed sources, without tests.
 #[derive(Default)]
 pub(super) struct Sources {
     files: BTreeMap<PathBuf, String>,
@@ -49,7 +49,7 @@ impl Sources {
         let (root, mut sources) = (repository::root(), Sources::default());
         for directory in DIRECTORIES.map(Path::new) {
             for file in repository::files(&root.join(directory))? {
-                let skipped = file.ends_with("tests.rs") || file.ends_with("compat.rs");
+                let skipped = file.ends_with("tests.rs");
                 if !skipped && file.extension().is_some_and(|extension| extension == "rs") {
                     let file = directory.join(file);
                     let text = fs::read_to_string(root.join(&file))?;

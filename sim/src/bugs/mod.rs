@@ -21,4 +21,3 @@ pub use checker::{Catch, Checker, RULES};
 pub use command::{Options, command};
 pub use definition::{Bug, Edit, all};
 pub use repository::{commit, rotation};
-pub(crate) use workspace::Workspace;

@@ -57,12 +57,6 @@ impl Workspace {
         self.directory.join(name)
     }
 
-    /// Updates the copy to contain only `bug`, which is then active without the environment variable.
-    pub(crate) fn inject_active(&self, bug: &super::definition::Bug) -> Result<()> {
-        let sources = Sources::read()?;
-        self.inject(&sources, &[sources.mutate(bug)?], &bug.name)
-    }
-
     /// Updates the copy to contain `mutations`. The bug named `default` is active if [`VARIABLE`] is not set.
     ///
     /// Unchanged files are not rewritten, so that cargo does not rebuild them.

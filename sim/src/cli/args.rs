@@ -29,7 +29,7 @@ pub enum Command {
         #[command(flatten)]
         settings: Settings,
         /// Print every fault and node event.
-        #[arg(long, alias = "story")]
+        #[arg(long)]
         trace: bool,
         /// The length of the fault phase, in virtual seconds.
         #[arg(long, default_value_t = 300, value_parser = seconds())]
@@ -41,7 +41,6 @@ pub enum Command {
         output: Output,
     },
     /// Replay a saved plan and print its trace, or replay all built-in plans.
-    #[command(alias = "kept")]
     Replay {
         /// The plan's file, or the name of a built-in plan such as seed-832.
         file: Option<PathBuf>,
@@ -86,7 +85,7 @@ pub enum Command {
         #[arg(long, conflicts_with_all = ["seed", "seconds"])]
         coverage: bool,
         /// Print every fault and node event of --seed.
-        #[arg(long, alias = "story", requires = "seed")]
+        #[arg(long, requires = "seed")]
         trace: bool,
         #[command(flatten)]
         selection: Selection,
@@ -129,11 +128,10 @@ pub enum Command {
         #[arg(required = true)]
         files: Vec<PathBuf>,
         /// Print every event.
-        #[arg(long, alias = "story")]
+        #[arg(long)]
         trace: bool,
     },
     /// Inject known bugs into a copy of the core and check that the simulator or the core's tests catch them.
-    #[command(alias = "mistakes")]
     Bugs(bugs::Options),
     /// Measure the simulator's speed on one core.
     Bench {
@@ -198,20 +196,4 @@ impl Settings {
 /// Faults begin after 5 s.
 fn seconds() -> clap::builder::RangedU64ValueParser {
     clap::value_parser!(u64).range(6..1_000_000)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn accepts_older_commands_and_options() {
-        let parse = |line: &str| Cli::try_parse_from(line.split(' ')).expect(line).command;
-        assert!(matches!(parse("sim run --seed 1 --story"), Command::Run { trace: true, .. }));
-        assert!(matches!(parse("sim driver --seed 1 --story"), Command::Driver { trace: true, .. }));
-        assert!(matches!(parse("sim journal --story x"), Command::Journal { trace: true, .. }));
-        assert!(matches!(parse("sim kept x"), Command::Replay { .. }));
-        assert!(matches!(parse("sim mistakes"), Command::Bugs(_)));
-        assert!(matches!(parse("sim exhaust --anew"), Command::Exhaust(_)));
-    }
 }

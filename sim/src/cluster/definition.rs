@@ -11,7 +11,6 @@ pub const MEMBERS_MAX: usize = 7;
 
 /// A validated cluster. Sites and members are referred to by their index.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Cluster {
     /// The members with a database, sorted by name, which is the order that breaks ties in an election.
     pub members: Vec<Member>,
@@ -45,7 +44,6 @@ pub struct Cluster {
 
 /// A member with a database.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Member {
     /// The settings that its agent gives to the core, including its name.
     pub config: Config,
@@ -65,7 +63,6 @@ pub struct Member {
 
 /// A host without a database.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Witness {
     /// Its name.
     pub name: String,
@@ -75,7 +72,6 @@ pub struct Witness {
 
 /// A voting member of etcd.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct EtcdMember {
     /// Its site.
     pub site: usize,

@@ -61,7 +61,6 @@ impl TryFrom<String> for Interval {
 /// The durations of operations, without network delays. The defaults are those of a small, idle database.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-#[non_exhaustive]
 pub struct Durations {
     /// Stopping the WAL receiver before an election.
     pub stop_replication: Interval,
@@ -125,7 +124,6 @@ impl Durations {
 /// The writes of all clients together.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Deserialize)]
 #[serde(default, deny_unknown_fields)]
-#[non_exhaustive]
 pub struct Workload {
     /// The rate of commits.
     pub commits_per_second: u64,

@@ -17,7 +17,6 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 use std::str::FromStr;
 use std::time::Instant;
-deprecated_aliases!(exhaust);
 /// The arguments of `cargo sim exhaust`.
 #[derive(clap::Args)]
 pub struct Options {
@@ -34,7 +33,7 @@ pub struct Options {
     #[arg(long, default_value_t = 0)]
     seed: u64,
     /// Start over instead of resuming an interrupted run.
-    #[arg(long, alias = "anew")]
+    #[arg(long)]
     no_resume: bool,
     /// Inject only this fault and print the trace. Write it as a failure report does, such as "217: host dies
     /// a for 12.5s". Repeat the option for a pair.

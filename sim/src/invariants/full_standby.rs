@@ -29,10 +29,11 @@ impl Space {
             if world.hosts[usize::from(host)].postgres.full { Level::Exhausted } else { Level::Ample }
         };
         let others = (0..world.hosts.len() as HostId).filter(|other| *other != host);
-        let mut conditions = Conditions::default();
-        conditions.space = level(host);
-        conditions.has_reserve = boot.0.is_multiple_of(2);
-        conditions.others = others.map(|other| (world.setup.name(other).clone(), level(other))).collect();
+        let conditions = Conditions {
+            space: level(host),
+            has_reserve: boot.0.is_multiple_of(2),
+            others: others.map(|other| (world.setup.name(other).clone(), level(other))).collect(),
+        };
         (std::mem::replace(&mut self.reported, conditions.clone()) != conditions)
             .then_some(Message::Conditions(conditions))
     }

@@ -82,7 +82,6 @@ pub mod writer_lease;
 
 use crate::world::World;
 use std::fmt;
-deprecated_aliases!(invariants);
 /// A safety invariant.
 #[derive(Clone, Copy)]
 pub struct Invariant {

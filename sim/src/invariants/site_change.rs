@@ -75,8 +75,7 @@ fn check_promotion(world: &World, sites: &Sites<'_>) -> Option<String> {
 }
 
 fn check_demotion(world: &World, sites: &Sites<'_>) -> Option<String> {
-    let mut facts = Demotion::default();
-    facts.own = Some(described(sites.ours));
+    let mut facts = Demotion { own: Some(described(sites.ours)), ..Demotion::default() };
     for found in [Found::Writable, Found::Demoted, Found::Stopped, Found::Unreached] {
         facts.upstreams = upstreams(found, sites.theirs);
         let risk = facts.risk();

@@ -7,7 +7,6 @@ use crate::world::event::HostId;
 use crate::world::host::Host;
 use crate::world::postgres::{Data, Process};
 use primacy_core::{Lsn, Name, Node, Role, lineage};
-deprecated_aliases!(succession);
 /// The last activated leader, according to the quorum record.
 pub fn last_leader(world: &World) -> Option<HostId> {
     world.setup.host(&world.store.view.rule.as_ref()?.leader)

@@ -11,7 +11,6 @@ use escape::escape;
 use std::fmt::Write as _;
 use std::fs;
 use std::path::{Path, PathBuf};
-deprecated_aliases!(picture);
 /// The maximum time shown before a violation, in microseconds.
 const BEFORE_US: u64 = 20_000_000;
 /// The time shown before the first relevant fault, in microseconds.

@@ -17,7 +17,6 @@ pub use definition::{Knobs, Plan};
 pub use fault::{FaultKind, HOSTS, HOSTS_MAX, PlannedFault, all_faults, links};
 pub use generate::{from_seed, tree};
 
-deprecated_aliases!(plan);
 pub(crate) use fault::faults_among;
 pub(crate) use generate::for_members;
 pub(crate) use members::MemberSettings;

@@ -103,8 +103,7 @@ impl Check {
         }
         let hangs = self.rng.permille(40);
         if hangs {
-            let mut announcement = Announcement::default();
-            announcement.epoch = self.route.epoch;
+            let announcement = Announcement { epoch: self.route.epoch, ..Announcement::default() };
             self.announcement = Some(announcement);
             self.stale_until = now + Span::secs(self.rng.between(0, 60));
         }
@@ -132,8 +131,7 @@ impl Check {
             let mut group = Group::default();
             group.is_marked = self.paused_since.is_some();
             group.is_paused = group.is_marked;
-            let mut seen = Observation::default();
-            seen.at = now;
+            let mut seen = Observation { at: now, ..Observation::default() };
             seen.groups.push(group);
             seen.transactions = u64::from(now < self.busy_until);
             match self.controller.step(now, &self.member, &seen) {

@@ -4,7 +4,6 @@ use crate::cluster::Cluster;
 
 /// A fault. Those that the lab can inject have the same names there.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 #[allow(missing_docs, reason = "`Fault::description` describes each variant")]
 pub enum Fault {
     Switchover,

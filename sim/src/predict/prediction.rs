@@ -47,7 +47,6 @@ impl Distribution {
 
 /// The predicted effect of one fault.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Effect {
     /// The fault's name.
     pub name: String,

@@ -21,7 +21,6 @@ pub struct Report {
 
 /// The most that the worst run of a fault may cost.
 #[derive(Clone, Copy, Debug, Default)]
-#[non_exhaustive]
 pub struct Limits {
     /// The outage.
     pub outage: Option<Span>,

@@ -46,5 +46,3 @@ pub use phases::{finish, run};
 pub use restores::{RESTORE_SEEDS, restore_seed};
 pub(crate) use setup::validate;
 pub use state::Run;
-
-deprecated_aliases!(run);

@@ -100,11 +100,12 @@ impl Simulated {
             }
             (Goal::Upgrade(goal), Stage::Link { end, .. }) => {
                 let source = world.setup.host(&goal.source).expect("the source is a member");
-                let mut found = NewDirectory::default();
-                found.is_at_checkpoint = own_data(world, host).is_some_and(|data| data.position() == *end);
-                found.has_all_files = !self.damaged.contains(&host);
-                found.has_checksums = !self.without_checksums.contains(&host);
-                found.needs_checksums = !self.without_checksums.contains(&source);
+                let found = NewDirectory {
+                    is_at_checkpoint: own_data(world, host).is_some_and(|data| data.position() == *end),
+                    has_all_files: !self.damaged.contains(&host),
+                    has_checksums: !self.without_checksums.contains(&host),
+                    needs_checksums: !self.without_checksums.contains(&source),
+                };
                 if found.defect().is_none() {
                     self.linked.insert(host);
                     return Report::Linked { copy: DataDirId(u64::MAX - u64::from(host)) };

@@ -125,8 +125,7 @@ impl Run {
             this.copy = Some(Data { timelines, end: Lsn(start.0 + 2), ..data.clone() });
             Goal::Restore(Restore::new(world.setup.name(source).clone(), "1".into()))
         } else {
-            let mut restart = Restart::default();
-            restart.timeout = 30;
+            let restart = Restart { timeout: 30, ..Restart::default() };
             Goal::Restart(restart)
         };
         let last_step = match goal {

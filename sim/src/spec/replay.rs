@@ -5,7 +5,6 @@ use super::sets::{Epoch, Member, Members, Wal};
 
 /// The end of an execution.
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct Replay {
     /// The conditions that its steps have broken.
     pub broken: Vec<&'static str>,

@@ -14,8 +14,6 @@ use primacy_core::{
 };
 use std::sync::Arc;
 
-deprecated_aliases!(agent);
-
 const CONFIG_LABEL: &str = "configuration";
 
 /// Like [`input_label`], for any message.

@@ -10,8 +10,6 @@ use primacy_core::{Command, Epoch, Node, OpId, Span, Time};
 
 pub use super::bounds::{ANY, Bounds, EventCounts};
 
-deprecated_aliases!(enumerate);
-
 /// Whether the event counts as a fault, as opposed to a normal step or a repair.
 fn is_fault(event: &Event) -> bool {
     match event {

@@ -3,7 +3,6 @@
 use primacy_core::{Command, OpId};
 use serde::{Deserialize, Serialize};
 use std::fmt;
-deprecated_aliases!(event);
 /// The number of a host, from 0. Its node is named `a`, `b`, `c`, …
 pub type HostId = u8;
 

@@ -4,7 +4,7 @@ use super::event::HostId;
 use super::postgres::{Data, Timeline};
 use primacy_core::store::{LeaseRecord, View};
 use primacy_core::{Epoch, Lsn, Name};
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 /// History that no node can see, recorded only for the invariants.
@@ -28,19 +28,10 @@ pub struct GhostState {
     pub handed: Option<(Epoch, HostId)>,
     /// The store's contents before it was wiped or restored, until an operator rebuilds it or the cluster is healthy.
     pub forgotten: Option<Arc<View>>,
-    /// Always empty.
-    #[doc(hidden)]
-    pub unwarned: BTreeSet<Epoch>,
-    /// Always false.
-    #[doc(hidden)]
-    pub retaken: bool,
     /// Set while [an assumption is broken](GhostState::is_assumption_broken): the leader at that moment, its epoch, and `u64::MAX`.
     pub overruled: Option<(Name, Epoch, u64)>,
     /// The host and epoch of a leader that was replaced before its lease expired.
     pub outvoted: Option<(HostId, Epoch)>,
-    /// Always false.
-    #[doc(hidden)]
-    pub kept_quiet: bool,
     /// The true time at which the store last committed a lease record or heartbeat.
     pub beaten: u64,
     /// Storage has lost writes that it had confirmed, and the cluster has not been healthy since.

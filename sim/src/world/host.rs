@@ -8,8 +8,6 @@ use primacy_core::{
     Command, DataDirId, Epoch, FailsafeGrant, Guard, Incarnation, Node, OpId, RequestId, Role, Time,
 };
 
-deprecated_aliases!(host);
-
 /// The ID of a request whose sender no longer waits for the response. Nodes number their requests from 1.
 pub(crate) const UNAWAITED: OpId = OpId(0);
 

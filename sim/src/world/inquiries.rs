@@ -104,12 +104,12 @@ impl World {
         };
         let standbys = quorum.members.keys().filter_map(|name| self.setup.host(name)).filter(answers);
         let end = |host| postgres(host).data.as_ref().map(|data| data.end);
-        let mut inventory = Inventory::default();
-        inventory.commits_end = end(host);
-        inventory.slots = Some(BTreeSet::new());
-        inventory.flushed =
-            standbys.filter_map(|peer| Some((self.setup.name(peer).clone(), end(peer)?))).collect();
-        inventory
+        Inventory {
+            commits_end: end(host),
+            slots: Some(BTreeSet::new()),
+            flushed: standbys.filter_map(|peer| Some((self.setup.name(peer).clone(), end(peer)?))).collect(),
+            ..Inventory::default()
+        }
     }
 
     /// The inquiry that this host's next probe answers. Only models answer inquiries in this way.

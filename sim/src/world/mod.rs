@@ -46,5 +46,3 @@ pub(crate) use acks::{CHECKED_PROMOTION, EXCUSED_PROMOTION, FORCED_PROMOTION};
 pub use ghost::{DataViolation, GhostState};
 pub use output::{StepOutput, Transition};
 pub use state::{Setup, World};
-
-deprecated_aliases!(world);

@@ -27,11 +27,13 @@ impl Setup {
 
 /// Gives a new node the options that the agent always sets.
 pub(super) fn with_agent_options(node: Node) -> Node {
-    let mut options = Options::default();
-    options.asks_peers = true;
-    options.awaits_late_answers = true;
-    options.crash_failover = true;
-    options.tick = Some(Span(1));
+    let options = Options {
+        asks_peers: true,
+        awaits_late_answers: true,
+        crash_failover: true,
+        tick: Some(Span(1)),
+        ..Options::default()
+    };
     node.with_options(options)
 }
 

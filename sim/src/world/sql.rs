@@ -45,8 +45,7 @@ impl World {
         if let Instance::Primary { followers, .. } = &mut instance
             && !self.has_sql(host)
         {
-            let mut signals = Signals::default();
-            signals.server_replied = true;
+            let signals = Signals { server_replied: true, ..Signals::default() };
             if !signals.is_working() {
                 return Instance::Unknown;
             }

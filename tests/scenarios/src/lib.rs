@@ -18,10 +18,7 @@
 //! time of the fault: `primary`, `standby` (the first other host) or `other` (the remaining host).
 
 mod aliases;
-mod compat;
 mod scenario;
 
 pub use aliases::with_current_name;
-#[doc(hidden)]
-pub use compat::Way;
 pub use scenario::{Expect, ROLES, RejoinMethod, Scenario, Step, all, parse, read};

@@ -151,7 +151,6 @@ enum LabCommand {
     /// Compares Primacy with Patroni under the same faults, or runs another benchmark.
     Bench(bench::Arguments),
     /// Measures the agent's response times and memory use.
-    #[command(visible_alias = "figures")]
     Benchmark,
     /// Runs a program in the network namespace of a host.
     Exec {

@@ -17,7 +17,7 @@ fn tests_cited_for_hazards_exist() {
         code.contains(&format!("fn {name}()"))
             || worlds.lines().any(|line| line.split(' ').next() == Some(name))
             || root().join(name).is_file()
-            || bugs.iter().any(|bug| bug.is_named(name))
+            || bugs.iter().any(|bug| bug.name == *name)
             || primacy_tests::faults::find(name).is_some()
             || primacy_tests::cases::select(std::slice::from_ref(name)).is_ok()
     };

@@ -1,7 +1,7 @@
 //! The module tree of a crate and the references between its modules.
 //!
 //! Names are followed through `use` declarations to the module that defines them, so a re-export does not hide a
-//! dependency. Test code, `compat` modules and `#[doc(hidden)]` aliases are left out.
+//! dependency. Test code and the `#[doc(hidden)]` modules that support tests are left out.
 
 use super::repository::{parse, root};
 use proc_macro2::{TokenStream, TokenTree};
@@ -71,7 +71,7 @@ impl Crate {
                 module.visit_item(item);
                 continue;
             };
-            if is_excluded(&child.attrs) || child.ident == "compat" {
+            if is_excluded(&child.attrs) {
                 continue;
             }
             let name = child.ident.to_string();
@@ -116,7 +116,6 @@ impl Crate {
                 "crate" => current.clear(),
                 "super" => drop(current.pop()),
                 "self" => {}
-                "compat" => return None,
                 _ if self.0.contains_key(&[&current[..], &path[index..=index]].concat()) => {
                     current.push(segment.clone())
                 }
@@ -148,7 +147,7 @@ impl Crate {
     }
 }
 
-/// Whether the attributes mark test-only code or a hidden compatibility alias.
+/// Whether the attributes mark code for tests.
 pub fn is_excluded(attributes: &[syn::Attribute]) -> bool {
     attributes.iter().filter_map(|attribute| attribute.meta.require_list().ok()).any(|list| {
         let arguments = list.tokens.to_string();

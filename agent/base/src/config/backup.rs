@@ -36,7 +36,6 @@ const DEFAULT_OPTIONS: [(&str, &str); 6] = [
 
 /// The repository and the schedule.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Backup {
     /// An absolute path, or `s3://BUCKET/PATH`.
     pub repository: String,

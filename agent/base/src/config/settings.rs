@@ -157,22 +157,25 @@ impl Settings {
 
     /// The settings of the failover protocol that are not part of [`core`](Settings::core).
     pub fn options(&self) -> Options {
-        let mut options = Options::default();
-        options.standby_cluster = self.standby_cluster.is_some();
-        options.awaits_configuration = true;
-        options.timelines_to_skip =
-            primacy_core::policy::standby_cluster::timelines_to_skip(&self.scope, &self.name);
-        options.asks_peers = true;
-        options.awaits_late_answers = true;
-        options.detects_restore = true;
-        // The leader's keys expire after `ttl`, and only then are routes empty.
-        options.cut_off_timeout = Some(self.core.ttl + primacy_core::Span::secs(20));
-        options.crash_failover = self.crash_failover;
-        options.suspend_timeout = self.methods.suspend_timeout;
-        options.retry_timeout = self.retry_timeout;
-        options.bootstrap_from_backup = self.methods.bootstrap.is_some();
-        options.clone_without_leader = self.methods.replica.iter().any(Method::needs_no_leader);
-        options
+        Options {
+            standby_cluster: self.standby_cluster.is_some(),
+            awaits_configuration: true,
+            timelines_to_skip: primacy_core::policy::standby_cluster::timelines_to_skip(
+                &self.scope,
+                &self.name,
+            ),
+            asks_peers: true,
+            awaits_late_answers: true,
+            detects_restore: true,
+            // The leader's keys expire after `ttl`, and only then are routes empty.
+            cut_off_timeout: Some(self.core.ttl + primacy_core::Span::secs(20)),
+            crash_failover: self.crash_failover,
+            suspend_timeout: self.methods.suspend_timeout,
+            retry_timeout: self.retry_timeout,
+            bootstrap_from_backup: self.methods.bootstrap.is_some(),
+            clone_without_leader: self.methods.replica.iter().any(Method::needs_no_leader),
+            ..Options::default()
+        }
     }
 
     /// The REST endpoint of the member that the configuration describes, if it describes one.

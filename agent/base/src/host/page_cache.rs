@@ -53,7 +53,6 @@ impl Residency {
 
 /// The memory of this host or of this process's cgroups, whichever is less, in bytes.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Room {
     /// All memory.
     pub total: u64,

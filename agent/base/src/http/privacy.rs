@@ -5,7 +5,6 @@ use primacy_tls::ServerVerification;
 
 /// How the REST API protects data less than replication.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
-#[non_exhaustive]
 pub enum Exposure {
     /// The data would not be encrypted.
     #[error(

@@ -5,7 +5,6 @@ use serde::{Deserialize, Serialize};
 /// The field `primacy.backup` of `GET /patroni`. Times are in seconds since 1970.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Report {
     /// Whether this member has tried to read the repository yet.
     pub is_checked: bool,
@@ -55,7 +54,6 @@ impl Report {
 /// A period of time.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Period {
     /// Its start.
     pub from: i64,
@@ -73,7 +71,6 @@ impl Period {
 /// The results of one kind of job.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Results {
     /// The member that runs one.
     pub running_on: Option<String>,

@@ -153,7 +153,6 @@ topics! {
 
 /// Further topics. New ones belong here, because [`Topics`] and [`Overview`] are exhaustive.
 #[derive(Default)]
-#[non_exhaustive]
 pub struct ExtraTopics {
     /// Replica creator: why the data directory could not be cloned from the upstream of a standby cluster.
     pub remote_clone_error: Topic<Option<String>>,

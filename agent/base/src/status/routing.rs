@@ -24,7 +24,6 @@ pub struct RoutingReport {
 
 /// The whole body.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct RoutingDocument {
     /// The fields that every release sends.
     #[serde(flatten)]

@@ -1,7 +1,5 @@
 //! Where this standby gets its WAL, as published in its member key and its status document.
 
-#[allow(deprecated, reason = "the old name stays exported")]
-pub use crate::compat::is_detached_by_design;
 use primacy_core::instance::Instance;
 use primacy_core::policy::topology::Upstream;
 use primacy_core::{DataDirId, Epoch, Name, Node};

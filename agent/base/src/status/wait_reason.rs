@@ -188,11 +188,11 @@ mod tests {
         let records = vec![Record::Reign(lease), Record::Rule(rule), Record::Member(c)];
         let event = WatchEvent::Changed(Revision(9), records);
         let at = Time(1_000_000_000);
-        drop(node.handle(at, Input::Instance(Observation { instance, ..Observation::NOTHING })));
-        drop(node.handle(at, Input::News(event)));
+        drop(node.step(at, Input::Instance(Observation { instance, ..Observation::NOTHING }).into()));
+        drop(node.step(at, Input::News(event).into()));
         let view = View { as_of: Revision(9), ..node.view().clone() };
         for id in 1..9 {
-            drop(node.handle(at, Input::Answered(OpId(id), Response::Read(Some(view.clone())))));
+            drop(node.step(at, Input::Answered(OpId(id), Response::Read(Some(view.clone()))).into()));
         }
         (node, at)
     }
@@ -202,7 +202,7 @@ mod tests {
         let data = Data { system: SystemId(1), position: Position::default(), forks: Arc::default() };
         let standby = Instance::Standby { data, source: None, streaming: false, ready: true, starved: false };
         let (mut node, at) = node(standby, "a", &["b"], 0, true);
-        drop(node.handle(at, Input::News(WatchEvent::Interrupted)));
+        drop(node.step(at, Input::News(WatchEvent::Interrupted).into()));
         let text = wait_reason(&node, at + TTL + ELECTION, "/service/x/").expect("no leader");
         assert!(text.contains("cannot read from etcd") && !text.contains("primacy failover"), "{text}");
     }
@@ -220,7 +220,7 @@ mod tests {
                 let copy = DataDirId(4);
                 Record::Pledge(WalSeal { member, epoch, held: true, position: position(*lsn), copy })
             });
-            drop(node.handle(at, Input::News(WatchEvent::Changed(Revision(10), seals.collect()))));
+            drop(node.step(at, Input::News(WatchEvent::Changed(Revision(10), seals.collect())).into()));
             wait_reason(&node, at + after, "/service/x/")
         };
         let late = TTL + ELECTION;
@@ -247,7 +247,7 @@ mod tests {
                 LeaseRecord { epoch: Epoch(2), ..LeaseRecord::clone(node.view().reign.as_ref().unwrap()) };
             let heartbeat = primacy_core::store::Heartbeat::new(Epoch(2), end, Nonce(0));
             let claim = vec![Record::Reign(lease), Record::Beat(heartbeat)];
-            drop(node.handle(at, Input::News(WatchEvent::Changed(Revision(10), claim))));
+            drop(node.step(at, Input::News(WatchEvent::Changed(Revision(10), claim)).into()));
             let text = wait_reason(&node, at + TTL + ELECTION, "/service/x/").expect("no leader");
             assert!(text.contains(advice), "{text}");
         }
@@ -258,11 +258,11 @@ mod tests {
         let data = Data { system: SystemId(1), position: Position::default(), forks: Arc::default() };
         let standby = Instance::Standby { data, source: None, streaming: false, ready: true, starved: false };
         let (mut node, at) = node(standby, "a", &["b"], 0, true);
-        drop(node.handle(at, Input::News(WatchEvent::Interrupted)));
+        drop(node.step(at, Input::News(WatchEvent::Interrupted).into()));
         let read = (1..9).map(OpId).find(|id| {
             let view = View { as_of: Revision(11), rule: None, ..node.view().clone() };
             let before = node.view().as_of;
-            drop(node.handle(at, Input::Answered(*id, Response::Read(Some(view)))));
+            drop(node.step(at, Input::Answered(*id, Response::Read(Some(view))).into()));
             node.view().as_of > before
         });
         assert!(read.is_some(), "the node has read the store again");

@@ -4,7 +4,6 @@ use tokio::sync::watch;
 
 /// A request to load the primary's pages at full speed.
 #[derive(Clone, Copy, Debug, Default)]
-#[non_exhaustive]
 pub struct Request {
     /// Counts the requests.
     pub number: u64,
@@ -14,7 +13,6 @@ pub struct Request {
 
 /// The results of warming on this member.
 #[derive(Clone, Copy, Debug, Default)]
-#[non_exhaustive]
 pub struct Report {
     /// The number of the last request that has been handled.
     pub answered: u64,
@@ -32,7 +30,6 @@ pub struct Report {
 
 /// The channels between the thread that warms the cache and the rest of the agent.
 #[derive(Clone, Default)]
-#[non_exhaustive]
 pub struct Warming {
     /// The latest request.
     pub request: watch::Sender<Request>,

@@ -18,8 +18,7 @@ const CHECK_TIMEOUT: Span = Span::secs(20);
 
 /// Creates the adapter for the instance that `settings` describe.
 pub(super) fn create(settings: &Settings, run_dir: PathBuf) -> anyhow::Result<Postgres> {
-    let mut options = Options::default();
-    options.standby_slots = true;
+    let mut options = Options { standby_slots: true, ..Options::default() };
     options.database.clone_from(&settings.postgres.database);
     options.bootstrap_hba.clone_from(&settings.postgres.bootstrap_hba);
     let is_external = |path: &PathBuf| path.parent() != Some(settings.postgres.data_dir.as_path());

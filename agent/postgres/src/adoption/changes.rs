@@ -20,7 +20,6 @@ const NOT_COMPARED: [&str; 5] =
 
 /// A parameter whose value differs after the adoption.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ParameterChange {
     /// The lowercase name.
     pub name: String,

@@ -39,7 +39,6 @@ const KEEP_TEXT: &str = "This file keeps pg_dropcluster from removing the direct
 
 /// A cluster of Debian's tools whose removal would delete a member's data directory.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct DebianCluster {
     /// The major version under which it is registered.
     pub version: String,
@@ -53,7 +52,6 @@ pub struct DebianCluster {
 
 /// The result of [`DebianCluster::unregister`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Unregistered {
     /// Debian's tools no longer list the cluster.
     Now,

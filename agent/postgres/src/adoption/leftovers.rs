@@ -26,7 +26,6 @@ const AUTO_FAILOVER_ALTERED: [&str; 2] = ["default_transaction_read_only", "sync
 
 /// The traces of another manager in a data directory.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Leftovers {
     /// The manager's name.
     pub manager: &'static str,

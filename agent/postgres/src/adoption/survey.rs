@@ -38,7 +38,6 @@ FROM pg_control_system(), pg_control_checkpoint() LEFT JOIN pg_stat_get_wal_rece
 
 /// The state and configuration of a running server.
 #[derive(Clone, Debug, Deserialize)]
-#[non_exhaustive]
 pub struct RunningServer {
     system_id: i64,
     /// The server is a standby.

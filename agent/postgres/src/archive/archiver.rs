@@ -24,7 +24,6 @@ SELECT current_setting('archive_mode') <> 'off', archived_count, failed_count,
 
 /// An extract of `pg_stat_archiver`.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct ArchiverStats {
     /// The server was started with archiving enabled.
     pub enabled: bool,

@@ -26,7 +26,6 @@ const RECORD_LIMIT: &str = "--limit=10000";
 
 /// The extent to which a running server's commits reach the archive.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct Coverage {
     /// Set if the database was archived and no longer is: the role that has the record, as an SQL identifier.
     pub ended: Option<String>,

@@ -13,7 +13,6 @@ const SKIPPED_FOR: &str = "skipped by the promotion of a standby cluster to time
 
 /// A history file in the archive.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ArchivedHistory {
     /// The timeline and its ancestors.
     pub forks: TimelineHistory,

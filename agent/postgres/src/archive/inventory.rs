@@ -34,7 +34,6 @@ pub enum Marker {
 
 /// A file in `pg_wal`, in the spool, or in both.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct WalFile {
     /// The file name.
     pub name: String,
@@ -52,7 +51,6 @@ pub struct WalFile {
 
 /// The local WAL files, and the space that is left for more.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct Inventory {
     /// Sorted by name.
     pub files: Vec<WalFile>,

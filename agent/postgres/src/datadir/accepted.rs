@@ -39,7 +39,6 @@ static INSTALLING: Mutex<()> = Mutex::new(());
 
 /// The description of a copy that is prepared to become the data directory.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct AcceptedCopy {
     /// The ID of the data directory.
     pub id: u64,
@@ -52,7 +51,6 @@ pub struct AcceptedCopy {
 
 /// A data directory of the new version, before its installation.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Upgraded {
     /// The number of the cluster's procedure.
     pub procedure: u64,

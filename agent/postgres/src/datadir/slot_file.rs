@@ -94,7 +94,6 @@ impl SlotFile {
 
 /// A persistent replication slot in the data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct StoredSlot {
     /// The slot's name.
     pub name: String,

@@ -27,7 +27,6 @@ const LIBC_VERSION: &str = "SELECT max(collversion) FROM pg_collation WHERE coll
 
 /// A collation of which the new version of PostgreSQL has another version.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct ChangedCollation {
     /// Its name, or the locale of a database's default collation.
     pub name: String,

@@ -30,7 +30,6 @@ const REPLAY_PATIENCE: Duration = Duration::from_secs(2);
 
 /// The result of [`MajorUpgrade::link_and_verify`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Linking {
     /// The new data directory is complete and durable.
     Verified,
@@ -141,8 +140,7 @@ impl MajorUpgrade {
         let bundle = self.bundle();
         let control = own.clone();
         let built = blocking(move |go_on| build_from(&bundle, &old, &control, &dir, go_on)).await?;
-        let mut found = NewDirectory::default();
-        found.has_checksums = own.has_checksums;
+        let mut found = NewDirectory { has_checksums: own.has_checksums, ..NewDirectory::default() };
         if let Some(built) = &built {
             found.is_at_checkpoint = true;
             found.has_all_files = built.difference.is_none();

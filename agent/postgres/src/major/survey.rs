@@ -118,7 +118,6 @@ SELECT json_build_object(
 /// What a server has that matters to an upgrade.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Survey {
     /// The role that `initdb` has created.
     pub(super) superuser: String,

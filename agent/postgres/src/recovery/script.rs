@@ -44,7 +44,6 @@ const DRAIN_TIME: Duration = Duration::from_millis(200);
 
 /// A user's command that restores a backup.
 #[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
 pub struct RestoreScript<'a> {
     /// The name of the method, for messages.
     pub name: &'a str,

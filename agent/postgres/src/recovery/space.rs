@@ -40,7 +40,6 @@ const WAL_BYTES: u64 = 32 << 20;
 
 /// A file system that a clone writes to.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct VolumeSpace {
     /// The data directory, tablespace or WAL directory that is on it.
     pub path: PathBuf,
@@ -53,7 +52,6 @@ pub struct VolumeSpace {
 
 /// An existing data directory.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct CopySpace {
     /// `None` for the data directory that is still in place.
     pub quarantined: Option<QuarantinedDir>,
@@ -65,7 +63,6 @@ pub struct CopySpace {
 
 /// The result of [`Postgres::survey_space`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct SpaceSurvey {
     /// The data directory's volume, followed by the others.
     pub volumes: Vec<VolumeSpace>,

@@ -7,7 +7,6 @@ use tokio::time::Instant;
 
 /// The state of a standby's replay delay.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct DelayStatus {
     /// A delay is set, in any configuration file.
     pub configured: bool,

@@ -24,7 +24,6 @@ const STREAMING_WAIT: Duration = Duration::from_millis(150);
 
 /// Where a standby gets its WAL. The default is the archive alone, through the member's `restore_command`.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct WalSources {
     /// The server to stream from, if any.
     pub upstream: Option<Upstream>,
@@ -44,7 +43,6 @@ pub struct WalSources {
 
 /// The replication slot that a standby streams through.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum SlotChoice {
     /// The slot named after this member. It is created if it is missing.
     #[default]
@@ -64,7 +62,6 @@ const RESTORE_LIMIT: &str = "restore-limit";
 
 /// The `restore_command` of a standby.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum RestoreChoice {
     /// The member's own command, if it has one, restricted to the cluster's timelines.
     #[default]

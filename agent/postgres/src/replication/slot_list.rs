@@ -30,7 +30,6 @@ SELECT jsonb_build_object(
 
 /// The persistent slots of a server.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
-#[non_exhaustive]
 pub struct SlotList {
     /// The timeline of a primary; `None` for a server in recovery.
     pub timeline: Option<u32>,
@@ -50,7 +49,6 @@ pub struct SlotList {
 
 /// One row of `pg_replication_slots`.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
-#[non_exhaustive]
 pub struct ListedSlot {
     /// The slot's name.
     pub name: String,

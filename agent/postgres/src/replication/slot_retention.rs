@@ -26,7 +26,6 @@ const REMOTE: &str = "SELECT slot_name, restart_lsn FROM pg_replication_slots \
 
 /// The local slots that retain WAL.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
-#[non_exhaustive]
 pub struct SlotReport {
     /// The redo point of the last checkpoint or restartpoint. Later WAL is kept without any slot.
     pub redo: u64,
@@ -43,7 +42,6 @@ pub struct SlotReport {
 
 /// One replication slot.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
-#[non_exhaustive]
 pub struct SlotState {
     /// The slot's name.
     pub name: String,

@@ -39,37 +39,6 @@ struct Slot {
 }
 
 impl Postgres {
-    /// Makes the slots of a primary match the permanent slots plus one for each other member, and drops those
-    /// of former members. A slot that retains no WAL is recreated: it has exceeded `max_slot_wal_keep_size`,
-    /// or was created without reserving WAL. Active slots are not changed.
-    ///
-    /// # Errors
-    /// If the server is not a primary. If a slot cannot be created or dropped; the others are still handled.
-    pub async fn ensure_primary_slots(
-        &self,
-        members: &BTreeSet<String>,
-        deadline: Instant,
-    ) -> Result<(), Error> {
-        if self.written_timeline(deadline).await?.is_none() {
-            return Err(Error::Unfit(
-                "cannot maintain the primary's slots: the server is a standby".to_owned(),
-            ));
-        }
-        self.ensure_slots(members, deadline).await
-    }
-
-    /// Like [`Postgres::ensure_primary_slots`], on a server of either role. On a standby, the caller has to
-    /// [advance](Postgres::advance_slot) the slots.
-    ///
-    /// # Errors
-    /// If a slot cannot be created or dropped; the others are still handled.
-    pub async fn ensure_slots(&self, members: &BTreeSet<String>, deadline: Instant) -> Result<(), Error> {
-        let others = members.iter().filter(|name| **name != self.setup().name);
-        let mut wanted: BTreeSet<String> = others.map(|name| slot_name(name)).collect();
-        wanted.extend(self.slots.permanent());
-        self.ensure_physical_slots(&wanted, deadline).await
-    }
-
     /// Creates the physical slots with these names, and drops the other inactive ones among the
     /// [managed](Postgres::managed_slots) slots. A slot that retains no WAL is recreated.
     ///
@@ -93,50 +62,6 @@ impl Postgres {
             failed = failed.or(created.err());
         }
         failed.map_or(Ok(()), Err)
-    }
-
-    /// The subset of `members` that have a slot on this server.
-    ///
-    /// # Errors
-    /// If the server does not answer by the deadline.
-    pub async fn members_with_slot(
-        &self,
-        mut members: BTreeSet<String>,
-        deadline: Instant,
-    ) -> Result<BTreeSet<String>, Error> {
-        if !members.is_empty() {
-            let existing = self.slots.existing(deadline).await?;
-            members.retain(|name| existing.contains_key(&slot_name(name)));
-        }
-        Ok(members)
-    }
-
-    /// Creates a standby's missing permanent slots, and advances them to their positions on the source.
-    /// Inactive slots that are no longer configured are dropped.
-    ///
-    /// # Errors
-    /// If the source or this server cannot be queried, or a slot cannot be created or advanced.
-    pub async fn sync_permanent_slots(&self, source: &Upstream, deadline: Instant) -> Result<(), Error> {
-        self.slots.drop_leftovers(deadline).await?;
-        let wanted = self.slots.permanent();
-        if wanted.is_empty() {
-            return Ok(());
-        }
-        let positions = self.source_slots(source, deadline).await?;
-        // Invalidated slots have just been dropped, and are recreated below.
-        let existing = self.slots.existing(deadline).await?;
-        let mut managed = self.slots.managed()?;
-        managed.extend(wanted.iter().cloned());
-        self.slots.set_managed(&managed).await?;
-        for (name, lsn) in positions.iter().filter(|(name, _)| wanted.contains(*name)) {
-            if !existing.contains_key(name) {
-                let statement =
-                    format!("SELECT pg_create_physical_replication_slot({}, true)", literal(name));
-                self.sql.execute("create a slot", &statement, deadline).await?;
-            }
-            self.advance_slot(name, *lsn, deadline).await?;
-        }
-        Ok(())
     }
 
     /// Makes a source retain WAL for this member from now on, before a clone or a rewind. Returns whether it does.

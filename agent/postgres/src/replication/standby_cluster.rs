@@ -28,7 +28,6 @@ const SOURCES_QUERY: &str = "SELECT pg_last_wal_replay_lsn() || ' ' || coalesce(
 
 /// The WAL of another server.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct SourceHistory {
     /// The system identifier.
     pub system_id: u64,

@@ -35,7 +35,6 @@ const FUNCTION_LEVELS: &str = r"
 
 /// The findings in the catalogs of one database.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Deserialize)]
-#[non_exhaustive]
 pub struct UnreplicatedObjects {
     /// The functions that lower `synchronous_commit`, in the form `function public.f in database app: off`.
     pub functions: Vec<String>,

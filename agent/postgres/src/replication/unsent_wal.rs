@@ -18,7 +18,6 @@ use tokio::time::Instant;
 
 /// A range of WAL that is durable on the primary, so that crash recovery keeps it too.
 #[derive(Clone, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct UnsentWal {
     /// The timeline.
     pub timeline: u32,

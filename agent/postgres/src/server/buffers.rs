@@ -8,7 +8,6 @@ use tokio::time::Instant;
 
 /// The use of a running server's buffers.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct BufferUse {
     /// `shared_buffers`, in pages.
     pub buffers: u64,

@@ -6,7 +6,6 @@ use tokio::time::Instant;
 
 /// The state of data checksums on a running server.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct ChecksumStatus {
     /// Whether `data_checksums` is on.
     pub enabled: bool,

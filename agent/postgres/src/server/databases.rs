@@ -34,18 +34,14 @@ impl Postgres {
             || self.postmaster.is_stopping()
     }
 
-    /// Runs [`Postgres::restore_login`] if `login` is set, and then [`Postgres::maintain_sessions`].
+    /// Runs [`Postgres::restore_login`] if `login` is set, records the fallback databases, and closes the sessions if a user's
+    /// command or a smart shutdown waits for them.
     pub async fn check_sessions(&self, login: bool, deadline: Instant) {
         let probed = self.sql.snapshot().zip(Some(login && self.setup().synchronous));
         let has_login = !login || self.check_login(deadline).await;
         let is_complete =
             check_databases(&self.setup(), &self.postmaster, &self.sql, deadline).await && has_login;
         self.sql.set_checked(probed.filter(|_| is_complete));
-    }
-
-    /// Records the fallback databases, and closes the sessions if a user's command or a smart shutdown waits for them.
-    pub async fn maintain_sessions(&self, deadline: Instant) {
-        check_databases(&self.setup(), &self.postmaster, &self.sql, deadline).await;
     }
 }
 

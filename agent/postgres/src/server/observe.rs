@@ -16,7 +16,6 @@ use tokio::time::Instant;
 
 /// The part of a running server's status that can be read without SQL.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Observation {
     /// The system identifier.
     pub system_id: u64,

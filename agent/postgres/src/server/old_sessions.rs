@@ -10,7 +10,6 @@ const BACKUP_TOOLS: &str = "^(pg_dump|pg_rewind|pg_probackup|pgbackrest|barman|w
 
 /// The result of [`Postgres::end_sessions_before`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct OldSessions {
     /// The sessions that were told to end.
     pub ended: u64,

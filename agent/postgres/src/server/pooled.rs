@@ -11,7 +11,6 @@ use tokio::time::Instant;
 
 /// A session's present transaction.
 #[derive(Clone, Debug, PartialEq, Eq, Deserialize)]
-#[non_exhaustive]
 pub struct OpenTransaction {
     /// The ID of the server process.
     pub pid: u32,

@@ -69,7 +69,6 @@ SELECT current_setting('primacy.software')";
 
 /// How well a host's software suits the databases. Agents of different releases exchange it.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct SoftwareReport {
     /// Each problem, such as `the extension postgis is not installed`, with the databases that have it.
     pub problems: BTreeMap<String, Vec<String>>,

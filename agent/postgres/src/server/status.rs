@@ -1,11 +1,9 @@
 //! Reads the role and WAL position of the running server.
 
-use crate::datadir::inspect::DataDirState;
 use crate::datadir::timelines::TimelineHistory;
 use crate::error::Error;
 use crate::handle::Postgres;
 use crate::lsn::{Position, parse_lsn, parse_named_lsns};
-use crate::runner::Runner;
 use crate::server::config::sync_standbys::SyncStandbys;
 use crate::settings::Setup;
 use serde_json::Value;
@@ -228,20 +226,4 @@ fn parse_error() -> Error {
     Error::Unfit("cannot parse the result of the status query".to_owned())
 }
 
-impl Postgres {
-    /// Returns the status of the running server or, as the inner `Err`, the state of the data directory if no
-    /// server runs.
-    ///
-    /// # Errors
-    /// If a running server does not answer, or the data directory cannot be read.
-    pub async fn probe_or_inspect(
-        &self,
-        runner: &impl Runner,
-        deadline: Instant,
-    ) -> Result<Result<Box<ServerStatus>, DataDirState>, Error> {
-        if runner.any_left().await.map_err(Error::runner("check for PostgreSQL processes"))? {
-            return self.probe(deadline).await.map(|probe| Ok(Box::new(probe)));
-        }
-        self.inspect(deadline).await.map(Err)
-    }
-}
+impl Postgres {}

@@ -94,7 +94,7 @@ fn restores_missing_wal_but_no_unelected_timeline() {
             a.wait_for_standbys(&[]).await;
             recycle(&a, &a.segment(b.inspected().await.position.lsn)).await;
             // The leader's agent replaces an invalidated slot, which PostgreSQL 18 does not let a standby use.
-            a.postgres.ensure_primary_slots(&["b".to_owned()].into(), soon()).await.unwrap();
+            a.postgres.ensure_physical_slots(&["b".to_owned()].into(), soon()).await.unwrap();
 
             // The archive gets the history file of a later promotion that no election authorized.
             a.run_sql("CREATE TABLE t AS SELECT generate_series(1, 1000)").await;

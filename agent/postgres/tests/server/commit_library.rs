@@ -331,8 +331,7 @@ fn an_unusable_file_prevents_no_start_and_asks_for_no_restart() {
         runtime().block_on(async {
             let mut a = Node::new("unusable");
             let copy = a.root.join(FILE_NAME);
-            let mut options = Options::default();
-            options.packaged_library = Some(copy.clone());
+            let options = Options { packaged_library: Some(copy.clone()), ..Options::default() };
             a.postgres = Postgres::with_options(a.postgres.current_settings().as_ref().clone(), options);
             // As on a full disk, the file cannot be written.
             fs::create_dir(a.root.join("run").join(FILE_NAME)).unwrap();

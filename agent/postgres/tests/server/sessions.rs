@@ -22,7 +22,7 @@ fn backends(node: &Node, text: &str) -> usize {
 async fn succeeds(node: &Node, mut client: Child) -> bool {
     while client.try_wait().unwrap().is_none() {
         drop(node.postgres.probe(soon()).await);
-        node.postgres.maintain_sessions(soon()).await;
+        node.postgres.check_sessions(false, soon()).await;
         sleep(PAUSE).await;
     }
     client.wait().unwrap().success()

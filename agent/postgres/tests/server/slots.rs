@@ -35,26 +35,20 @@ fn each_member_has_a_slot_and_user_slots_are_untouched() {
             a.run_sql("SELECT pg_create_logical_replication_slot('theirs', 'pgoutput')").await;
             // This slot exists already, but reserves no WAL.
             a.run_sql("SELECT pg_create_physical_replication_slot('c')").await;
-            a.postgres.ensure_primary_slots(&members(&["a", "B-1", "c"]), soon()).await.unwrap();
-            assert_eq!(
-                a.postgres.members_with_slot(members(&["B-1", "gone"]), soon()).await.unwrap(),
-                members(&["B-1"])
-            );
+            a.postgres.ensure_physical_slots(&members(&["b_1", "c"]), soon()).await.unwrap();
             let users = ["mine|physical|f|f", "theirs|logical|f|t"];
             assert_eq!(slots(&a), ["b_1|physical|f|t", "c|physical|f|t", users[0], users[1]]);
 
             // An active slot stays, even if its member is not listed.
             let d = standby("d", &a).await;
-            a.postgres.ensure_primary_slots(&members(&["c"]), soon()).await.unwrap();
+            a.postgres.ensure_physical_slots(&members(&["c"]), soon()).await.unwrap();
             wait_for_slots(&a, &["c|physical|f|t", "d|physical|t|t", users[0], users[1]]).await;
-            a.postgres.ensure_primary_slots(&members(&["d"]), soon()).await.unwrap();
-            a.postgres.ensure_primary_slots(&members(&[]), soon()).await.unwrap();
+            a.postgres.ensure_physical_slots(&members(&["d"]), soon()).await.unwrap();
+            a.postgres.ensure_physical_slots(&members(&[]), soon()).await.unwrap();
             assert_eq!(slots(&a), ["d|physical|t|t", users[0], users[1]]);
-            let refused = d.postgres.ensure_primary_slots(&members(&["a"]), soon()).await.unwrap_err();
-            assert_eq!(refused.to_string(), "cannot maintain the primary's slots: the server is a standby");
             d.postgres.stop(&d.runner, soon()).await.unwrap();
             a.wait_for_standbys(&[]).await;
-            a.postgres.ensure_primary_slots(&members(&[]), soon()).await.unwrap();
+            a.postgres.ensure_physical_slots(&members(&[]), soon()).await.unwrap();
             assert_eq!(slots(&a), users);
         });
     }
@@ -69,9 +63,9 @@ fn permanent_slot_exists_on_every_member_and_follows_the_primary() {
             };
             let a = start_new_primary(permanent(Node::new("p"))).await;
             let b = join_as_standby(permanent(Node::new("q")), &a, &TimelineHistory::new()).await;
-            a.postgres.ensure_primary_slots(&members(&["p", "q"]), soon()).await.unwrap();
-            b.postgres.sync_permanent_slots(&a.upstream(), soon()).await.unwrap();
-            assert_eq!(slots(&b), ["backup|physical|f|t"], "a member has no slot for itself");
+            a.postgres.ensure_physical_slots(&members(&["backup", "q"]), soon()).await.unwrap();
+            b.postgres.ensure_physical_slots(&members(&["backup"]), soon()).await.unwrap();
+            assert_eq!(slots(&b), ["backup|physical|f|t"]);
 
             let at = "SELECT restart_lsn FROM pg_replication_slots WHERE slot_name = 'backup'";
             let moved = "SELECT pg_replication_slot_advance('backup', pg_current_wal_flush_lsn())";
@@ -79,7 +73,8 @@ fn permanent_slot_exists_on_every_member_and_follows_the_primary() {
             b.wait_for_wal(a.position().await).await;
             a.query(moved);
             assert_ne!(a.query(at), b.query(at));
-            b.postgres.sync_permanent_slots(&a.upstream(), soon()).await.unwrap();
+            let positions = b.postgres.source_slots(&a.upstream(), soon()).await.unwrap();
+            b.postgres.advance_slot("backup", positions["backup"], soon()).await.unwrap();
             assert_eq!(a.query(at), b.query(at));
 
             // The slot survives `follow`, and is dropped once it is no longer configured.
@@ -98,7 +93,7 @@ fn invalidated_slot_is_recreated() {
         runtime().block_on(async {
             let parameters = [("wal_keep_size", "0"), ("max_slot_wal_keep_size", "1MB")];
             let a = start_new_primary(Node::with("e", &["--wal-segsize=1"], &parameters)).await;
-            a.postgres.ensure_primary_slots(&members(&["x"]), soon()).await.unwrap();
+            a.postgres.ensure_physical_slots(&members(&["x"]), soon()).await.unwrap();
             let status = || a.query("SELECT wal_status FROM pg_replication_slots");
             let until = soon();
             while status() != "lost" {
@@ -107,7 +102,7 @@ fn invalidated_slot_is_recreated() {
                 a.run_sql("INSERT INTO t SELECT generate_series(1, 50000)").await;
                 a.run_sql("CHECKPOINT").await;
             }
-            a.postgres.ensure_primary_slots(&members(&["x"]), soon()).await.unwrap();
+            a.postgres.ensure_physical_slots(&members(&["x"]), soon()).await.unwrap();
             assert_eq!(status(), "reserved");
         });
     }
@@ -119,10 +114,10 @@ fn standby_streams_without_a_slot() {
         runtime().block_on(async {
             let a = start_new_primary(Node::with("f", &[], &[("max_replication_slots", "1")])).await;
             let b = standby("g", &a).await;
-            a.postgres.ensure_primary_slots(&members(&["g"]), soon()).await.unwrap();
+            a.postgres.ensure_physical_slots(&members(&["g"]), soon()).await.unwrap();
             b.postgres.stop(&b.runner, soon()).await.unwrap();
             a.wait_for_standbys(&[]).await;
-            let full = a.postgres.ensure_primary_slots(&members(&["x", "y"]), soon()).await.unwrap_err();
+            let full = a.postgres.ensure_physical_slots(&members(&["x", "y"]), soon()).await.unwrap_err();
             assert!(full.to_string().contains("all replication slots are in use"), "{full}");
             b.postgres.start_standby(&b.runner, soon()).await.unwrap();
             b.postgres.follow(&a.upstream(), &TimelineHistory::new(), soon()).await.unwrap();
@@ -133,7 +128,7 @@ fn standby_streams_without_a_slot() {
             );
 
             // Once a slot is free, the next `follow` uses it.
-            a.postgres.ensure_primary_slots(&members(&["g"]), soon()).await.unwrap();
+            a.postgres.ensure_physical_slots(&members(&["g"]), soon()).await.unwrap();
             b.postgres.follow(&a.upstream(), &TimelineHistory::new(), soon()).await.unwrap();
             wait_for_slots(&a, &["g|physical|t|t"]).await;
         });
@@ -159,13 +154,13 @@ fn slot_retains_wal_for_an_absent_member_until_the_primary_is_demoted() {
             b.postgres.follow(&a.upstream(), &TimelineHistory::new(), soon()).await.unwrap();
             b.wait_for_wal(a.position().await).await;
 
-            a.postgres.ensure_primary_slots(&members(&["h", "i", "gone"]), soon()).await.unwrap();
+            a.postgres.ensure_physical_slots(&members(&["h", "i", "gone"]), soon()).await.unwrap();
             wait_for_slots(&a, &["gone|physical|f|t", "i|physical|t|t"]).await;
             a.postgres.stop(&a.runner, soon()).await.unwrap();
             b.postgres.stop_wal_sources(soon()).await.unwrap();
             b.postgres.promote(2, soon()).await.unwrap();
             assert!(slots(&b).is_empty());
-            b.postgres.ensure_primary_slots(&members(&["h", "i", "gone"]), soon()).await.unwrap();
+            b.postgres.ensure_physical_slots(&members(&["h", "i", "gone"]), soon()).await.unwrap();
             a.postgres.start_standby(&a.runner, soon()).await.unwrap();
             assert_eq!(slots(&a).len(), 2);
             a.postgres.follow(&b.upstream(), &TimelineHistory::new(), soon()).await.unwrap();

@@ -31,8 +31,7 @@ fn a_held_client_that_leaves_frees_its_place() {
 #[test]
 fn the_hold_timeout_gives_the_reason_after_declining_encryption() {
     let rig = Rig::with(|limits| limits.hold_timeout = SHORT);
-    let mut route = Route::default();
-    route.reason = "the cluster has\0no leader".into();
+    let route = Route { reason: "the cluster has\0no leader".into(), ..Route::default() };
     rig.proxy.publish(0, route);
     let mut client = rig.client(GSS_REQUEST);
     for next in [SSL_REQUEST, STARTUP] {
@@ -47,8 +46,7 @@ fn the_hold_timeout_gives_the_reason_after_declining_encryption() {
 #[test]
 fn the_hold_timeout_begins_after_a_planned_pause() {
     let rig = Rig::with(|limits| limits.hold_timeout = SHORT);
-    let mut paused = Route::default();
-    paused.is_paused = true;
+    let paused = Route { is_paused: true, ..Route::default() };
     rig.proxy.publish(0, paused);
     let mut client = rig.client(STARTUP);
     rig.wait_held(1);
@@ -64,9 +62,7 @@ fn max_held_and_a_refusing_route_end_the_wait() {
     let mut held = rig.client(STARTUP);
     rig.wait_held(1);
     rig.client(STARTUP).expect_error("57P03", "max_held is 1");
-    let mut route = Route::default();
-    route.refuse = true;
-    route.reason = "no standby".into();
+    let route = Route { refuse: true, reason: "no standby".into(), ..Route::default() };
     rig.proxy.publish(0, route);
     held.expect_error("57P03", "no standby");
 }

@@ -85,9 +85,7 @@ fn the_connection_limit_refuses_with_a_reason_until_a_session_ends() {
     rig.wait_sessions(1);
     let _second = rig.session(&server);
     rig.client(STARTUP).expect_error("53300", "max_connections is 2");
-    let mut limits = Limits::default();
-    limits.max_connections = 3;
-    limits.hold_timeout = Duration::MAX;
+    let limits = Limits { max_connections: 3, hold_timeout: Duration::MAX, ..Limits::default() };
     rig.proxy.set_limits(limits);
     round_trip(&mut rig.session(&server));
     assert_eq!(rig.stats().refused_limit_total, 2);

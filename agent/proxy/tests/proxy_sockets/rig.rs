@@ -57,12 +57,14 @@ impl Rig {
     }
 
     pub fn balanced(balance: Balance, adjust: impl FnOnce(&mut Limits)) -> Self {
-        let mut limits = Limits::default();
-        limits.hold_timeout = NEVER;
-        limits.connect_timeout = NEVER;
-        limits.startup_timeout = NEVER;
-        limits.max_connections = 1000;
-        limits.threads = 2;
+        let mut limits = Limits {
+            hold_timeout: NEVER,
+            connect_timeout: NEVER,
+            startup_timeout: NEVER,
+            max_connections: 1000,
+            threads: 2,
+            ..Limits::default()
+        };
         adjust(&mut limits);
         let socket = TcpListener::bind("127.0.0.1:0").unwrap();
         let address = socket.local_addr().unwrap();

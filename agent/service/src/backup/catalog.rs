@@ -27,7 +27,6 @@ const READS_MAX: usize = 8;
 
 /// A stanza, limited to its current database.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct Stanza {
     pub name: String,
     /// The system identifier.
@@ -44,7 +43,6 @@ pub struct Stanza {
 
 /// A complete backup. Times are in whole seconds since 1970, rounded down.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct BackupSet {
     pub label: String,
     /// `full`, `diff` or `incr`.
@@ -65,7 +63,6 @@ pub struct BackupSet {
 
 /// What a new cluster needs besides the data. The newest backup is annotated with the current value.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Origin {
     /// The name of the superuser.
     pub superuser: String,

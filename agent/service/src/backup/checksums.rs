@@ -14,7 +14,6 @@ const FINDINGS: [&str; 5] =
 /// The error for a check that has been completed, and has found damage.
 #[derive(Debug, thiserror::Error)]
 #[error("the repository is damaged: {0}")]
-#[non_exhaustive]
 pub struct Damaged(String);
 
 impl PgBackRest {

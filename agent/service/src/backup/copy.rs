@@ -28,7 +28,6 @@ const MB: u64 = 1 << 20;
 /// The contents of a copy's `copy.json`.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Description {
     /// The name of its entry in `DATA_DIR.copies`.
     pub name: String,
@@ -45,7 +44,6 @@ pub struct Description {
 /// Where a copy leaves the history of its cluster.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Origin {
     /// The system identifier.
     pub system: u64,

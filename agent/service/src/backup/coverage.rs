@@ -100,9 +100,11 @@ mod tests {
 
     /// The cluster has archived `segments`, except the `absent` one.
     fn expected(timeline: u32, segments: Range<u64>, absent: Option<u64>) -> Expected {
-        let mut ledger = Ledger::default();
-        ledger.timeline = Epoch(timeline);
-        ledger.segments = segments.filter(|it| Some(*it) != absent).collect();
+        let ledger = Ledger {
+            timeline: Epoch(timeline),
+            segments: segments.filter(|it| Some(*it) != absent).collect(),
+            ..Ledger::default()
+        };
         Expected { timeline, ledger, pending: Segments::default(), now: 0 }
     }
 

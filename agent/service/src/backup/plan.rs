@@ -25,7 +25,6 @@ pub struct Lineage<'a> {
 /// A period to any time of which a recovery is possible, as far as metadata shows that. Times are in seconds
 /// since 1970.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Range {
     pub from: i64,
     /// When its last segment was archived.
@@ -51,7 +50,6 @@ pub(crate) struct Selection {
 }
 
 /// How a target is reached.
-#[non_exhaustive]
 pub struct Plan {
     pub backup: BackupSet,
     /// Its label, and those of the earlier backups that reach the target with the same parameters. Newest

@@ -23,7 +23,6 @@ pub(crate) const TIME_LIMIT: Duration = Duration::from_secs(90);
 /// What a member is asked to do.
 #[derive(Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[non_exhaustive]
 pub enum Request {
     /// Take one step of `primacy backup setup`.
     Setup(Step, Proposal),
@@ -37,7 +36,6 @@ pub enum Request {
 /// A step of `primacy backup setup`.
 #[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[non_exhaustive]
 pub enum Step {
     /// On the primary: check this member, and write the probe into a directory.
     Lead,
@@ -51,7 +49,6 @@ pub enum Step {
 
 /// Settings that are not in effect yet.
 #[derive(Clone, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Proposal {
     /// Whether a new location must have no backups. A recovered cluster has the system identifier of the
     /// original.
@@ -70,7 +67,6 @@ pub struct Proposal {
 
 /// A new restore point.
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Mark {
     pub point: Position,
     /// The end of the completed WAL.
@@ -81,7 +77,6 @@ pub struct Mark {
 
 /// The output of `primacy backup list`. Times are in seconds since 1970.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Listing {
     pub repository: String,
     pub stanza: String,
@@ -92,7 +87,6 @@ pub struct Listing {
 
 /// One backup.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Listed {
     pub label: String,
     #[serde(rename = "type")]
@@ -108,7 +102,6 @@ pub struct Listed {
 /// The context of an error by which a request was not sent, because the store did not take its permit.
 #[derive(Debug, thiserror::Error)]
 #[error("without REST authentication, the request needs write access to the store")]
-#[non_exhaustive]
 pub struct NoPermit;
 
 impl Request {

@@ -54,7 +54,6 @@ pub struct Site<'a> {
 }
 
 /// A copy that has reached its target.
-#[non_exhaustive]
 pub struct Restored {
     pub copy: Description,
     pub backup: String,

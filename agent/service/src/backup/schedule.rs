@@ -123,10 +123,7 @@ pub(super) fn claim(record: &mut Record, member: &str, epoch: u32, scheduled: i6
     if epoch < record.epoch {
         return None;
     }
-    let mut claim = Claim::default();
-    claim.member = member.to_owned();
-    claim.scheduled = scheduled;
-    claim.request = record.requested;
+    let claim = Claim { member: member.to_owned(), scheduled, request: record.requested };
     record.epoch = epoch;
     record.claim = Some(claim.clone());
     Some(claim)

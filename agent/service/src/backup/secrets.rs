@@ -18,7 +18,6 @@ const FILE: &str = "backup-secrets.json";
 /// The value of `primacy.backup_secrets`. It has no `Debug`, so that it cannot be logged by accident.
 #[derive(Clone, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Secrets {
     #[serde(skip_serializing_if = "Option::is_none")]
     pub encryption_key: Option<String>,

@@ -15,7 +15,6 @@ use serde_json::Value;
 
 /// What the operator asks for.
 #[derive(Default)]
-#[non_exhaustive]
 pub struct Wanted {
     /// The value for `primacy.backup`.
     pub section: Value,

@@ -7,7 +7,6 @@ use std::str::FromStr;
 
 /// Where a recovery stops.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Target {
     /// After the last commit up to this time.
     Time(Timestamp),

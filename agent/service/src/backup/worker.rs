@@ -340,12 +340,15 @@ impl Worker {
     fn results(&self, queue: Queue) -> Results {
         let record = self.context.record(queue);
         let contents = self.context.agent.directory.get();
-        let mut results = Results::default();
-        results.running_on =
-            record.claim.map(|claim| claim.member).filter(|name| contents.members.contains_key(name));
-        results.succeeded = record.succeeded;
-        results.failures = record.failures;
-        results.error = (record.failures > 0).then_some(record.message);
-        results
+        Results {
+            running_on: record
+                .claim
+                .map(|claim| claim.member)
+                .filter(|name| contents.members.contains_key(name)),
+            succeeded: record.succeeded,
+            failures: record.failures,
+            error: (record.failures > 0).then_some(record.message),
+            ..Results::default()
+        }
     }
 }

@@ -14,8 +14,6 @@ pub mod stopped_demotion;
 pub mod switchover;
 pub mod unreplicated;
 
-#[doc(hidden)]
-pub use crate::compat::rolling;
 mod validate;
 
 pub use handles::Handles;

@@ -1,7 +1,5 @@
 //! Describes what a switchover would lose, from the members' `GET /patroni` documents.
 
-#[allow(deprecated, reason = "the old names stay exported")]
-pub use crate::compat::unreplicated::*;
 use crate::status::MemberStatus;
 
 /// One sentence for each kind of loss in a switchover to any of `candidates`.

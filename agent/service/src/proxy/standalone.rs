@@ -30,7 +30,6 @@ pub async fn run(
 }
 
 /// The settings of `primacy proxy`.
-#[non_exhaustive]
 pub struct Configuration {
     pub settings: Settings,
     pub pooler: Option<PoolerSettings>,

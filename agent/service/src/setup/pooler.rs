@@ -44,7 +44,6 @@ impl PoolerProgram {
 }
 
 /// The operator's choices for a new pooler.
-#[non_exhaustive]
 pub struct NewPooler {
     pub program: PoolerProgram,
     pub port: u16,
@@ -58,7 +57,6 @@ impl NewPooler {
 }
 
 /// A pooler whose files have been written.
-#[non_exhaustive]
 pub struct Pooled {
     pub address: Address,
     pub target: Target,

@@ -30,7 +30,6 @@ const HEADER: &str = "\
 const POOLER_DRAIN_SECONDS: u64 = 5;
 
 /// The operator's choices for a new proxy.
-#[non_exhaustive]
 pub struct NewProxy {
     /// The port for sessions on the primary. The next one leads to the standbys.
     pub port: u16,
@@ -66,7 +65,6 @@ impl NewProxy {
 }
 
 /// A proxy whose files have been written.
-#[non_exhaustive]
 pub struct Created {
     /// The cluster's name.
     pub scope: String,

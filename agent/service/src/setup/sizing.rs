@@ -21,7 +21,6 @@ const LOOPBACK_PARTS: u64 = 8;
 
 /// Whether a new member's PostgreSQL is sized.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Sizing {
     /// By the host's memory and disk.
     ForHost,

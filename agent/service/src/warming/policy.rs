@@ -110,10 +110,7 @@ mod tests {
 
     #[test]
     fn readers_keep_their_cache_until_the_standby_takes_over() {
-        let mut room = Room::default();
-        room.total = 1000;
-        room.available = 800;
-        room.free = 60;
+        let room = Room { total: 1000, available: 800, free: 60 };
         for (occasion, serves_reads, read) in [
             (Occasion::Routine, false, 600),
             (Occasion::Routine, true, 10),
@@ -137,9 +134,7 @@ mod tests {
             (3700, 0, false, false),
             (3730, 0, true, true),
         ] {
-            let mut usage = BufferUse::default();
-            usage.accesses = accesses;
-            usage.has_clients = has_clients;
+            let usage = BufferUse { accesses, has_clients, ..BufferUse::default() };
             assert_eq!(readers.observe(start + Duration::from_secs(second), usage), expected, "{second}");
         }
     }
@@ -147,9 +142,7 @@ mod tests {
     #[test]
     fn full_buffers_are_not_filling_however_often_they_are_replaced() {
         for (listed, allocations, expected) in [(100, 800, true), (100, 20, false), (990, 90_000, false)] {
-            let mut new = BufferUse::default();
-            new.buffers = 1000;
-            new.allocations = allocations;
+            let new = BufferUse { buffers: 1000, allocations, ..BufferUse::default() };
             assert_eq!(is_filling(listed, &BufferUse::default(), &new), expected, "{listed}");
         }
     }

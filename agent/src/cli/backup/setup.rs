@@ -31,11 +31,12 @@ pub(super) async fn run(args: &SetupArgs) -> Result<(), Failure> {
         given.entry("check_every").or_insert(json!("7d"));
     }
     let (wanted, backup) = super::changed(current, given.clone(), &settings.scope)?;
-    let mut proposed = Wanted::default();
-    proposed.section = wanted.clone();
-    proposed.secrets = secrets;
-    proposed.is_new_stanza = args.from_config;
-    proposed.takes_over = args.take_over;
+    let proposed = Wanted {
+        section: wanted.clone(),
+        secrets,
+        is_new_stanza: args.from_config,
+        takes_over: args.take_over,
+    };
     let prepared = prepare_wanted(&settings, &snapshot, proposed, &notify).await;
     prepared
         .map_err(|error| Failure::not_done(format!("{error:#}\nThe cluster's settings are unchanged.")))?;
@@ -106,8 +107,7 @@ async fn restart(args: &SetupArgs, settings: &Settings, store: &StoreClient) -> 
     let stored = contents.dynamic.as_ref().ok_or(crate::store::dynamic_config::ChangeError::Missing)?;
     let (settings, _) =
         source(&super::cluster(&args.config)).read(Some(&stored.section)).map_err(Failure::not_done)?;
-    let mut goal = Restart::default();
-    goal.timeout = RESTART_TIMEOUT;
+    let mut goal = Restart { timeout: RESTART_TIMEOUT, ..Restart::default() };
     goal.selection.pending = true;
     goal.selection.parameter = Some("archive_mode".to_owned());
     rolling::run(store, &settings, &contents, goal, notify).await.result

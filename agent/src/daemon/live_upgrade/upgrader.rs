@@ -21,9 +21,6 @@ use std::convert::Infallible;
 use std::time::Duration;
 use tokio::time::Instant;
 
-/// The released name of this module in the log, and in `log.loggers`.
-const LOG_TARGET: &str = "primacy::daemon::upgrade::upgrader";
-
 /// The least time that a new program gets to take over. A host on which the checks are slow gets more.
 const TIME_NEEDED_MIN: Span = Span::secs(10);
 /// How long the new agent waits for a moment at which it can upgrade the guard.
@@ -85,13 +82,13 @@ impl<'a> Upgrader<'a> {
         }
         let report = match result {
             Ok(text) => {
-                tracing::info!(target: LOG_TARGET, "{text}");
+                tracing::info!("{text}");
                 Report::Done(text)
             }
             Err(error) => {
                 let text =
                     format!("{}{error:#}", if agent_upgraded { "upgraded the agent, but " } else { "" });
-                tracing::warn!(target: LOG_TARGET, "{text}");
+                tracing::warn!("{text}");
                 Report::Failed(text)
             }
         };
@@ -133,7 +130,7 @@ impl<'a> Upgrader<'a> {
                 continue;
             }
             let executable = new.path.display();
-            tracing::info!(target: LOG_TARGET, %executable, "upgrading the agent; PostgreSQL keeps running");
+            tracing::info!(%executable, "upgrading the agent; PostgreSQL keeps running");
             let predecessor = self.member.as_ref().map(|member| member.hand_over(needed));
             telemetry::flush(LOG_FLUSH_TIMEOUT);
             let error = self.held.pass_to(new, &attempt.requester, predecessor, &signals);

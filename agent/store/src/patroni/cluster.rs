@@ -150,7 +150,7 @@ mod tests {
         };
         let records =
             vec![Record::Reign(lease), Record::Beat(Heartbeat::new(Epoch(3), Lsn(1_000), Nonce(0)))];
-        drop(node.handle(received, Input::News(WatchEvent::Changed(Revision(5), records))));
+        drop(node.step(received, Input::News(WatchEvent::Changed(Revision(5), records)).into()));
         node
     }
 
@@ -229,7 +229,7 @@ mod tests {
         let mut kinds = Vec::new();
         for (at, acks) in [(6, 1), (7, 2), (8, 0)] {
             let records = vec![member("b", 2), member("c", 4), rule(acks)];
-            drop(node.handle(received, Input::News(WatchEvent::Changed(Revision(at), records))));
+            drop(node.step(received, Input::News(WatchEvent::Changed(Revision(at), records)).into()));
             let kind = |name: &str| node.view().sync_role(&name.into());
             let early = received + Span::secs(1);
             let now = [Time(early.0 - 1), early].map(|now| node.status(now).sync_role);

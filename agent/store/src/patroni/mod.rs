@@ -7,8 +7,6 @@ mod page;
 mod status;
 mod sync_role;
 
-#[doc(hidden)]
-pub use crate::compat::candidacy;
 pub use cluster::{cluster, history, leader};
 pub use metrics::{backup_metrics, metrics, pgbouncer_metrics, warming_metrics, witness_metrics};
 pub use page::Page;

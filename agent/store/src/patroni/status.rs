@@ -266,7 +266,9 @@ mod tests {
                 Incarnation(1),
                 PersistentState::default(),
             );
-            drop(node.handle(Time(1), Input::Instance(Observation { instance, ..Observation::NOTHING })));
+            drop(
+                node.step(Time(1), Input::Instance(Observation { instance, ..Observation::NOTHING }).into()),
+            );
             super::state(&Overview::default(), Some(&node.status(Time(1))))
         };
         assert_eq!((state(true), state(false)), ("running", "starting"));
@@ -286,7 +288,7 @@ mod tests {
             acks: Default::default(),
         };
         let mut node = Node::new(Arc::new(settings.core.clone()), Incarnation(1), PersistentState::default());
-        drop(node.handle(Time(1), Input::Instance(Observation { instance, ..Observation::NOTHING })));
+        drop(node.step(Time(1), Input::Instance(Observation { instance, ..Observation::NOTHING }).into()));
         let is_unknown = |has_checked: bool, slots: &[&str]| {
             let logical_slots = slots.iter().map(|name| (name.to_string(), SlotHealth::Ready)).collect();
             let node = Some(Arc::new(node.clone()));

@@ -47,7 +47,6 @@ impl Request {
 
 /// A [`Request`] with the optional fields of `POST /failsafe`.
 #[derive(Debug, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Body {
     /// The fields that all releases know.
     #[serde(flatten)]

@@ -8,7 +8,6 @@ use std::collections::BTreeSet;
 
 /// A kind of job. Each has one record.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Queue {
     Backups,
     Verifications,
@@ -19,7 +18,6 @@ pub enum Queue {
 /// The state of one kind of job. Times are in seconds since 1970.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Record {
     /// The number of the last request of an operator.
     pub requested: u64,
@@ -52,7 +50,6 @@ pub struct Record {
 /// A member's claim to a job.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Claim {
     pub member: String,
     /// The time for which the job was scheduled.

@@ -78,12 +78,14 @@ impl Member {
     /// The member's place in the replication tree.
     pub fn as_report(&self) -> Report {
         let tags = self.tags();
-        let mut report = Report::default();
-        report.replicate_from = tags.replicate_from();
-        // The only error of a member with this tag is a missing `restore_command`, which makes it stream.
-        report.no_stream = tags.forbid_streaming() && self.get(field::TOPOLOGY_ERROR).is_absent();
-        report.delayed = self.is_set(field::DELAYED_REPLAY);
-        report.end = self.get(field::XLOG_LOCATION).known().unwrap_or_default();
+        let mut report = Report {
+            replicate_from: tags.replicate_from(),
+            // The only error of a member with this tag is a missing `restore_command`, which makes it stream.
+            no_stream: tags.forbid_streaming() && self.get(field::TOPOLOGY_ERROR).is_absent(),
+            delayed: self.is_set(field::DELAYED_REPLAY),
+            end: self.get(field::XLOG_LOCATION).known().unwrap_or_default(),
+            ..Report::default()
+        };
         if let Some(following) = self.get(field::UPSTREAM).known() {
             report.epoch = Some(following.epoch);
             report.data_dir = following.data_dir;
@@ -125,7 +127,6 @@ impl<T> Field<T> {
 
 /// What a member key says about a field.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Reading<T> {
     /// The key lacks the field. Each constant in [`field`] says what that means.
     Absent,

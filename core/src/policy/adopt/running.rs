@@ -103,7 +103,6 @@ pub struct Registration {
 
 /// A reason why a running server cannot be taken over now.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Blocker {
     /// The cluster is not paused.
     NotPaused,

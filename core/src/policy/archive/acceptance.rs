@@ -10,7 +10,6 @@ use alloc::vec::Vec;
 
 /// An archived file, compared with the cluster's own of that name.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Found {
     /// The archive has no such file.
     Absent,
@@ -24,7 +23,6 @@ pub enum Found {
 
 /// Whose a timeline number is in the archive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Claim {
     /// The cluster's.
     Own,

@@ -7,7 +7,6 @@ use alloc::vec::Vec;
 
 /// The result of a comparison of the members' keys at one revision.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Comparison {
     /// The members that have answered agree.
     Equal,

@@ -71,7 +71,6 @@ pub struct Observation<'a> {
 
 /// A piece of work for the agent.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Task {
     /// Discard the history before this revision, and wait until that is done. It is a success if another agent was first.
     Compact(u64),

@@ -95,7 +95,6 @@ pub enum Start {
 
 /// The reason why a node cannot join or a member cannot be removed. Members are given by [`Member::label`].
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Obstacle {
     /// No member answers.
     Unreachable,
@@ -184,7 +183,6 @@ pub struct Membership {
 
 /// How a member registers its new peer URL.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Relocation {
     /// It updates its entry.
     Update,

@@ -79,7 +79,6 @@ impl RivalHeartbeats {
 
 /// The origin of another etcd cluster that has a quorum.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Relation {
     /// It was recovered from the local cluster.
     Successor,
@@ -89,7 +88,6 @@ pub enum Relation {
 
 /// What the local member does about the other cluster.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Verdict {
     /// Stay in the local cluster.
     Refuse,

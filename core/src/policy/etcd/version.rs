@@ -9,7 +9,6 @@ use core::fmt;
 
 /// The releases of etcd 3 that share a minor version.
 #[derive(Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Series {
     /// The oldest usable release. Earlier ones can lose committed writes.
     pub oldest: Version,

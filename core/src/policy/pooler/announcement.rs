@@ -7,7 +7,6 @@ use crate::types::{Epoch, Span, Time};
 /// Asks each pooler to pause, and to wait for its open transactions.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
-#[non_exhaustive]
 pub struct DrainRequest {
     /// Differs from that of every earlier request, also from those of other agents.
     pub id: u64,
@@ -26,7 +25,6 @@ impl DrainRequest {
 /// The state of the leader, as far as it concerns a pooler.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
-#[non_exhaustive]
 pub struct Announcement {
     /// The last activated epoch.
     pub epoch: Epoch,
@@ -47,7 +45,6 @@ impl Announcement {
 
 /// What a proxy's [router](crate::policy::routing) knows about the leader.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Route {
     /// The epoch of the newest known leader.
     pub epoch: Epoch,

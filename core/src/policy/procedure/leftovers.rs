@@ -6,7 +6,6 @@ use crate::types::SystemId;
 
 /// The complete data directory of the new version that a member has linked, and not installed.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct LinkedDirectory {
     /// The [`id`](Procedure::id) of its upgrade.
     pub procedure: u64,

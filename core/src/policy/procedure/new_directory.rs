@@ -2,7 +2,6 @@
 
 /// What a member has found out about its new data directory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct NewDirectory {
     /// The latest checkpoint of its old directory is the primary's shutdown checkpoint.
     pub is_at_checkpoint: bool,
@@ -17,7 +16,6 @@ pub struct NewDirectory {
 /// Why a member must not install its new data directory. A standby is cloned instead, and on the primary the
 /// upgrade is aborted.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Defect {
     /// Its files may lack commits.
     Checkpoint,

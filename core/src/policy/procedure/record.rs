@@ -12,7 +12,6 @@ const LOG_MAX: usize = 200;
 /// The cluster's present or last procedure. Every change is a compare-and-swap.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
-#[non_exhaustive]
 pub struct Procedure {
     /// Counts the procedures of the cluster.
     pub id: u64,
@@ -37,7 +36,6 @@ pub struct Procedure {
     derive(serde::Serialize, serde::Deserialize),
     serde(tag = "kind", rename_all = "snake_case")
 )]
-#[non_exhaustive]
 pub enum Goal {
     /// Restart the members one at a time.
     Restart(Restart),
@@ -58,7 +56,6 @@ pub enum Goal {
 /// A rolling restart.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(default))]
-#[non_exhaustive]
 pub struct Restart {
     /// The members to restart.
     pub selection: Selection,
@@ -79,7 +76,6 @@ pub struct Restart {
 /// The conditions for a member's restart. Without any, each member is restarted once.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(default))]
-#[non_exhaustive]
 pub struct Selection {
     /// Only these members; all if `None`.
     pub names: Option<BTreeSet<String>>,
@@ -94,7 +90,6 @@ pub struct Selection {
 /// A restore of the whole cluster.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
-#[non_exhaustive]
 pub struct Restore {
     /// The member that has the copy, and leads afterwards.
     pub source: Name,
@@ -116,7 +111,6 @@ impl Restore {
 /// A major upgrade.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
-#[non_exhaustive]
 pub struct Upgrade {
     /// The primary, which runs `pg_upgrade`.
     pub source: Name,
@@ -170,7 +164,6 @@ impl Upgrade {
 /// The deletion of the old version's data directories.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(default))]
-#[non_exhaustive]
 pub struct Cleanup {
     /// The procedure ends after [`Stage::Check`].
     pub is_check: bool,
@@ -187,7 +180,6 @@ pub struct Cleanup {
     derive(serde::Serialize, serde::Deserialize),
     serde(tag = "name", rename_all = "snake_case")
 )]
-#[non_exhaustive]
 #[allow(missing_docs, reason = "each variant describes its fields")]
 #[repr(u8)]
 pub enum Stage {
@@ -242,7 +234,6 @@ pub enum Stage {
     derive(serde::Serialize, serde::Deserialize),
     serde(tag = "result", rename_all = "snake_case")
 )]
-#[non_exhaustive]
 #[allow(missing_docs, reason = "each variant describes its fields")]
 pub enum Report {
     /// It has succeeded.

@@ -18,7 +18,6 @@ pub(super) const STAGE_TIMEOUT: Span = Span::secs(600);
 
 /// What one member knows.
 #[derive(Clone, Copy, Debug)]
-#[non_exhaustive]
 pub struct Facts<'a> {
     /// Its node.
     pub node: &'a Node,
@@ -56,7 +55,6 @@ impl<'a> Facts<'a> {
 
 /// What a member does next.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Step {
     /// Nothing. Any work in progress is cancelled.
     Wait,

@@ -10,7 +10,6 @@ use alloc::vec::Vec;
 
 /// What is known before the demotion of a cluster.
 #[derive(Clone, Debug, Default)]
-#[non_exhaustive]
 pub struct Demotion {
     /// The cluster's WAL, if that is known.
     pub own: Option<Data>,

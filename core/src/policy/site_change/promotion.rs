@@ -11,7 +11,6 @@ use alloc::vec::Vec;
 
 /// What is known before the promotion of a standby cluster.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Promotion {
     /// The cluster's system identifier.
     pub system: SystemId,

@@ -6,7 +6,6 @@ use alloc::string::String;
 
 /// A server of the other site.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Upstream {
     /// Its address, for messages.
     pub address: String,
@@ -16,7 +15,6 @@ pub struct Upstream {
 
 /// The state of a server of the other site.
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub enum Server {
     /// It accepts writes.
     Primary(Data),
@@ -78,7 +76,6 @@ impl core::fmt::Display for OtherSystem<'_> {
 
 /// What a promotion or a demotion needs from the operator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum Severity {
     /// It loses no commit.
     Lossless,
@@ -93,7 +90,6 @@ pub enum Severity {
 
 /// The judgement of a promotion or a demotion.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Risk {
     /// What it needs from the operator.
     pub severity: Severity,

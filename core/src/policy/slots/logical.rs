@@ -45,7 +45,6 @@ pub struct LogicalSlot {
 /// The condition of a permanent logical slot on one member.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(rename_all = "snake_case"))]
-#[non_exhaustive]
 pub enum SlotHealth {
     /// A consumer can use it now, or after this standby's promotion.
     Ready,
@@ -74,7 +73,6 @@ pub enum Past {
 
 /// What the primary does about a configured slot.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum PrimaryStep {
     /// The slot is in order.
     Keep,
@@ -104,7 +102,6 @@ pub fn on_primary(wanted: &Decoding, slot: Option<&LogicalSlot>, past: Past) -> 
 
 /// What a standby does about its copy.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub enum CopyStep {
     /// The copy is as current as it can be.
     Keep,

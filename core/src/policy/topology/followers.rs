@@ -12,7 +12,6 @@ use alloc::vec::Vec;
 
 /// What the leader's commits wait for.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Commits {
     /// The number of standbys; 0 in asynchronous mode.
     pub standbys: usize,

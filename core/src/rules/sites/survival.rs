@@ -8,7 +8,6 @@ use alloc::vec::Vec;
 
 /// The state of a cluster. Start from [`Cluster::new`].
 #[derive(Clone, Debug)]
-#[non_exhaustive]
 pub struct Cluster<'a> {
     /// The members' sites.
     pub sites: &'a Sites,
@@ -30,7 +29,6 @@ pub struct Cluster<'a> {
 
 /// A reason why the loss of a site would stop writes or lose commits.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 #[allow(missing_docs, reason = "each variant describes its fields")]
 pub enum Weakness {
     /// Only `remaining` healthy voters of the store are known to be in other sites, and its quorum is `needed`.

@@ -28,7 +28,6 @@ const RECOVERY_US: u64 = 30 * SECOND_US;
 /// The reason why writes do not resume without an operator.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, serde::Serialize)]
 #[serde(rename_all = "snake_case")]
-#[non_exhaustive]
 pub enum Intervention {
     /// No other member has the data.
     NoStandby,
@@ -42,7 +41,6 @@ pub enum Intervention {
 
 /// The result of one trial.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct Sample {
     /// The longest time without an acknowledged commit that survives, or the reason why writes did not resume.
     pub outage: Result<Span, Intervention>,

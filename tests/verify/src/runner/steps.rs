@@ -70,7 +70,7 @@ pub(super) enum Action {
 #[derive(Clone, Copy, Debug)]
 pub struct Step {
     pub(super) name: &'static str,
-    /// Further names that select this step: its group, or a former name.
+    /// Further names that select this step: its groups.
     aliases: &'static [&'static str],
     mode: Mode,
     pub(super) lane: Lane,
@@ -148,12 +148,12 @@ const STEPS: &[Step] = &[
     step("exhaust",     Ci,     Background,  20, "@primacy-sim exhaust --every 15 switchover failover clean-stop"),
     step("exhaust",     Full,   Background,  30, "@primacy-sim exhaust switchover failover clean-stop"),
     step("exhaust-all", Full,   Background,  60, "@primacy-sim exhaust --every 7 --pairs 3000").aliases(&["exhaust"]),
-    step("bugs",        Full,   Background,  60, "@primacy-sim bugs").aliases(&["mistakes"]),
+    step("bugs",        Full,   Background,  60, "@primacy-sim bugs"),
     step("manual",      Always, Background,  20, "").action(Action::Prepare(manual::check)),
     step("proof",       Always, Background,  20, "@primacy-model prove"),
     step("model",       Ci,     Background,  20, CI_MODEL),
     step("model",       Full,   Background,  30, "@primacy-model check"),
-    step("model-bugs",  Full,   Background,  60, "@primacy-model bugs").aliases(&["bugs", "mistakes"]),
+    step("model-bugs",  Full,   Background,  60, "@primacy-model bugs").aliases(&["bugs"]),
 
     step("tests",       Always, Foreground,  30, "env PROPTEST_RNG_SEED=1 cargo test --workspace --no-fail-fast --lib --bins --test rules --test verdicts --test etcd --test guard --test proxy_sockets").aliases(&["unit-tests"]),
     step("properties",  Full,   Foreground,  15, "env PROPTEST_CASES=10000 cargo test --workspace --lib -- model:: policy:: render::").aliases(&["tests"]),
@@ -179,7 +179,7 @@ const STEPS: &[Step] = &[
     step("tools",       Full,   Foreground,  15, "@lab --name verify tools"),
     step("deploy",      Full,   Foreground,  60, "@lab --name verify deploy"),
     step("kubernetes",  Full,   Foreground,  90, "@lab --name verify kubernetes"),
-    step("scenarios",   Full,   Foreground,  15, "@lab --name verify scenario").aliases(&["stories"]),
+    step("scenarios",   Full,   Foreground,  15, "@lab --name verify scenario"),
     step("postgres-14", Full,   Foreground,  60, "@verify --postgres 14 server-all clusters cases"),
     step("postgres-16", Full,   Foreground,  60, "@verify --postgres 16 server-all clusters cases"),
     step("postgres-17", Full,   Foreground,  60, "@verify --postgres 17 server-all clusters cases"),
@@ -292,11 +292,11 @@ mod tests {
     }
 
     #[test]
-    fn former_names_and_full_only_names_select_their_steps() {
-        assert_eq!(names(false, "mistakes"), ["bugs", "model-bugs"]);
-        assert_eq!(names(true, "mistakes"), ["bugs", "model-bugs"]);
+    fn groups_and_full_only_names_select_their_steps() {
+        assert_eq!(names(false, "bugs"), ["bugs", "model-bugs"]);
+        assert_eq!(names(true, "bugs"), ["bugs", "model-bugs"]);
         assert_eq!(
-            names(false, "stories samples tests"),
+            names(false, "scenarios samples tests"),
             ["tests", "doc-tests", "server", "samples", "scenarios"]
         );
         assert!(select(false, &["nope".into()]).unwrap_err().to_string().contains("simulation driver"));

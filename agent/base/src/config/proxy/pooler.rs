@@ -29,7 +29,6 @@ const MANAGED: [&str; 11] = [
 
 /// The settings of a proxy's pooler.
 #[derive(Clone, Debug, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct PoolerSettings {
     /// The address for pooled sessions.
     pub listen: Address,

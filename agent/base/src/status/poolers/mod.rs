@@ -36,7 +36,6 @@ struct Entry {
 
 /// The transactions that have outlasted a drain.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-#[non_exhaustive]
 pub struct OpenTransactions {
     /// The ID of the drain's request.
     pub request: u64,
@@ -54,7 +53,6 @@ struct Attempt {
 
 /// The state that the REST API, the shutdown and the tasks for PgBouncer share.
 #[derive(Clone, Default)]
-#[non_exhaustive]
 pub struct Poolers {
     /// The drain that is in progress.
     pub request: watch::Sender<Option<DrainRequest>>,
@@ -69,7 +67,6 @@ pub struct Poolers {
 
 /// The result of [`Poolers::drain`].
 #[derive(Debug)]
-#[non_exhaustive]
 pub struct Drain {
     /// Clients may have written so much meanwhile that another checkpoint would shorten the shutdown.
     pub was_long: bool,

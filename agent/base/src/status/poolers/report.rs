@@ -10,7 +10,6 @@ pub const PATH: &str = "/pooler";
 /// The parameter `pooler`, in JSON.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct PoolerReport {
     /// Identifies the process. Two hosts can have the same name.
     pub id: u64,
@@ -42,7 +41,6 @@ impl PoolerReport {
 /// The connections of one role to one database.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct Pool {
     pub database: String,
     pub user: String,
@@ -61,7 +59,6 @@ pub struct Pool {
 /// The response.
 #[derive(Clone, Default, Serialize, Deserialize)]
 #[serde(default)]
-#[non_exhaustive]
 pub struct PoolerAnswer {
     pub announcement: Announcement,
     /// Identifies the announcement. A request with `?seen=VERSION` waits for another one, or for other roles.
@@ -76,7 +73,6 @@ pub struct PoolerAnswer {
 
 /// The roles that can log in through a pooler. They have no `Debug`, so that they cannot be logged by accident.
 #[derive(Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct Roles {
     pub digest: String,
     /// The SCRAM verifier of each role.
@@ -93,7 +89,6 @@ impl Roles {
 /// The agent's verdict on a pooler's key.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
-#[non_exhaustive]
 pub enum KeyState {
     Current,
     /// It is valid until an unfinished rotation of the CA continues.
@@ -104,7 +99,6 @@ pub enum KeyState {
 
 /// A pooler in `GET /diagnostics`.
 #[derive(Clone, Debug, Serialize, Deserialize)]
-#[non_exhaustive]
 pub struct SeenPooler {
     pub report: PoolerReport,
     pub key: KeyState,

@@ -103,10 +103,12 @@ impl Parser {
         let event = json.get("event").or(json.get("notice"));
         // A replay can continue past a snapshot or an event, but not past a missing input or configuration.
         let skippable = self.newer.is_none() && (json.get("node").is_some() || event.is_some());
-        let mut line = Entry::default();
-        line.t = Time(json["t"].as_u64().unwrap_or_default());
-        line.at = json["at"].as_str().map(String::from);
-        line.dropped = (!skippable).then_some(1);
+        let line = Entry {
+            t: Time(json["t"].as_u64().unwrap_or_default()),
+            at: json["at"].as_str().map(String::from),
+            dropped: (!skippable).then_some(1),
+            ..Entry::default()
+        };
         Some(Parsed { line, unknown_event: event.map(Value::to_string) })
     }
 }

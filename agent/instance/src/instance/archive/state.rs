@@ -183,10 +183,8 @@ pub async fn record_adoption(
 ) -> anyhow::Result<()> {
     let Some(&(timeline, nonce)) = saved.lineage.last() else { return Ok(()) };
     let consecutive = (1..).map(Epoch).take_while(|number| data.forks.contains_key(number));
-    let mut ledger = Ledger::default();
-    ledger.timeline = timeline;
-    ledger.nonce = nonce;
-    ledger.histories = consecutive.last().unwrap_or_default();
+    let ledger =
+        Ledger { timeline, nonce, histories: consecutive.last().unwrap_or_default(), ..Ledger::default() };
     Persistent { ledger, led: Some((timeline, saved.copy)), ..Persistent::default() }.store(postgres).await
 }
 

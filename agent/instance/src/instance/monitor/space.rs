@@ -50,10 +50,11 @@ impl SpaceCheck {
     /// Reports the present levels, unless nothing differs from the last report.
     pub fn report(&self) {
         let mut reported = self.shared.reported.lock().unwrap_or_else(PoisonError::into_inner);
-        let mut conditions = Conditions::default();
-        conditions.space = self.ctx.status.disk.get().level;
-        conditions.has_reserve = self.ctx.settings().postgres.disk_reserve > 0;
-        conditions.others = other_levels(&self.ctx);
+        let conditions = Conditions {
+            space: self.ctx.status.disk.get().level,
+            has_reserve: self.ctx.settings().postgres.disk_reserve > 0,
+            others: other_levels(&self.ctx),
+        };
         if conditions != *reported {
             reported.clone_from(&conditions);
             self.ctx.status.tell(Message::Conditions(conditions));

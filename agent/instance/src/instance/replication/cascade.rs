@@ -114,9 +114,11 @@ impl Router {
     /// The members' reports, with this member's current state in place of its published one.
     fn topology(&self, leader: &Name, epoch: Epoch, instance: Option<&Instance>) -> Topology {
         let settings = self.ctx.settings();
-        let mut own = Report::default();
-        own.replicate_from = settings.tags.get("replicatefrom").and_then(tags::member_name);
-        own.no_stream = has_nostream(&settings) && settings.postgres.restore_command.is_some();
+        let mut own = Report {
+            replicate_from: settings.tags.get("replicatefrom").and_then(tags::member_name),
+            no_stream: has_nostream(&settings) && settings.postgres.restore_command.is_some(),
+            ..Report::default()
+        };
         if let Some(Instance::Standby { data, streaming, .. }) = instance {
             own.upstream = self.upstream();
             own.receiving = *streaming;

@@ -328,9 +328,11 @@ pub fn configured(settings: &Settings) -> Result<StandbyCluster, Failure> {
 /// Streaming once a server has been `verified`. That server is tried first, because libpq may never get past a
 /// host that hangs.
 fn wal_sources(cluster: &StandbyCluster, verified: Option<Upstream>) -> WalSources {
-    let mut sources = WalSources::default();
-    sources.upstream = verified;
-    sources.slot = cluster.slot.clone().map_or(SlotChoice::None, SlotChoice::Named);
+    let mut sources = WalSources {
+        upstream: verified,
+        slot: cluster.slot.clone().map_or(SlotChoice::None, SlotChoice::Named),
+        ..WalSources::default()
+    };
     if cluster.hosts.len() > 1 {
         let mut servers: Vec<_> = servers(cluster).collect();
         servers.sort_by_key(|server| Some(server) != sources.upstream.as_ref());

@@ -36,8 +36,10 @@ pub async fn ask_standbys(ctx: &Context, quorum: &Quorum, by: Instant) -> BTreeM
 
 /// Compares the primary's `slots` with the standbys. The primary's WAL is not examined.
 pub fn inventory(ctx: &Context, slots: &[StoredSlot], standbys: &BTreeMap<Name, SlotList>) -> Inventory {
-    let mut inventory = Inventory::default();
-    inventory.slots = Some(slots.iter().map(|slot| slot.name.clone()).collect());
+    let mut inventory = Inventory {
+        slots: Some(slots.iter().map(|slot| slot.name.clone()).collect()),
+        ..Inventory::default()
+    };
     for (name, list) in standbys {
         let ready = slots.iter().filter(|slot| has_ready_copy(ctx, name, list, slot));
         inventory.copies.insert(name.clone(), ready.map(|slot| slot.name.clone()).collect());

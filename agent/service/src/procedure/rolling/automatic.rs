@@ -48,9 +48,7 @@ pub async fn run(agent: Handles) {
         if procedure::find(&contents).is_some_and(|procedure| !procedure.has_ended()) {
             continue;
         }
-        let mut goal = Restart::default();
-        goal.is_automatic = true;
-        goal.timeout = STEP_TIMEOUT;
+        let mut goal = Restart { is_automatic: true, timeout: STEP_TIMEOUT, ..Restart::default() };
         goal.selection.pending = true;
         goal.attempts.clone_from(&attempts);
         let restart = command::run(&agent.client, &settings, &contents, goal, |step| report(&agent, step));

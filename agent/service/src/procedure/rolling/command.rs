@@ -73,7 +73,7 @@ struct Request {
 
 /// Agents of release 0.2.0 and earlier ignore procedures. The caller then chooses each step, and sends it to
 /// the member. Also returns the number of steps.
-pub(crate) async fn run_over_rest(
+async fn run_over_rest(
     store: &StoreClient,
     settings: &Settings,
     contents: &Contents,

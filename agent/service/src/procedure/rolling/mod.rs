@@ -8,6 +8,5 @@ mod observation;
 mod selection;
 pub(super) mod work;
 
-pub(crate) use command::run_over_rest;
 pub use command::{Outcome, run};
 pub use selection::lowered_limits;

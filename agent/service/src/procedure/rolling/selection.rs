@@ -52,10 +52,7 @@ mod tests {
     }
 
     fn selection(pending: bool, older_than: Option<&str>) -> Selection {
-        let mut selection = Selection::default();
-        selection.pending = pending;
-        selection.older_than = older_than.map(str::to_owned);
-        selection
+        Selection { pending, older_than: older_than.map(str::to_owned), ..Selection::default() }
     }
 
     #[test]

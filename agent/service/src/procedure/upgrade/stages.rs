@@ -187,7 +187,6 @@ async fn link(upgrade: &MajorUpgrade) -> anyhow::Result<Linked> {
     match upgrade.link_and_verify(id).await? {
         Linking::Verified => Ok(Linked::Verified(DataDirId(id))),
         Linking::Unfit(reason) => Ok(Linked::Unfit(reason)),
-        other => bail!("its new data directory is in an unknown state: {other:?}"),
     }
 }
 

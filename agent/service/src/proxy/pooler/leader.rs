@@ -40,10 +40,11 @@ pub(super) async fn follow_route(state: &State) -> Infallible {
 
 fn update_leader(state: &State) {
     let destinations = state.destinations.borrow();
-    let mut route = Route::default();
-    route.epoch = destinations.epoch;
-    route.is_open = !destinations.read_write.open.is_empty();
-    route.is_held = destinations.is_held;
+    let route = Route {
+        epoch: destinations.epoch,
+        is_open: !destinations.read_write.open.is_empty(),
+        is_held: destinations.is_held,
+    };
     let before = *state.control.member.borrow();
     state.control.set_member(before.following_route(route, state.announcement.borrow().as_ref(), now()));
 }
@@ -177,9 +178,11 @@ fn report(state: &State) -> PoolerReport {
     let status = &state.control.status;
     let task = status.pgbouncer.reports.borrow().instances.values().next().cloned().unwrap_or_default();
     let open = status.poolers.open.borrow();
-    let mut report = PoolerReport::default();
-    report.id = state.id;
-    report.name = ProxyPorts { read_write: Some(settings.listen.clone()), ..ProxyPorts::default() }.name();
+    let mut report = PoolerReport {
+        id: state.id,
+        name: ProxyPorts { read_write: Some(settings.listen.clone()), ..ProxyPorts::default() }.name(),
+        ..PoolerReport::default()
+    };
     report.problem.clone_from(&health.problem);
     report.is_stopping = *state.is_stopping.borrow();
     report.is_running = task.is_reachable && !report.is_stopping;

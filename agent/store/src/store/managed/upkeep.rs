@@ -396,7 +396,6 @@ checked_program(supervisor.local, &seen.members, true)?;
                 "etcd's live data does not fit its quota, so it rejects writes and no leader can be elected; delete keys \
                  or raise primacy.etcd.quota_bytes on every host",
             ),
-            other => bail!("{other:?} is not supported"),
         }
         Ok(())
     }
