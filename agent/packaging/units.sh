@@ -22,23 +22,7 @@ is_packaged() {
     case $(command_of "$1") in "$program" | "$program "*) ;; *) return 1 ;; esac
 }
 
-# Earlier proxy units ran as postgres, and may use files that only this user can read. systemd still has their old
-# definition until it is reloaded.
-keep_proxy_users() {
-    for unit in $(units --all primacy-proxy.service 'primacy-proxy@*.service'); do
-        is_packaged "$unit" || continue
-        [ "$(systemctl show --property=DynamicUser --value "$unit")" = no ] || continue
-        file=/etc/systemd/system/$unit.d/00-previous-user.conf
-        user=$(systemctl show --property=User --value "$unit")
-        mkdir -p "${file%/*}"
-        printf '[Service]\nDynamicUser=no\nUser=%s\n' "$user" > "$file"
-        [ "$user" != postgres ] || echo "primacy: warning: $unit still runs as postgres, so it can read a member's" \
-            "data and keys. Give it a configuration that other users can read, and delete $file." >&2
-    done
-}
-
 upgrade() {
-    keep_proxy_users
     systemctl daemon-reload
     status=0
     for unit in $(units --state=active primacy.service 'primacy@*.service'); do

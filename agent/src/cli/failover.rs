@@ -56,7 +56,7 @@ async fn force(args: &FailoverArgs, settings: &Settings, snapshot: &Snapshot) ->
         let Some(loss) = answer.loss() else { return report(answer) };
         loss.to_owned()
     };
-    // The candidate checks this too, unless it is of an older release or reaches other members than this host.
+    // The candidate checks this too, unless it reaches other members than this host.
     let last_leader = snapshot.view.reign.as_ref().map(|lease| lease.holder.as_str());
     let failover = ForcedFailover { candidate: &name, last_leader, excluded: &args.exclude };
     failover.check(&members, None).map_err(Failure::not_done)?;

@@ -65,9 +65,7 @@ async fn roll(args: &RestartArgs, contents: &Contents, names: Vec<String>) -> Re
     goal.selection.names = Some(names.into_iter().collect());
     goal.selection.older_than = args.pg_version.clone();
     // A failure to print must not interrupt the restart.
-    let ended =
-        rolling::run(&store_client(&settings)?, &settings, contents, goal, |step| drop(print_line(step)))
-            .await;
+    let ended = rolling::run(&store_client(&settings)?, goal, |step| drop(print_line(step))).await;
     match ended.result {
         Ok(()) if ended.goal.attempts.is_empty() => print_line("no member needs a restart"),
         Ok(()) => print_line(&done),

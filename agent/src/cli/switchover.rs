@@ -13,7 +13,6 @@ use crate::poolers::running_poolers;
 use crate::status::MemberStatus;
 use crate::status::poolers::KeyState;
 use crate::store::directory::Contents;
-use crate::store::member_key::field;
 use crate::store::snapshot::Snapshot;
 use crate::store::{sites, switchover};
 use futures_util::future::join_all;
@@ -57,9 +56,8 @@ pub async fn run(args: &SwitchoverArgs) -> Result<(), Failure> {
     let in_site = args.site.as_deref().map(|site| sites::switchover_target(&contents, &view, &leader, site));
     let in_site = in_site.transpose().map_err(Failure::not_done)?;
     let candidate = in_site.as_deref().or(args.candidate.as_deref());
-    // A scheduled switchover chooses when it is due. The agent of an earlier release would ignore the site.
-    let knows_sites = contents.members.values().all(|member| !member.get(field::SITE).is_absent());
-    let later_site = args.site.as_deref().filter(|_| args.scheduled.is_some() && knows_sites);
+    // A scheduled switchover chooses when it is due.
+    let later_site = args.site.as_deref().filter(|_| args.scheduled.is_some());
     let to = later_site.map_or(candidate.unwrap_or("the best standby").to_owned(), |site| {
         format!("the best standby in {site}")
     });

@@ -12,7 +12,7 @@ use crate::procedure::old_directories;
 use crate::store::StoreClient;
 use crate::store::directory::Contents;
 use crate::store::member_key::field;
-use crate::store::procedure::{find, too_old_for_upgrade};
+use crate::store::procedure::find;
 use primacy_core::policy::procedure::{Cleanup, Goal, Procedure, Upgrade};
 use primacy_postgres::Version;
 use std::collections::BTreeSet;
@@ -135,7 +135,6 @@ async fn check(
     if !find(contents).is_some_and(|it| is_same(&it.goal)) {
         require_none(contents)?;
     }
-    require_recent_agents(contents)?;
     let leader = contents
         .leader_name()
         .ok_or_else(|| refuse("the cluster has no primary; see `primacy list`".to_owned()))?;
@@ -166,17 +165,6 @@ async fn check(
     Ok(goal)
 }
 
-fn require_recent_agents(contents: &Contents) -> Result<(), Failure> {
-    let old = too_old_for_upgrade(contents).join(", ");
-    if old.is_empty() {
-        return Ok(());
-    }
-    Err(Failure::not_done(format!(
-        "the agent of {old} is of an earlier release, and would not verify its data; upgrade it. Nothing was \
-         done"
-    )))
-}
-
 /// All members get the primary's setting.
 fn warn_about_checksums(checked: &Upgrade) {
     for (name, has_checksums) in &checked.checksums {
@@ -194,7 +182,6 @@ async fn delete_old(settings: &Settings, args: &UpgradePostgresArgs) -> Result<(
     let contents = read_cluster(settings).await?.contents;
     let store = store_client(settings)?;
     require_none(&contents)?;
-    require_recent_agents(&contents)?;
     let mut goal = Cleanup { waives_backup: args.without_backup, is_check: true, ..Cleanup::default() };
     if run_cleanup(&store, &goal).await?.members.is_empty() {
         return print_line("no member has a directory of an old version to delete");

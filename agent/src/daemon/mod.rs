@@ -20,11 +20,10 @@ pub use run::main;
 use crate::config::Settings;
 use crate::status::Overview;
 use crate::store::directory::Member;
-use crate::store::procedure::with_support;
+use crate::store::releases::with_features;
 use primacy_core::Time;
 
-/// This member's key. The program announces its part in procedures, because it starts the task that carries
-/// them out.
+/// This member's key.
 fn member_key(snapshot: &Overview, settings: &Settings, now: Time) -> Member {
-    with_support(crate::patroni::member(snapshot, settings, now))
+    with_features(crate::patroni::member(snapshot, settings, now))
 }

@@ -253,6 +253,7 @@ fn spawn_schedulers(agent: &Handles, run_dir: &Path, dynamic: Option<&Section>) 
 /// backups, and read the roles for the poolers.
 fn spawn_upkeep(agent: &Handles, instance: &InstanceManager, restarts: RestartScheduler, backups: Backups) {
     spawn_permanent(restarts.run());
+    spawn_permanent(report_older_agents(agent.clone()));
     spawn_permanent(procedure::run(agent.clone(), instance.postgres()));
     spawn_permanent(backups.run(instance.postgres()));
     let Handles { settings: live, status, directory, .. } = agent.clone();
@@ -265,6 +266,18 @@ fn spawn_upkeep(agent: &Handles, instance: &InstanceManager, restarts: RestartSc
 async fn clear_removal(client: StoreClient, name: String) {
     while hosts::clear_removal(&client, &name).await.is_err() {
         tokio::time::sleep(Duration::from_secs(30)).await;
+    }
+}
+
+/// Repeats the error for as long as it holds, so that `primacy doctor` shows it.
+async fn report_older_agents(agent: Handles) {
+    loop {
+        tokio::time::sleep(Duration::from_secs(20)).await;
+        if let Some(node) = agent.status.node()
+            && let Err(error) = crate::store::releases::require_supported(&agent.directory.get(), node.view())
+        {
+            tracing::error!("{error}");
+        }
     }
 }
 

@@ -115,8 +115,7 @@ pub(crate) fn on_timeout(state: &mut State, now: Time) {
 }
 
 /// Assumes that an earlier agent of this member has just given a failsafe grant, because grants are not
-/// persisted. This is only needed with early failover; otherwise the wait for lease expiry outlasts any such grant. A leader of release
-/// 0.2.0 also relies on grants from maintenance mode after that has ended.
+/// persisted. This is only needed with early failover; otherwise the wait for lease expiry outlasts any such grant.
 fn assume_earlier_grant(state: &mut State, now: Time) {
     let Some(record) = state.store.lease_record() else { return };
     let suspect_after =

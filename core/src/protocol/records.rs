@@ -192,7 +192,8 @@ pub enum Refusal {
     NotStreaming,
     /// The named member exceeds the lag limit.
     TooFarBehind,
-    /// The named member must not become primary.
+    /// The named member must not become primary. This also stands for the reasons of later releases.
+    #[cfg_attr(feature = "serde", serde(other))]
     NotEligible,
 }
 

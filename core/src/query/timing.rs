@@ -80,8 +80,8 @@ pub(crate) fn frozen_ttl(state: &State) -> Option<Span> {
     (waits && state.store.lease_never_expires() && !state.store.is_lease_released()).then_some(pending)
 }
 
-/// The longest heartbeat interval. In maintenance mode it also suits a pending TTL, which restarted standbys and those of release
-/// 0.2.0 already use as the leader's timeout.
+/// The longest heartbeat interval. In maintenance mode it also suits a pending TTL, which restarted standbys
+/// already use as the leader's timeout.
 pub(crate) fn beat_every(state: &State) -> Span {
     let (current, pending) = (state.config().beat_every, state.settings.pending());
     pending.filter(|_| state.store.lease_never_expires()).map_or(current, |it| it.beat_every.min(current))

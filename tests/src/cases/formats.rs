@@ -2,14 +2,18 @@
 
 use std::fs;
 
-use anyhow::Result;
+use anyhow::{Result, ensure};
 use serde_json::Value;
 
-use super::harness::{Case, Cluster};
-use crate::system::paths;
+use super::harness::{Case, Cluster, Node};
+use crate::system::{paths, released};
 
-pub const CASES: &[Case] =
-    &[Case::quick("newer-format", newer_format), Case::quick("version-1-files", version_1_files)];
+pub const CASES: &[Case] = &[
+    Case::quick("newer-format", newer_format),
+    Case::quick("version-1-files", version_1_files),
+    Case::full("stored-files", stored_files),
+    Case::full("older-member", older_member),
+];
 
 const REFUSAL: &str = "format version 2 is newer";
 
@@ -77,4 +81,51 @@ fn version_1_files(cluster: &Cluster) -> Result<()> {
     // Only primacy.slots.json identifies the slot n2 as a former member's.
     node.cli(&["edit-config", "--force", "--set", "member_slots_ttl=0"])?.checked()?;
     node.wait_sql("SELECT count(*) FROM pg_replication_slots WHERE slot_name = 'n2'", "0")
+}
+
+/// The tested agents start on the stopped cluster of each release, which has had a switchover.
+fn stored_files(cluster: &Cluster) -> Result<()> {
+    ensure!(crate::system::postgres::major()? <= 15, "the oldest agent needs --postgres 14 or 15");
+    cluster.mode("quorum");
+    let nodes = cluster.nodes::<2>();
+    let [a, b] = &nodes;
+    for release in released::ALL {
+        println!("  {}", release.commit);
+        let agent = release.agent()?;
+        nodes.iter().try_for_each(|node| node.install_agent(&agent))?;
+        cluster.start::<2>()?;
+        cluster.wait_electable(&[b])?;
+        a.sql("CREATE TABLE t AS SELECT generate_series(1, 100) AS n")?;
+        cluster.switchover(a, b)?;
+        cluster.wait_healthy()?;
+        nodes.iter().try_for_each(Node::mark)?;
+        nodes.iter().try_for_each(Node::stop)?;
+
+        nodes.iter().try_for_each(Node::install_tested_agent)?;
+        nodes.iter().try_for_each(Node::start)?;
+        assert_eq!(cluster.wait_healthy()?, *b);
+        cluster.wait_electable(&[a])?;
+        cluster.switchover(b, a)?;
+        cluster.wait_healthy()?;
+        nodes.iter().try_for_each(|node| node.wait_sql("SELECT count(*) FROM t", "100"))?;
+        ensure!(nodes.iter().all(Node::is_marked), "a member was rewound or re-cloned");
+        cluster.wipe()?;
+    }
+    Ok(())
+}
+
+/// Beside an agent of release 0.3.0, the commands and the tested agent name the release to install first.
+fn older_member(cluster: &Cluster) -> Result<()> {
+    const REMEDY: &str = "upgrade all members to 0.4.0 first";
+    let [old, new] = cluster.nodes();
+    old.install_agent(&released::V0_3.agent()?)?;
+    cluster.start::<2>()?;
+    new.wait_log(REMEDY)?;
+    old.install_tested_agent()?;
+    for words in [&["restart", "--rolling", "--force"][..], &["upgrade"]] {
+        let output = old.cli(words)?;
+        ensure!(!output.success && output.text.contains(REMEDY), "{words:?}: {}", output.text);
+    }
+    ensure!(old.is_ok("/primary"), "the older agent has stopped");
+    Ok(())
 }

@@ -158,6 +158,13 @@ pub fn prepare(cases: &[Case]) -> Result<()> {
             released::BASELINE.agent()?;
         } else if name == "archive-upgrade" {
             released::OLDEST.agent()?;
+        } else if name == "stored-files" {
+            for release in released::ALL {
+                release.agent()?;
+            }
+        } else if name.starts_with("stored-backups") || name == "older-member" {
+            released::V0_3.agent()?;
+            released::BASELINE.agent()?;
         }
     }
     Ok(())

@@ -9,7 +9,6 @@ use std::io::{Read, Seek, SeekFrom};
 use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
-use serde_json::Value;
 
 use crate::host::settings::servers;
 use crate::network::{Host, NODES};
@@ -143,7 +142,7 @@ pub struct LoggedEvent {
 pub fn events(text: &str) -> impl Iterator<Item = LoggedEvent> {
     text.lines().filter_map(|line| {
         let (message, rest) = line.split_once(" event=")?;
-        let (name, fields) = json_event(rest).or_else(|| key_value_event(rest))?;
+        let (name, fields) = key_value_event(rest)?;
         Some(LoggedEvent { name, fields, message: message.to_owned() })
     })
 }
@@ -155,30 +154,6 @@ fn key_value_event(text: &str) -> Option<(String, BTreeMap<String, String>)> {
     let name = unquote(words.next()?);
     let fields = words.filter_map(|word| word.split_once('='));
     Some((name, fields.map(|(key, value)| (key.to_owned(), unquote(value))).collect()))
-}
-
-/// Parses the format of the released agent, which logs the whole event as JSON inside a quoted string.
-fn json_event(text: &str) -> Option<(String, BTreeMap<String, String>)> {
-    let json: String = serde_json::from_str(text).ok()?;
-    let as_text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
-    match serde_json::from_str(&json).ok()? {
-        Value::String(name) => Some((name, BTreeMap::new())),
-        Value::Object(event) => {
-            let (name, fields) = event.into_iter().next()?;
-            let field = |(key, value): (&String, _)| (current_name(key).to_owned(), as_text(value));
-            Some((name, fields.as_object()?.iter().map(field).collect()))
-        }
-        _ => None,
-    }
-}
-
-/// Translates a field name of the released agent to the one in current logs.
-fn current_name(field: &str) -> &str {
-    match field {
-        "epoch" => "timeline",
-        "right" => "eligibility",
-        other => other,
-    }
 }
 
 /// Pairs each `took` event (election won) with the `stands` event (candidacy) for the same epoch.
@@ -233,10 +208,6 @@ mod tests {
 2026-01-01T00:00:00.000002Z  INFO message event="stands" timeline=2 eligibility="listed" lsn=0/5
 2026-01-01T00:00:00.000003Z  INFO message event=took timeline=2 kill_deadline_ms=4487
 "#;
-    const RELEASED_FAILOVER: &str = r#"2026-01-01T00:00:00.000001Z  INFO message event="\"guard_lost\""
-2026-01-01T00:00:00.000002Z  INFO message event="{\"stands\":{\"epoch\":2,\"right\":\"listed\",\"position\":{\"epoch\":1,\"lsn\":5}}}"
-2026-01-01T00:00:00.000003Z  INFO message event="{\"took\":{\"epoch\":2,\"fence_in\":4487202}}"
-"#;
     const RECLONE: &str = "2026-01-01T00:00:00.000001Z  WARN message event=not_contained lsn=0/7
 2026-01-01T00:00:00.000002Z  INFO message event=follows leader=h2 timeline=2
 ";
@@ -252,13 +223,6 @@ mod tests {
         assert_eq!(elections(Host(2), &bootstrap), [election(1, "first")]);
         let earlier_candidacy = FAILOVER.replace("timeline=2 eligibility", "timeline=1 eligibility");
         assert_eq!(elections(Host(2), &earlier_candidacy), [election(2, "first")]);
-    }
-
-    #[test]
-    fn parses_log_of_released_agent() {
-        let names: Vec<String> = events(RELEASED_FAILOVER).map(|event| event.name).collect();
-        assert_eq!(names, ["guard_lost", "stands", "took"]);
-        assert_eq!(elections(Host(2), RELEASED_FAILOVER), [election(2, "listed")]);
     }
 
     #[test]

@@ -6,7 +6,7 @@ use std::path::PathBuf;
 /// The field of the member key with the member's [`Level`]. It is absent while the space is ample.
 pub const LEVEL_FIELD: &str = "disk";
 
-/// Reads a member's [`LEVEL_FIELD`]. Older releases publish none, but are ineligible when they are full.
+/// Reads a member's [`LEVEL_FIELD`]. It is absent while space is ample.
 pub fn published_level(field: Option<&serde_json::Value>) -> Level {
     field.map_or(Level::Ample, |value| serde::Deserialize::deserialize(value).unwrap_or(Level::Tight))
 }

@@ -174,9 +174,9 @@ pub struct Extensions {
     #[serde(deserialize_with = "present")]
     pub wal_end: Option<Option<WalEnd>>,
     /// No restart is in progress, and the pending parameters are known.
-    pub restartable: Option<bool>,
+    pub restartable: bool,
     /// The revision of the dynamic configuration that the pending parameters reflect.
-    pub config_revision: Option<i64>,
+    pub config_revision: i64,
     pub losses_unknown: Option<bool>,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub archiving: Option<Archiving>,

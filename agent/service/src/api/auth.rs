@@ -53,7 +53,7 @@ pub(super) fn may_be_leader(api: &Api, client: &ClientInfo, headers: &HeaderMap)
     {
         return true;
     }
-    // An earlier release publishes no digest, and an agent that has started without etcd knows none.
+    // An agent that has started without etcd knows no digest.
     let lacks_digest = leader
         .and_then(|name| contents.last_seen.get(name.as_str())?.get(field::BEARER_DIGEST).known())
         .is_none();

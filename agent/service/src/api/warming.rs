@@ -10,7 +10,6 @@ use axum::http::{StatusCode, Uri};
 use axum::response::{IntoResponse as _, Response};
 use primacy_core::policy::disk_space::Level;
 
-/// Never answers with 503, by which standbys recognize an earlier release.
 pub(super) async fn get(State(api): State<Api>, uri: Uri) -> Response {
     let may_survey = api.settings.get().warming_rate().is_some()
         && api.status.disk.get().level < Level::Filling

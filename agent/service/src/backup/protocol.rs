@@ -139,8 +139,7 @@ impl Request {
         let mut permitted = rest.clone();
         permitted.client_authorization = Some(permit.authorization().to_owned());
         let answer = self.post(&permitted, endpoint, &body).await;
-        // The member has left the permit in the store if it was not reached, did not need it, or is of an
-        // earlier release.
+        // The member has left the permit in the store if it was not reached, or did not need it.
         if let Err(error) = permit.redeem(&store).await {
             tracing::debug!(%error, "could not remove the permit of a request from the store");
         }
@@ -170,7 +169,6 @@ fn decode<T: DeserializeOwned>(answer: &Answer) -> anyhow::Result<T> {
         200 => {
             serde_json::from_str(&answer.text).context("its response is unreadable; install the same release")
         }
-        501 => bail!("its agent is of an earlier release; upgrade it"),
         _ => bail!("{}", answer.text),
     }
 }

@@ -348,7 +348,6 @@ impl Worker {
             succeeded: record.succeeded,
             failures: record.failures,
             error: (record.failures > 0).then_some(record.message),
-            ..Results::default()
         }
     }
 }

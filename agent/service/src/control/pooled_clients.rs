@@ -1,13 +1,11 @@
 //! Refuses a switchover after which PgBouncer would keep sending clients to the old primary.
 
-use crate::config::{Endpoint, Rest, Settings};
-use crate::http;
+use crate::config::Settings;
 use crate::pgbouncer::{Members, Trial};
 use crate::status::StatusHandle;
 use crate::store::directory::Directory;
-use crate::store::member_key::{Reading, field};
+use crate::store::member_key::field;
 use futures_util::future::try_join_all;
-use http_body_util::BodyExt as _;
 use primacy_core::Name;
 use std::time::Duration;
 use tokio::time::{sleep, timeout};
@@ -38,7 +36,7 @@ pub async fn check(
     if members.is_empty() {
         return Ok(());
     }
-    let agents = members.keys().map(|name| check_agent(&settings.rest, status, directory, name));
+    let agents = members.keys().map(|name| check_agent(status, directory, name));
     try_join_all(agents).await?;
     let candidates = members.into_keys().collect();
     let trial = Trial { settings: pgbouncer, members: Members::known_to(directory), primary, candidates };
@@ -51,15 +49,10 @@ fn is_never_promoted(status: &StatusHandle, name: &str) -> bool {
 }
 
 /// The candidate's agent must control as many instances as this one, because it is the one that repoints them.
-async fn check_agent(
-    rest: &Rest,
-    status: &StatusHandle,
-    directory: &Directory,
-    name: &str,
-) -> Result<(), String> {
+async fn check_agent(status: &StatusHandle, directory: &Directory, name: &str) -> Result<(), String> {
     let own = || status.pgbouncer.controlled();
     let agreement = async {
-        while own() > 0 && controlled_by(rest, directory, name).await < Some(own()) {
+        while own() > 0 && controlled_by(directory, name) < Some(own()) {
             sleep(AGREEMENT_TIME / 10).await;
         }
     };
@@ -72,19 +65,6 @@ async fn check_agent(
 }
 
 /// The number of instances that the agent of `name` controls; `None` if that is unknown.
-async fn controlled_by(rest: &Rest, directory: &Directory, name: &str) -> Option<usize> {
-    let key = directory.get().members.get(name)?.clone();
-    match key.get(field::PGBOUNCERS) {
-        Reading::Absent => controlled_by_earlier_release(rest, &key.api_endpoint()?).await,
-        reading => reading.known(),
-    }
-}
-
-/// An agent of release 0.3.0 or earlier has the number only in its metrics.
-async fn controlled_by_earlier_release(rest: &Rest, endpoint: &Endpoint) -> Option<usize> {
-    let body = http::get(rest, endpoint, "/metrics").await.ok()?.into_body().collect().await.ok()?.to_bytes();
-    let page = String::from_utf8_lossy(&body);
-    let gauge =
-        |name| page.lines().find(|line| line.starts_with(name))?.rsplit(' ').next()?.parse::<usize>().ok();
-    gauge("primacy_pgbouncer_instances")?.checked_sub(gauge("primacy_pgbouncer_failing")?)
+fn controlled_by(directory: &Directory, name: &str) -> Option<usize> {
+    directory.get().members.get(name)?.get(field::PGBOUNCERS).known()
 }

@@ -139,8 +139,8 @@ impl Plan {
         };
         let warning = format!(
             "The WAL of {me} ends at {}{}. The new primary will lack the transactions that only other members have, so \
-             compare their positions first; such a member keeps its data until you accept the loss there, unless its agent is \
-             older than 0.2.0{unverified}{excluded}{configuration}",
+             compare their positions first; such a member keeps its data until you accept the loss \
+             there{unverified}{excluded}{configuration}",
             data.position,
             known_loss(view, data.position)
         );

@@ -6,6 +6,8 @@ use crate::control::failure::{Code, Failure};
 use crate::store::StoreClient;
 use crate::store::directory::Contents;
 use crate::store::procedure::{self, find, update};
+use crate::store::releases;
+use crate::store::snapshot::Snapshot;
 use primacy_core::policy::procedure::{Goal, Procedure, Stage};
 use std::time::Duration;
 use tokio::time::{Instant, sleep};
@@ -114,6 +116,8 @@ pub async fn begin(
     goal: &Goal,
     is_same: impl Fn(&Goal) -> bool,
 ) -> Result<Procedure, Failure> {
+    let snapshot = Snapshot::read(store).await.map_err(Failure::not_done)?;
+    releases::require_supported(&snapshot.contents, &snapshot.view).map_err(Failure::not_done)?;
     match procedure::begin(store, goal).await.map_err(Failure::write_failed)? {
         Ok(begun) => Ok(begun),
         Err(other) if is_same(&other.goal) => Ok(other),

@@ -42,7 +42,6 @@ pub(crate) async fn before_switchover(
         let answer = http::command(&settings.rest, endpoint, path, "", SWITCHOVER_WAIT).await;
         let reason = match answer {
             Ok(answer) if answer.code.is_success() => return,
-            Ok(answer) if answer.code == 501 => "its agent is of an earlier release".to_owned(),
             Ok(answer) => format!("status {}", answer.code),
             Err(error) => error.to_string(),
         };

@@ -216,8 +216,6 @@ impl Worker {
             200 => PageList::parse(text).map(Some).context("its format is unknown; upgrade this agent"),
             204 => Ok(None),
             401 | 403 => bail!("{text:.200}; its REST API must accept this member's credentials and address"),
-            // An unknown path is a failing health check.
-            503 => bail!("its agent is of an earlier release; upgrade it"),
             _ => bail!("{text:.400}"),
         }
     }

@@ -12,7 +12,7 @@ use crate::config::Settings;
 use crate::procedure::command::{begin, follow, require_none, require_possible, result};
 use crate::store::directory::{Contents, Member};
 use crate::store::member_key::field;
-use crate::store::procedure::{find, too_old};
+use crate::store::procedure::find;
 use crate::store::snapshot::Snapshot;
 use primacy_core::Epoch;
 use primacy_core::policy::procedure::{Goal, Procedure, Restore, Stage};
@@ -96,12 +96,6 @@ fn confirmed_goal(
 /// Why the agents could not carry out a restore now.
 fn refusal(settings: &Settings, contents: &Contents, args: &RestoreArgs) -> Option<String> {
     let me = &settings.name;
-    let old = too_old(contents).join(", ");
-    if !old.is_empty() {
-        return Some(format!(
-            "the agent of {old} is of an earlier release, and would ignore the restore; upgrade it"
-        ));
-    }
     if !contents.members.contains_key(me.as_str()) {
         return Some(format!("the agent of {me} is not running; start it"));
     }

@@ -3,7 +3,7 @@
 use super::{await_backup, request, section};
 use crate::backup::setup::{Wanted, prepare_wanted};
 use crate::cli::backup_args::SetupArgs;
-use crate::cli::cluster::{read_cluster, settings, source, store_client};
+use crate::cli::cluster::{read_cluster, settings, store_client};
 use crate::cli::failure::Failure;
 use crate::cli::provision::quoted;
 use crate::cli::terminal::{confirm, notify, print};
@@ -53,7 +53,7 @@ pub(super) async fn run(args: &SetupArgs) -> Result<(), Failure> {
     let finish = async {
         let store = store_client(&settings)?;
         let number = request(&store, false).await?;
-        restart(args, &settings, &store).await?;
+        restart(&store).await?;
         await_backup(&settings, &store, number).await
     };
     finish.await.map_err(|Failure(code, why)| {
@@ -102,15 +102,11 @@ fn replacing(current: &Value, mut wanted: Value) -> Value {
 }
 
 /// Restarts the members on which `archive_mode` is not in effect yet.
-async fn restart(args: &SetupArgs, settings: &Settings, store: &StoreClient) -> Result<(), Failure> {
-    let contents = read_cluster(settings).await?.contents;
-    let stored = contents.dynamic.as_ref().ok_or(crate::store::dynamic_config::ChangeError::Missing)?;
-    let (settings, _) =
-        source(&super::cluster(&args.config)).read(Some(&stored.section)).map_err(Failure::not_done)?;
+async fn restart(store: &StoreClient) -> Result<(), Failure> {
     let mut goal = Restart { timeout: RESTART_TIMEOUT, ..Restart::default() };
     goal.selection.pending = true;
     goal.selection.parameter = Some("archive_mode".to_owned());
-    rolling::run(store, &settings, &contents, goal, notify).await.result
+    rolling::run(store, goal, notify).await.result
 }
 
 /// The schedule, and what the recovery from a loss of all hosts needs.

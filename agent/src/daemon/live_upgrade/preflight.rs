@@ -3,7 +3,8 @@
 use super::handover;
 use crate::config::{STORE, Settings, Source, refuse};
 use crate::daemon::checks;
-use crate::store::{StoreClient, dynamic_config, managed};
+use crate::store::snapshot::Snapshot;
+use crate::store::{StoreClient, dynamic_config, managed, releases};
 use anyhow::{Context as _, anyhow, bail, ensure};
 use primacy_guard::exec::Executable;
 use serde::{Deserialize, Serialize};
@@ -55,7 +56,10 @@ pub async fn answer(source: &Source) -> anyhow::Result<String> {
     refuse(findings.filter(|finding| finding.stops_agent).map(|finding| finding.message))?;
     managed::check_host(&settings)?;
     if !settings.witness {
-        let stored = dynamic_config::read(&StoreClient::for_command(&settings)?, STORE_TIMEOUT).await;
+        let store = StoreClient::for_command(&settings)?;
+        let snapshot = Snapshot::read(&store).await.with_context(|| format!("cannot read from {STORE}"))?;
+        releases::require_supported(&snapshot.contents, &snapshot.view).map_err(anyhow::Error::msg)?;
+        let stored = dynamic_config::read(&store, STORE_TIMEOUT).await;
         if let Some(stored) = stored.with_context(|| format!("cannot read from {STORE}"))? {
             source.read(Some(&stored.section)).map_err(anyhow::Error::msg)?;
         }

@@ -99,7 +99,6 @@ pub fn member(snapshot: &Overview, settings: &Settings, now: Time) -> Member {
     key.set(field::UPSTREAM, following);
     key.set_flag(field::DELAYED_REPLAY, is_delayed);
     key.set(field::TOPOLOGY_ERROR, error);
-    key.set_flag(field::WATCHES_STREAMS, true);
     key.set(field::POSTGRES_MAJOR, major);
     let running = snapshot.node.as_deref().map(Node::instance).filter(|instance| instance.is_running());
     if let Some(data) = running.and_then(Instance::data) {
@@ -221,8 +220,8 @@ fn extensions(snapshot: &Overview, settings: &Settings, is_idle: bool) -> Extens
         candidacy: Some(node.and_then(|node| node.candidacy(snapshot.replay_backlog()))),
         store_access: node.and_then(|node| node.store_access(crate::host::clock::now())),
         wal_end: Some(node.and_then(|node| node.wal_end(snapshot.details.replayed))),
-        restartable: Some(snapshot.pending_restart().is_some() && is_idle),
-        config_revision: Some(snapshot.pending.as_ref().map_or(0, |pending| pending.revision)),
+        restartable: snapshot.pending_restart().is_some() && is_idle,
+        config_revision: snapshot.pending.as_ref().map_or(0, |pending| pending.revision),
         losses_unknown: Some(may_be_primary && !(knows_slots && snapshot.unreplicated.is_some())),
         ..Extensions::default()
     }

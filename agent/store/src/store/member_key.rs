@@ -248,12 +248,11 @@ pub mod field {
     pub(crate) const VERSION: Field<String> = Field::new("version");
     /// The URL of a connection pooler in front of this member, if one is configured.
     pub(crate) const PROXY_URL: Field<String> = Field::new("proxy_url");
-    /// The digest of the token with which the member calls other members. Absent without a token, and in
-    /// earlier releases.
+    /// The digest of the token with which the member calls other members. Absent without a token.
     pub const BEARER_DIGEST: Field<String> = Field::new(BEARER_DIGEST_FIELD);
     /// The addresses from which the member connects. Absent until it knows one.
     pub const SOURCE_ADDRESSES: Field<BTreeSet<IpAddr>> = Field::new(SOURCE_ADDRESSES_FIELD);
-    /// Absent without a site, and in release 0.3.0 and earlier.
+    /// Absent without a site.
     pub const SITE: Field<String> = Field::new("site");
     /// Absent without tags.
     pub(crate) const TAGS: Field<Tags> = Field::new("tags");
@@ -262,9 +261,8 @@ pub mod field {
     /// The agent verifies a major upgrade, and can delete the old directory.
     pub(crate) const VERIFIES_UPGRADES: Field<bool> = Field::new("verifies_upgrades");
     /// The agent detects silent standbys, and its own standby replies often enough for that.
-    pub const WATCHES_STREAMS: Field<bool> = Field::new(WATCHES_STREAMS_FIELD);
-    /// The number of PgBouncer instances that the agent can pause and repoint. Absent in release 0.3.0 and
-    /// earlier.
+    pub(crate) const WATCHES_STREAMS: Field<bool> = Field::new(WATCHES_STREAMS_FIELD);
+    /// The number of PgBouncer instances that the agent can pause and repoint.
     pub const PGBOUNCERS: Field<usize> = Field::new("pgbouncers");
 
     // The member's state

@@ -32,6 +32,7 @@ pub mod procedure;
 mod publisher;
 mod record_store;
 pub mod records;
+pub mod releases;
 pub mod restore_intent;
 pub mod sites;
 pub mod slot_status;

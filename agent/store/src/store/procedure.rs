@@ -1,8 +1,7 @@
 //! The record of the cluster's [procedure](primacy_core::policy::procedure).
 
 use super::backend::{Backend, StoreError, Write};
-use super::directory::{Contents, Member, PROCEDURE_NOTE};
-use super::member_key::field;
+use super::directory::{Contents, PROCEDURE_NOTE};
 use super::{hosts, patroni_keys, records, transaction};
 use crate::host::clock::calendar_now;
 use crate::status::elections::{self, Election};
@@ -30,28 +29,6 @@ fn unknown() -> Option<Procedure> {
 /// Whether the record exists, but is damaged or in the format of a later release.
 pub fn is_unreadable(contents: &Contents) -> bool {
     contents.notes.get(PROCEDURE_NOTE).is_some_and(|record| Procedure::deserialize(record).is_err())
-}
-
-/// Marks `key` as that of a member whose agent carries out procedures.
-pub fn with_support(mut key: Member) -> Member {
-    key.set_flag(field::PROCEDURES, true);
-    key.set_flag(field::VERIFIES_UPGRADES, true);
-    key
-}
-
-/// The running members whose agents would ignore a procedure, because they are of an earlier release.
-pub fn too_old(contents: &Contents) -> Vec<&str> {
-    members_without(contents, |key| key.is_set(field::PROCEDURES))
-}
-
-/// The running members whose agents would not verify a major upgrade, because they are of an earlier release.
-pub fn too_old_for_upgrade(contents: &Contents) -> Vec<&str> {
-    members_without(contents, |key| key.is_set(field::VERIFIES_UPGRADES))
-}
-
-fn members_without(contents: &Contents, has_support: fn(&Member) -> bool) -> Vec<&str> {
-    let members = contents.members.iter();
-    members.filter(|(_, key)| !has_support(key)).map(|(name, _)| name.as_str()).collect()
 }
 
 /// Reads the present or last procedure.

@@ -23,8 +23,14 @@ pub const BASELINE: Release = Release { commit: "dbeaa543", variable: "PRIMACY_L
 /// Release 0.1.0, whose stored data must stay readable. It runs PostgreSQL 14 and 15.
 pub const OLDEST: Release = Release { commit: "0fccca2", variable: "PRIMACY_LAB_OLDEST" };
 
+/// Release 0.2.0.
+pub const V0_2: Release = Release { commit: "0cfd0059", variable: "PRIMACY_LAB_0_2" };
+
+/// Release 0.3.0, the first with managed backups.
+pub const V0_3: Release = Release { commit: "ac16c85d", variable: "PRIMACY_LAB_0_3" };
+
 /// The releases that the lab runs.
-pub const ALL: &[Release] = &[OLDEST, BASELINE];
+pub const ALL: &[Release] = &[OLDEST, V0_2, V0_3, BASELINE];
 
 impl Release {
     /// The executable named by the release's variable, or else one built once from the repository's history.

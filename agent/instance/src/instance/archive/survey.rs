@@ -9,7 +9,7 @@ use primacy_postgres::Instant;
 use primacy_postgres::archive::{Archive, Inventory, Kind, Marker, WalFile};
 
 /// How many recent segments a standby retains while no leader has reported what it has archived. A leader
-/// that runs an older agent never reports that.
+/// may fail to report that.
 const UNREPORTED_MAX: u64 = 64;
 
 /// This member's WAL files and archiving role at one moment.

@@ -12,7 +12,7 @@ use std::time::Duration;
 const EXCHANGE: Duration = Duration::from_secs(5);
 
 /// How long a segment waits for the history files that lead to its timeline to be archived. The wait is
-/// limited because a leader that runs an older agent never reports them as archived.
+/// limited because the leader may never report them as archived.
 const HISTORIES: Duration = Duration::from_secs(30);
 
 impl Archiver {

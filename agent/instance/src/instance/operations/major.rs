@@ -8,7 +8,6 @@ use crate::instance::context::Context;
 use crate::instance::convert::{failure, state_failure};
 use crate::instance::datadir::{state_file, volume};
 use crate::store::member_key::field;
-use crate::store::procedure::too_old;
 use primacy_core::instance::{Failure, Operation};
 use primacy_core::policy::restore::RESTORED;
 use primacy_core::{Name, Span, SystemId};
@@ -57,11 +56,7 @@ pub async fn match_leader(ctx: &Context, leader: &Name) -> Result<(), Failure> {
         let contents = ctx.directory.get();
         let key = contents.members.get(leader.as_str());
         let version = key.and_then(|key| Version::parse(&key.get(field::POSTGRES_MAJOR).known()?).ok());
-        if version.is_some()
-            || key.is_none()
-            || too_old(&contents).contains(&leader.as_str())
-            || now() >= until
-        {
+        if version.is_some() || key.is_none() || now() >= until {
             break version;
         }
         sleep(Span::millis(50)).await;

@@ -5,7 +5,6 @@ use super::archive_trust::ArchiveTrust;
 use super::cascade::Router;
 use super::leader_check::LeaderCheck;
 use super::receiver_watch::ReceiverWatch;
-use super::reconnection::watches_streams;
 use super::remote::{self, Remote};
 use super::replay_delay::DelayWatch;
 use super::restore_watch::RestoreWatch;
@@ -47,8 +46,6 @@ pub struct Follower {
     outdated: Cell<bool>,
     /// Set while the commits of a new primary may be waiting for this standby's first segment on the new timeline.
     sparse_until: Cell<Option<Time>>,
-    /// The connection settings are those for an upstream whose agent watches the stream.
-    is_watched: Cell<bool>,
     receiver: ReceiverWatch,
     stall: RefCell<ReplicationStall>,
     replay: RefCell<ReplayPause>,
@@ -77,7 +74,6 @@ impl Follower {
             completes_backup: Cell::new(false),
             outdated: Cell::new(false),
             sparse_until: Cell::new(None),
-            is_watched: Cell::new(false),
             receiver: ReceiverWatch::default(),
             stall: RefCell::default(),
             replay: RefCell::default(),
@@ -197,7 +193,7 @@ impl Follower {
             let chosen = self.router.choose(&leader, epoch, Some(instance));
             let result = if chosen != current {
                 self.connect(&leader, chosen, probe_deadline()).await
-            } else if self.outdated.get() || self.is_watched.get() != self.is_watching(&leader, &current) {
+            } else if self.outdated.get() {
                 self.configure(&leader, &current, probe_deadline()).await
             } else {
                 Ok(())
@@ -256,7 +252,7 @@ impl Follower {
             _ => WalSources::streaming(self.ctx.upstream(leader)?),
         };
         sources.sparse_segments = self.sparse_until.get().is_some();
-        sources.is_watched = self.is_watching(leader, upstream);
+        sources.is_watched = true;
         let history = self.archive_trust.history(&self.ctx);
         if self.ctx.is_standby_cluster() {
             // The store has no record of the upstream's timelines.
@@ -269,12 +265,7 @@ impl Follower {
         self.leader_check.restrict(&mut sources);
         self.ctx.postgres.follow_sources(&sources, &history, by).await.map_err(failure)?;
         self.outdated.set(false);
-        self.is_watched.set(sources.is_watched);
         Ok(())
-    }
-
-    fn is_watching(&self, leader: &Name, upstream: &Upstream) -> bool {
-        watches_streams(&self.ctx, if let Upstream::Member(name) = upstream { name } else { leader }.as_str())
     }
 
     /// A failure leaves the earlier limit in place, and streaming does not depend on it.

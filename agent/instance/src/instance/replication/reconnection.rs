@@ -4,7 +4,6 @@ use crate::host::clock::{IDLE_TICK, now, sleep, tick};
 use crate::instance::context::Context;
 use crate::instance::timing::{FAST_PROBE_INTERVAL, probe_deadline};
 use crate::status::MemberStatus;
-use crate::store::member_key::field;
 use primacy_base::http;
 use primacy_core::instance::Instance;
 use primacy_core::policy::topology::Upstream;
@@ -23,18 +22,10 @@ const SETTLING_TIME: Span = Span::millis(100);
 
 const STATUS_TIMEOUT: Duration = Duration::from_secs(2);
 
-/// Whether the agent of `member` detects silent standbys. A standby of an older one needs a short `wal_sender_timeout`.
-pub(super) fn watches_streams(ctx: &Context, member: &str) -> bool {
-    ctx.directory.get().last_seen.get(member).is_some_and(|key| key.is_set(field::WATCHES_STREAMS))
-}
-
 /// Frees the slot of each silent standby as soon as its agent says that it has lost the stream. Never ends.
 pub async fn release_slots(ctx: Context) {
     loop {
-        let mut members: std::collections::BTreeSet<_> =
-            ctx.directory.get().last_seen.keys().cloned().collect();
-        members.retain(|name| watches_streams(&ctx, name));
-        ctx.postgres.watch_standbys(members);
+        ctx.postgres.watch_standbys(ctx.directory.get().last_seen.keys().cloned().collect());
         for member in ctx.postgres.silent_standbys() {
             let ctx = ctx.clone();
             tokio::spawn(async move {

@@ -129,9 +129,6 @@
 
 {{- $hash := dig "annotations" "primacy/template-hash" "" .metadata }}
 {{- $isRolling := not (has $.Values.updateStrategy (list "OnDelete" "StandbysFirst")) }}
-{{- if and .spec.updateStrategy.rollingUpdate (not $hash) (not $isRolling) }}
-{{- fail (printf `Helm cannot change the updateStrategy of a release from chart 0.2.0. First run this, which restarts nothing: kubectl -n %s patch statefulset %s -p '{"spec":{"updateStrategy":{"type":"OnDelete","rollingUpdate":null}}}'` $namespace $name) }}
-{{- end }}
 
 {{- /* A rolling update first stops the pod with the highest number, whatever the state of the others. */}}
 {{- $isUnfinished := and (eq .spec.updateStrategy.type "OnDelete") (lt (int .status.updatedReplicas) (int .spec.replicas)) }}

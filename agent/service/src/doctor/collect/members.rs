@@ -120,7 +120,7 @@ pub(super) async fn witnesses(settings: &Settings, snapshot: Option<&Snapshot>) 
         (
             name,
             status.and_then(|it| {
-                it["standing_errors"].as_u64().ok_or("its agent is of an older release".to_owned())
+                it["standing_errors"].as_u64().ok_or("its status lacks standing_errors".to_owned())
             }),
         )
     });
@@ -212,8 +212,6 @@ async fn get<T: DeserializeOwned>(rest: &Rest, endpoint: &Endpoint, path: &str) 
         (401 | 403, _) => {
             Err(format!("its agent refuses {path} to this host or to the credentials in this file"))
         }
-        (code, _) => {
-            Err(format!("its agent answers {path} with status {code}; it may be of an older release"))
-        }
+        (code, _) => Err(format!("its agent answers {path} with status {code}")),
     }
 }

@@ -21,7 +21,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 
 type Reports = BTreeMap<String, Fact<SoftwareReport>>;
 
-/// The reports of these members. One that refuses the request or is of an older release is left out.
+/// The reports of these members. One that refuses the request is left out.
 pub(super) async fn query<'a>(
     rest: &Rest,
     members: impl Iterator<Item = (&'a String, &'a directory::Member)>,

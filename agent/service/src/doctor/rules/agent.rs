@@ -8,7 +8,7 @@ use crate::store::bootstrap_edits;
 pub(super) fn errors(facts: &Facts) -> Vec<Outcome> {
     let remedy = "correct the cause; the finding can outlast it (/usr/share/primacy/docs/operations/doctor.md, \"Standing errors\")";
     each_host(facts, |report| match report.errors.as_deref() {
-        None => vec![Outcome::unknown("its agent does not answer, or is of an older release")],
+        None => vec![Outcome::unknown("its agent does not answer")],
         Some([]) => vec![Outcome::ok("its agent logs no error")],
         Some(all) => {
             all.iter().map(|error| Outcome::warning(format!("its agent logs: {error}"), remedy)).collect()
@@ -33,7 +33,7 @@ pub(super) fn errors(facts: &Facts) -> Vec<Outcome> {
 pub(super) fn bootstrap(facts: &Facts) -> Vec<Outcome> {
     each_host(facts, |report| {
         vec![match &report.bootstrap_edits {
-            None => Outcome::skipped("it is a witness, or its agent is of an older release"),
+            None => Outcome::skipped("it is a witness"),
             Some(Err(reason)) => Outcome::unknown(reason),
             Some(Ok(keys)) if keys.is_empty() => {
                 Outcome::ok("bootstrap.dcs has no edit that the cluster lacks")

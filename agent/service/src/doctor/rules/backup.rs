@@ -9,7 +9,7 @@ use crate::status::backup::{Report, Results};
 use serde::Deserialize as _;
 
 const NOT_SET_UP: &str = "there are no managed backups; `primacy backup setup` sets them up";
-const NOT_LISTED: &str = "the primary has not listed the repository yet, or is of an older release";
+const NOT_LISTED: &str = "the primary has not listed the repository yet";
 
 fn report(status: &MemberStatus) -> Option<Report> {
     status.extensions().backup
@@ -176,7 +176,7 @@ pub(super) fn repository(facts: &Facts) -> Vec<Outcome> {
 pub(super) fn copies(facts: &Facts) -> Vec<Outcome> {
     each_member(facts, |name, status| {
         match Fact::<Vec<Description>>::deserialize(status.diagnostic("copies")) {
-            Err(_) => Outcome::skipped("its agent could not be asked, or is of an older release"),
+            Err(_) => Outcome::skipped("its agent could not be asked"),
             Ok(Err(reason)) => Outcome::unknown(reason),
             Ok(Ok(copies)) if copies.is_empty() => Outcome::ok("it has no restored copy"),
             Ok(Ok(copies)) => {

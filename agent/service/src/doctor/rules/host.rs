@@ -118,7 +118,7 @@ fn competitor(Competitor { unit, conflict, is_running, start_conf }: &Competitor
 pub(super) fn debian(facts: &Facts) -> Vec<Outcome> {
     each_member(facts, |name, status| {
         match Fact::<Vec<DebianCluster>>::deserialize(status.diagnostic(DEBIAN_FIELD)) {
-            Err(_) => Outcome::skipped("its agent could not be asked, or is of an older release"),
+            Err(_) => Outcome::skipped("its agent could not be asked"),
             Ok(Err(reason)) => Outcome::unknown(reason),
             Ok(Ok(clusters)) => match clusters.first() {
                 None => Outcome::ok("Debian's tools do not know its data directory"),

@@ -197,10 +197,7 @@ pub(super) fn software(facts: &Facts) -> Vec<Outcome> {
             Some(Ok(own)) => own,
             Some(Err(reason)) => return if_running(status, Outcome::unknown(reason)),
             None => {
-                return if_running(
-                    status,
-                    Outcome::skipped("its agent could not be asked, or is of an older release"),
-                );
+                return if_running(status, Outcome::skipped("its agent could not be asked"));
             }
         };
         let found = problems(&own, primary.as_ref());

@@ -35,9 +35,7 @@ fn judge(facts: &Facts, unused: &str, rule: fn(&Reports) -> Vec<Outcome>) -> Vec
     for host in facts.hosts.iter().filter(|host| facts.members.iter().any(|it| it.name == host.name)) {
         match host.report.as_ref().map(|report| &report.routes) {
             Ok(Some(routes)) => reports.push((host.name.as_str(), routes)),
-            Ok(None) => outcomes.push(
-                Outcome::unknown("its agent did not answer, or is of an older release").about(&host.name),
-            ),
+            Ok(None) => outcomes.push(Outcome::unknown("its agent did not answer").about(&host.name)),
             Err(reason) => outcomes.push(Outcome::unknown(reason).about(&host.name)),
         }
     }

@@ -43,7 +43,6 @@ pub async fn run(agent: Handles) {
         if pending.is_empty() || !is_in_charge(&agent) || must_wait {
             continue;
         }
-        let settings = agent.settings.get();
         let contents = agent.directory.get();
         if procedure::find(&contents).is_some_and(|procedure| !procedure.has_ended()) {
             continue;
@@ -51,7 +50,7 @@ pub async fn run(agent: Handles) {
         let mut goal = Restart { is_automatic: true, timeout: STEP_TIMEOUT, ..Restart::default() };
         goal.selection.pending = true;
         goal.attempts.clone_from(&attempts);
-        let restart = command::run(&agent.client, &settings, &contents, goal, |step| report(&agent, step));
+        let restart = command::run(&agent.client, goal, |step| report(&agent, step));
         let result = tokio::select! {
             ended = restart => {
                 attempts = ended.goal.attempts;

@@ -20,9 +20,8 @@ pub(super) struct Observation {
     pub statuses: BTreeMap<String, Option<MemberStatus>>,
 }
 
-/// An agent of an earlier release reports no revision, and cannot be waited for.
 fn is_outdated(status: Option<&MemberStatus>, revision: i64) -> bool {
-    status.and_then(|status| status.primacy.config_revision).is_some_and(|applied| applied < revision)
+    status.is_some_and(|status| status.primacy.config_revision < revision)
 }
 
 impl Observation {
@@ -93,8 +92,7 @@ impl Observation {
         let record = record.filter(|_| !status.is_detached_by_design() && !status.delayed_replay);
         Member {
             name,
-            // An agent of an earlier release does not report `restartable`.
-            available: serves && status.state == "running" && status.primacy.restartable != Some(false),
+            available: serves && status.state == "running" && status.primacy.restartable,
             priority: record.map_or(0, |record| record.priority),
             may_acknowledge: record.is_some_and(|record| record.may_acknowledge()),
             listed: quorum.is_some_and(|quorum| {
@@ -113,11 +111,8 @@ mod tests {
     #[test]
     fn only_a_member_with_an_older_revision_is_waited_for() {
         let with = |applied: i64| json!({"primacy": {"config_revision": applied}});
-        let statuses = [with(6), with(7), with(8), json!({"primacy": {}}), json!(null)];
+        let statuses = [with(6), with(7), with(8), json!(null)];
         let statuses = statuses.map(|status| serde_json::from_value(status).ok());
-        assert_eq!(
-            statuses.map(|status| is_outdated(status.as_ref(), 7)),
-            [true, false, false, false, false]
-        );
+        assert_eq!(statuses.map(|status| is_outdated(status.as_ref(), 7)), [true, false, false, false]);
     }
 }

@@ -61,7 +61,7 @@ pub async fn ask(rest: &Rest, member: &Member) -> anyhow::Result<Vec<String>> {
     let response = http::query(rest, &endpoint, &format!("/diagnostics?{QUERY}"), REQUEST_TIMEOUT).await;
     let (code, body) = response.with_context(|| format!("cannot reach its agent at {endpoint}"))?;
     ensure!(code == 200, "{body}");
-    let report = serde_json::from_str::<Report>(&body).ok().context("its agent is of an earlier release")?;
+    let report = serde_json::from_str::<Report>(&body).ok().context("its response is unreadable")?;
     Ok(report.old_directories)
 }
 

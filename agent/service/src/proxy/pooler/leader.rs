@@ -162,14 +162,11 @@ async fn ask(state: &State, connection: &mut Connection, seen: &str) -> Result<P
             response.body()
         ));
     }
-    // An earlier release takes the request for a health check. The parser's message could quote a verifier.
+    // The parser's message could quote a verifier.
     let answer = serde_json::from_str::<PoolerAnswer>(response.body()).ok();
-    answer.filter(|answer| !answer.version.is_empty()).ok_or_else(|| {
-        format!(
-            "its answer has HTTP status {}; see its log, and check that it is not of an earlier release",
-            response.status().as_u16()
-        )
-    })
+    answer
+        .filter(|answer| !answer.version.is_empty())
+        .ok_or_else(|| format!("its answer has HTTP status {}; see its log", response.status().as_u16()))
 }
 
 fn report(state: &State) -> PoolerReport {

@@ -20,6 +20,7 @@ mod whole_cluster;
 
 use crate::cases::harness::{Case, Cluster, Store};
 use crate::system::postgres;
+use crate::system::released::{BASELINE, V0_3};
 use anyhow::Result;
 
 pub const CASES: &[Case] = &[
@@ -53,6 +54,8 @@ pub const CASES: &[Case] = &[
     Case::full("backup-full-repository", |cluster| run(cluster, mistakes::full_repository)),
     Case::full("backup-s3-outage", |cluster| run(cluster, mistakes::s3_outage)),
     Case::full("backup-speed", |cluster| run(cluster, speed::compare)),
+    Case::full("stored-backups-0.3", |cluster| run(cluster, |it| released::stopped(it, V0_3))),
+    Case::full("stored-backups-0.4", |cluster| run(cluster, |it| released::stopped(it, BASELINE))),
     Case::full("upgrade-backups", |cluster| run(cluster, released::upgrade)),
     Case::quick("restore-cluster", |cluster| run(cluster, whole_cluster::once)),
     Case::full("restore-cluster-consul", |cluster| run(cluster, whole_cluster::once)).on(Store::Consul),

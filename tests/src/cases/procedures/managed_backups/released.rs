@@ -5,6 +5,7 @@ use anyhow::{Context, Result, ensure};
 use super::fixture::{self, Copy, Repository, types, wait_finding};
 use super::whole_cluster::{check, moment, spawn_accept};
 use crate::cases::harness::{Cluster, Node, TIMEOUT};
+use crate::cases::procedures::hosts::stop_with_etcd;
 use crate::cases::procedures::ledger::Rows;
 use crate::cases::procedures::upgrade::replace_agent;
 use crate::system::released;
@@ -48,6 +49,23 @@ pub fn upgrade(cluster: &Cluster) -> Result<()> {
     let (last_rows, _) = moment(&ledger, &primary)?;
     check_restore(&primary, "latest", &last_rows)?;
     primary.cli(&["backup", "run"])?.checked().map(drop)
+}
+
+/// The tested agents start on the stopped cluster that `init` of this release has made, and use its backups.
+pub fn stopped(cluster: &Cluster, release: released::Release) -> Result<()> {
+    let old = release.agent()?;
+    cluster.nodes::<2>().iter().try_for_each(|node| node.install_agent(&old))?;
+    let (ledger, nodes) = fixture::start::<2>(cluster)?;
+    Repository::directory(cluster)?.encrypted(cluster)?.set_up(&nodes[0], &[])?.checked()?;
+    let (rows, target) = moment(&ledger, &cluster.wait_healthy()?)?;
+    stop_with_etcd(&[&nodes[1], &nodes[0]])?;
+    nodes.iter().try_for_each(Node::install_tested_agent)?;
+    nodes.iter().try_for_each(Node::start)?;
+    let primary = cluster.wait_healthy()?;
+    ledger.write(&primary)?;
+    primary.cli(&["backup", "run"])?.checked()?;
+    primary.cli(&["backup", "verify", "--checksums"])?.checked()?;
+    check_restore(&primary, &target, &rows)
 }
 
 fn check_restore(node: &Node, target: &str, expected: &Rows) -> Result<()> {
