@@ -9,7 +9,7 @@ pub use crate::protocol::input::{Command, Guard, Input};
 pub use crate::protocol::message::{Action, Message};
 pub use crate::protocol::notice::Notice;
 pub use crate::protocol::obstacle::Obstacle;
-pub use crate::protocol::peer::{FailsafeGrant, FailsafeRequest, ProbeResult, ProbeTarget};
+pub use crate::protocol::peer::{FailsafeGrant, ProbeTarget};
 pub use crate::protocol::status::Status;
 pub use crate::protocol::timer::Timer;
 pub use crate::state::role::Role;
@@ -47,7 +47,6 @@ pub mod event {
 /// The inputs of a node.
 pub mod input {
     pub use crate::protocol::input::{Command, Guard, Input};
-    pub use crate::protocol::peer::ProbeResult;
 }
 
 /// The questions that a node asks before a decision, and their answers.
@@ -120,7 +119,7 @@ pub mod store {
 /// Queries that find out whether another member should lead in place of this one.
 ///
 /// The store lists the members that may be elected, but not whether they are running. A node therefore asks them for their
-/// [`Candidacy`](successor::Candidacy), with an [inquiry] or through [`Node::peers_to_query`] and [`Node::find_successor`]:
+/// [`Candidacy`](successor::Candidacy), with an [inquiry]:
 ///
 /// - A leader gives up an unresponsive primary only after a successor was found.
 /// - A standby with a large replay backlog lets an otherwise equal candidate go first.

@@ -1,10 +1,11 @@
 //! The format of the agent's journal. A node is deterministic, so replaying the recorded inputs reproduces
 //! its decisions.
 
+mod stored_input;
+
 use crate::node::Node;
 use crate::protocol::effect::Effect;
 use crate::protocol::event::Event;
-use crate::protocol::input::Input;
 use crate::protocol::instance::PersistentState;
 use crate::protocol::message::{Action, Message};
 use crate::protocol::notice::Notice;
@@ -12,6 +13,7 @@ use crate::types::{Config, Incarnation, Options, Time};
 use alloc::boxed::Box;
 use alloc::string::String;
 use alloc::sync::Arc;
+use stored_input::StoredInput;
 
 /// One line of a journal of any release. Besides the times, at most one field is set.
 #[derive(Default, serde::Deserialize)]
@@ -41,7 +43,7 @@ struct StoredEntry {
     at: Option<String>,
     start: Option<Start>,
     node: Option<Box<Node>>,
-    input: Option<Input>,
+    input: Option<StoredInput>,
     config: Option<Arc<Config>>,
     options: Options,
     message: Option<Message>,
@@ -56,7 +58,7 @@ impl From<StoredEntry> for Entry {
             stored;
         let start = start.map(|start| Box::new(start.node().with_options(options.clone())));
         let change = config.map(|config| Message::Configure(config, Some(options)));
-        let message = message.or(input.map(Message::Input)).or(change);
+        let message = message.or(input.map(|stored| Message::Input(stored.0))).or(change);
         let report = event.map(|event| Action::Effect(Effect::Tell(event))).or(notice.map(Action::Report));
         Entry { t, at, start, snapshot: node, message, report, dropped }
     }
@@ -73,12 +75,12 @@ struct Start {
 impl Start {
     /// The node in its initial state.
     fn node(self) -> Node {
-        Node::new(Arc::new(self.config), self.boot, self.saved).with_peer_queries(true)
+        Node::new(Arc::new(self.config), self.boot, self.saved)
     }
 }
 
 /// Identifies the core's behaviour. Increase it in a release whose core can react differently to the same inputs.
-pub const CORE_VERSION: u32 = 7;
+pub const CORE_VERSION: u32 = 8;
 
 /// The fields of a start or snapshot line that identify the writer, readable even if the rest of the line is not.
 #[derive(serde::Deserialize)]

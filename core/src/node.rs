@@ -7,7 +7,7 @@ use crate::protocol::instance::{Instance, PersistentState};
 use crate::protocol::message::{Action, Message};
 use crate::protocol::obstacle::Obstacle;
 use crate::protocol::operation::{Op, Operation};
-use crate::protocol::peer::{Candidacy, FailsafeRequest, ProbeResult, ProbeTarget, StoreAccess, WalEnd};
+use crate::protocol::peer::{Candidacy, ProbeTarget, StoreAccess, WalEnd};
 use crate::protocol::records::LeaseRecord;
 use crate::protocol::status::Status;
 use crate::protocol::timer::Timer;
@@ -23,7 +23,6 @@ use crate::state::State;
 use crate::state::lease::Lease;
 use crate::state::role::Role;
 use crate::types::{Config, Epoch, Incarnation, LastSeen, Lsn, Name, Options, Time};
-use alloc::collections::BTreeMap;
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
@@ -40,14 +39,6 @@ impl Node {
     /// state found in the data directory.
     pub fn new(config: Arc<Config>, incarnation: Incarnation, persistent: PersistentState) -> Node {
         Node { state: State::new(config, incarnation, persistent) }
-    }
-
-    /// Declares whether the caller runs [successor queries](crate::successor). If not, which is the default, every listed member
-    /// counts as live.
-    #[must_use]
-    pub fn with_peer_queries(mut self, enabled: bool) -> Node {
-        self.state.election.set_queries_peers(enabled);
-        self
     }
 
     /// Sets the [`Options`] of a node that has not handled an input yet.
@@ -291,16 +282,11 @@ impl Node {
     }
 }
 
-/// Requests to other members. Only a caller that does not set [`Options::asks_peers`] polls for those to send.
+/// Requests to other members.
 impl Node {
-    /// The leader to probe directly now, because its heartbeats are missing. The result is an [`Input::Contact`](crate::Input::Contact).
+    /// The leader that this member probes directly, because its heartbeats are missing.
     pub fn probe_target(&self, now: Time) -> Option<ProbeTarget> {
         early_failover::probe_target(&self.state, now)
-    }
-
-    /// The failsafe request to send now, because heartbeats are unconfirmed. Each grant is an [`Input::Promised`](crate::Input::Promised).
-    pub fn failsafe_request(&self, now: Time) -> Option<FailsafeRequest> {
-        early_failover::failsafe_request(&self.state, now)
     }
 
     /// The result of the last [`Message::Address`].
@@ -354,22 +340,5 @@ impl Node {
     pub fn failsafe_leader(&self, now: Time) -> Option<&Name> {
         let record = self.state.store.lease_record().filter(|_| cut_off::is_granting(&self.state, now));
         record.map(|record| &record.holder)
-    }
-
-    /// The members to ask for their [`Candidacy`] now, given this member's replay backlog. Empty in normal operation.
-    pub fn peers_to_query(&self, now: Time, backlog: u64) -> Vec<Name> {
-        successor::peers_to_query(&self.state, now, backlog)
-    }
-
-    /// Evaluates the answers to a query sent at `asked`. If they show a successor, returns the result to pass to
-    /// [`Input::Contact`](crate::Input::Contact).
-    pub fn find_successor(
-        &self,
-        asked: Time,
-        backlog: u64,
-        answers: &BTreeMap<Name, Candidacy>,
-    ) -> Option<ProbeResult> {
-        let result = ProbeResult { epoch: self.view().epoch().next(), asked, answered: true };
-        successor::exists(&self.state, backlog, answers).then_some(result)
     }
 }

@@ -8,7 +8,7 @@
 //! | A time on a host | Its distance from that host's current time; times of two hosts are never compared | The current time is the same number on every host |
 //! | A deadline | Whether it has passed, and by how much, up to the maximum delay | No earlier than just past the maximum delay |
 //! | The start of a wait | Whether the longest wait is over | No earlier than that wait requires |
-//! | The time of a store read | Whether it is before or after each possible expiry of the lease | Its distance from the last lease change, capped at the longest wait |
+//! | The time of a store read | Whether it is before or after each possible expiry of the lease, and whether it is just becoming overdue | Its distance from the last lease change, capped at the longest wait; its age if it is recent |
 //! | A record's revision | Order and equality within that record, and that a new one is higher; for a WAL seal, also whether it is newer than the quorum record | Its rank among that record's revisions and the answered writes; 0 (absent) is kept |
 //! | A view's revision | Whether a response replaces the view or is merged into it, which is equivalent without store rollbacks | Constants that select merging |
 //! | Nonces, incarnations, data directory IDs | Equality | Numbered in order of appearance; 0 (none) is kept |
@@ -211,7 +211,7 @@ impl Revisions {
 
 impl StateVisitor for Revisions {
     fn past(&mut self, _: &mut Time, _: Span) {}
-    fn seen(&mut self, _: &mut Time, _: &mut [&mut Time], _: &[Span]) {}
+    fn seen(&mut self, _: &mut Time, _: &mut [&mut Time], _: Option<&mut Time>, _: &[Span]) {}
     fn armed(&mut self, _: &mut Epoch, _: &mut Time) {}
     fn due(&mut self, _: &mut Time) {}
     fn revision(&mut self, key: &Key, revision: &mut Revision) {
@@ -313,16 +313,30 @@ impl StateVisitor for Names {
         *time = self.moved(*time, NOW - longest.0 - self.lateness());
     }
 
-    fn seen(&mut self, seen: &mut Time, asked: &mut [&mut Time], moments: &[Span]) {
+    fn seen(
+        &mut self,
+        seen: &mut Time,
+        asked: &mut [&mut Time],
+        awaited: Option<&mut Time>,
+        moments: &[Span],
+    ) {
         let longest = moments.last().map_or(0, |span| span.0);
         let moved = NOW - self.now.saturating_sub(seen.0).min(longest + 1 + self.lateness());
-        for asked in asked {
-            let passed = moments.iter().rev().find(|moment| **asked >= *seen + **moment);
-            **asked = match passed {
+        let by_moment = |asked: Time| {
+            let passed = moments.iter().rev().find(|moment| asked >= *seen + **moment);
+            match passed {
                 _ if asked.0 >= self.now => Time(NOW),
                 Some(moment) => Time(moved + moment.0),
                 None => Time(moved - 1),
-            };
+            }
+        };
+        for asked in asked {
+            **asked = by_moment(**asked);
+        }
+        if let Some(sent) = awaited {
+            // A read is overdue after one tick.
+            let is_recent = sent.0 + self.lateness() >= self.now;
+            *sent = if is_recent { self.moved(*sent, 0) } else { by_moment(*sent) };
         }
         *seen = Time(moved);
     }

@@ -108,6 +108,7 @@ fn step(world: &mut World, observe: &mut dyn FnMut(&Event, &StepOutput)) {
         matches!(
             event,
             Event::Look(_)
+                | Event::Contact(..)
                 | Event::Deliver(_)
                 | Event::Perform(..)
                 | Event::GuardFires(_)

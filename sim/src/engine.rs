@@ -17,9 +17,6 @@ pub enum Engine {
     Driver,
 }
 
-/// One of this many seeds also runs with nodes that are polled for their peer requests, as programs that embed the core may do.
-const POLLED_EVERY: u64 = 9;
-
 const NO_MADSIM: &str = "this build of primacy-sim lacks the madsim engine, which runs the agent's event loop. Use the one in \
     Primacy's packages, or install it with: RUSTFLAGS='--cfg madsim' cargo install --force --locked --git URL primacy-sim. In a \
     checkout, unset RUSTFLAGS and use `cargo sim`";
@@ -34,16 +31,12 @@ impl Engine {
         Ok(self)
     }
 
-    /// Runs a plan to its end, or to the first violation.
-    ///
-    /// The first run is that of [`Engine::run_seed`]. It is followed by the runs of earlier releases, mostly with nodes that are polled
-    /// for their peer requests, so that a saved plan keeps the order of events with which it once failed. If only such a run fails,
-    /// its outcome is returned.
+    /// Runs a plan to its end, or to the first violation, with the settings and the further faults that the seed selects.
     pub fn run(self, seed: u64, plan: &Plan, with_trace: bool) -> Outcome {
-        self.run_all(seed, self.new_run(seed, plan, with_trace))
+        self.finish(seed, self.seeded_run(seed, plan, with_trace))
     }
 
-    /// Runs a seed with nodes that make inquiries, as in the agent. One seed in four has configuration changes for the running nodes,
+    /// Runs a seed. One seed in four has configuration changes for the running nodes,
     /// and one in eight has cascading standbys.
     ///
     /// Also returns the plan, which for a [biased](plan::BIASED_SEEDS) or [burst](plan::BURST_SEEDS) seed includes the faults that the run added.
@@ -51,30 +44,20 @@ impl Engine {
     pub fn run_seed(self, seed: u64, length_ms: u64, with_trace: bool) -> (Plan, Outcome) {
         let mut plan = plan::from_seed(seed, length_ms);
         if !(plan::BIASED_SEEDS.start..plan::BURST_SEEDS.end).contains(&seed) {
-            let outcome = self.run_as_seed(seed, &plan, with_trace);
+            let outcome = self.run(seed, &plan, with_trace);
             return (plan, outcome);
         }
-        let (run, added) = as_shipped(seed, self.new_run(seed, &plan, with_trace)).with_bias(seed);
+        let (run, added) = self.seeded_run(seed, &plan, with_trace).with_bias(seed);
         let outcome = self.finish(seed, run);
         plan.troubles.append(&mut added.lock().expect("no holder of the lock panics"));
         (plan, outcome)
     }
 
-    /// Performs the runs of [`Engine::run_seed`] for any plan.
-    pub(crate) fn run_as_seed(self, seed: u64, plan: &Plan, with_trace: bool) -> Outcome {
-        let run = self.new_run(seed, plan, with_trace);
-        if DEFAULT_SEEDS.contains(&seed) {
-            return self.finish(seed, run);
-        }
-        let polled = (seed.is_multiple_of(POLLED_EVERY)).then(|| with_settings(seed, run.clone()));
-        self.run_each(seed, as_shipped(seed, run), polled)
-    }
-
     /// Runs a plan and records it for a picture.
     pub fn record(self, seed: u64, plan: &Plan) -> Recording {
-        let mut run = self.new_run(seed, plan, false);
+        let mut run = self.seeded_run(seed, plan, false);
         run.film = Some(Recording::default());
-        self.run_all(seed, run).film.unwrap_or_default()
+        self.finish(seed, run).film.unwrap_or_default()
     }
 
     /// Runs a plan with configuration changes, for any seed.
@@ -93,37 +76,12 @@ impl Engine {
         Run::new(seed, plan, self == Engine::Driver, with_trace).with_sites(seed)
     }
 
-    fn run_all(self, seed: u64, run: Run) -> Outcome {
+    fn seeded_run(self, seed: u64, plan: &Plan, with_trace: bool) -> Run {
+        let run = self.new_run(seed, plan, with_trace);
         if DEFAULT_SEEDS.contains(&seed) {
-            return self.finish(seed, run);
+            return run;
         }
-        let reconfigured = Reconfiguration::applies_to(seed).then(|| run.clone().with_config_changes(seed));
-        let cascade = run.with_cascade(seed);
-        let asking =
-            cascade.as_ref().map(|_| reconfigured.as_ref().unwrap_or(&run).clone().with_inquiries(seed));
-        let earlier = [Some(run.clone()), reconfigured, cascade, asking];
-        self.run_each(seed, as_shipped(seed, run), earlier.into_iter().flatten())
-    }
-
-    /// Returns the outcome of the first run that fails, or else that of `first` with the cost and the transitions of all.
-    fn run_each(self, seed: u64, first: Run, others: impl IntoIterator<Item = Run>) -> Outcome {
-        let mut outcome = self.finish(seed, first);
-        for other in others {
-            if outcome.violation.is_some() {
-                break;
-            }
-            let other = self.finish(seed, other);
-            if other.violation.is_some() {
-                return other;
-            }
-            let counts = &mut outcome.counts;
-            counts.virtual_us += other.counts.virtual_us;
-            counts.steps += other.counts.steps;
-            for (transition, count) in other.counts.moves {
-                *counts.moves.entry(transition).or_default() += count;
-            }
-        }
-        outcome
+        with_settings(seed, run).with_added_faults(seed)
     }
 
     fn finish(self, seed: u64, run: Run) -> Outcome {
@@ -154,10 +112,6 @@ fn with_settings(seed: u64, run: Run) -> Run {
         None if Reconfiguration::applies_to(seed) => run.with_config_changes(seed),
         None => run,
     }
-}
-
-fn as_shipped(seed: u64, run: Run) -> Run {
-    with_settings(seed, run).with_inquiries(seed)
 }
 
 #[cfg(test)]
@@ -211,15 +165,6 @@ mod tests {
                 assert!(counts.told[reconfiguration::LABEL] > 9, "seed {seed}: {trace}");
                 assert_eq!((counts.told["became primary"], counts.lost), (1, 0), "seed {seed}: {trace}");
             }
-        }
-    }
-
-    #[test]
-    fn every_seed_makes_inquiries() {
-        for seed in 0..40 {
-            let (_, outcome) = Engine::World.run_seed(seed, 20_000, false);
-            let mut nodes = outcome.world.hosts.iter().filter_map(|machine| machine.node()).peekable();
-            assert!(nodes.peek().is_some() && nodes.all(|node| node.options().asks_peers), "seed {seed}");
         }
     }
 }

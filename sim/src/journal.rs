@@ -225,8 +225,7 @@ mod tests {
     fn text(extra: Option<&str>) -> String {
         let mut config = Config::new("a".into(), Span::secs(5));
         config.priority = 0;
-        let mut node = Node::new(Arc::new(config.clone()), Incarnation(1), PersistentState::default())
-            .with_peer_queries(true);
+        let mut node = Node::new(Arc::new(config.clone()), Incarnation(1), PersistentState::default());
         let start = json!({"at": "today", "core": CORE_VERSION, "start": {"boot": 1, "config": config, "saved": PersistentState::default()}});
         let mut lines =
             vec![json!({"t": 1, "event": Event::Stopped}).to_string(), format!("{{\"t\":3,\"in{start}")];

@@ -156,7 +156,6 @@ impl Schedule {
             | Event::Lose(_)
             | Event::Stall(_)
             | Event::Contact(..)
-            | Event::Plead(_)
             | Event::Fail(..)
             | Event::LookFails(_)
             | Event::Unheard(..) => {}

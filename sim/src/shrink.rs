@@ -10,7 +10,7 @@ const TRIES: usize = 2_000;
 
 /// Returns the simplest plan found that violates the same invariant, and its outcome with a trace.
 pub fn shrink(engine: Engine, seed: u64, length_ms: u64) -> (Plan, Outcome) {
-    let run = |plan: &Plan, with_trace| engine.run_as_seed(seed, plan, with_trace);
+    let run = |plan: &Plan, with_trace| engine.run(seed, plan, with_trace);
     shrink_tree(plan::tree(seed, length_ms), engine.run_seed(seed, length_ms, false), run)
 }
 

@@ -5,8 +5,7 @@ use primacy_core::inquiry::{Answer, Inquiry};
 use primacy_core::instance::{Observation, Operation, OperationResult};
 use primacy_core::store::{Request, Response, WatchEvent};
 use primacy_core::{
-    Command, Config, Epoch, Event, FailsafeGrant, Guard, Input, Message, Node, Notice, Options, ProbeResult,
-    RequestId, Span, Time,
+    Command, Config, Epoch, Event, Guard, Input, Message, Node, Notice, Options, RequestId, Span, Time,
 };
 use std::future::{Future, pending, ready};
 use std::sync::Arc;
@@ -81,16 +80,6 @@ pub trait ExternalIo {
     fn reply(&self, request: RequestId, reply: Reply);
     /// Waits for the next operator command. Must be cancel safe.
     fn next_command(&self) -> impl Future<Output = (RequestId, Command)>;
-    /// Waits until [`Node::probe_target`] names a leader, probes it and returns the result. If the future is dropped, the
-    /// next call probes again. Not needed with [`Options::asks_peers`].
-    fn contact(&self) -> impl Future<Output = ProbeResult> {
-        pending()
-    }
-    /// Sends [`Node::failsafe_request`] to its members for as long as there is one, and returns the next grant. If the
-    /// future is dropped, the next call continues. Not needed with [`Options::asks_peers`].
-    fn promised(&self) -> impl Future<Output = FailsafeGrant> {
-        pending()
-    }
     /// Waits for a message that no other method delivers, such as new settings. It takes precedence over all others.
     fn next_message(&self) -> impl Future<Output = Message> {
         async { Message::Configure(self.next_config().await, self.changed_options()) }

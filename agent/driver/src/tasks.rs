@@ -5,9 +5,7 @@ use crate::timeout::with_deadline;
 use primacy_core::inquiry::{Answer, Inquiry};
 use primacy_core::instance::{Failure, Observation, Operation, OperationResult};
 use primacy_core::store::{Request, Response, TxnResult, WatchEvent};
-use primacy_core::{
-    Command, Epoch, FailsafeGrant, Guard, Input, Message, Node, OpId, ProbeResult, RequestId, Time,
-};
+use primacy_core::{Command, Epoch, Guard, Input, Message, Node, OpId, RequestId, Time};
 use std::future::{Future, poll_fn};
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -31,8 +29,6 @@ pub(crate) struct Tasks<'a, C, S, P, O> {
     watch_event: Pending<'a, WatchEvent>,
     command: Pending<'a, (RequestId, Command)>,
     inquiries: Vec<(OpId, Pending<'a, Answer>)>,
-    probe: Pending<'a, ProbeResult>,
-    grant: Pending<'a, FailsafeGrant>,
 }
 
 struct KillDeadline {
@@ -62,8 +58,6 @@ impl<'a, C: Clock, S: Store, P: Postgres, O: ExternalIo> Tasks<'a, C, S, P, O> {
             watch_event: Box::pin(store.news()),
             command: Box::pin(io.next_command()),
             inquiries: Vec::new(),
-            probe: Box::pin(io.contact()),
-            grant: Box::pin(io.promised()),
         }
     }
 
@@ -195,14 +189,6 @@ impl<'a, C: Clock, S: Store, P: Postgres, O: ExternalIo> Tasks<'a, C, S, P, O> {
         if let Poll::Ready((request, command)) = self.command.as_mut().poll(cx) {
             self.command = Box::pin(self.io.next_command());
             return Poll::Ready(Input::Operator(request, command));
-        }
-        if let Poll::Ready(result) = self.probe.as_mut().poll(cx) {
-            self.probe = Box::pin(self.io.contact());
-            return Poll::Ready(Input::Contact(result));
-        }
-        if let Poll::Ready(grant) = self.grant.as_mut().poll(cx) {
-            self.grant = Box::pin(self.io.promised());
-            return Poll::Ready(Input::Promised(grant));
         }
         Poll::Pending
     }

@@ -7,8 +7,7 @@ use primacy_core::instance::{
 };
 use primacy_core::store::{Request, Response, View, WatchEvent};
 use primacy_core::{
-    Command, Config, Epoch, Event, FailsafeGrant, Guard, Incarnation, Input, Node, OpId, ProbeResult,
-    RequestId, Role, Span, Time,
+    Command, Config, Epoch, Event, Guard, Incarnation, Input, Node, OpId, RequestId, Role, Span, Time,
 };
 use std::cell::{Cell, RefCell};
 use std::collections::VecDeque;
@@ -27,8 +26,6 @@ struct World {
     operations: RefCell<Vec<String>>,
     performed: RefCell<Option<OperationResult>>,
     command: RefCell<Option<(RequestId, Command)>>,
-    contact: RefCell<Option<ProbeResult>>,
-    promised: RefCell<Option<FailsafeGrant>>,
     inputs: RefCell<Vec<Input>>,
     config: RefCell<Option<Arc<Config>>>,
     /// For each configuration change, the node's new `ttl` and the number of inputs recorded before it.
@@ -91,12 +88,6 @@ impl ExternalIo for World {
     fn reply(&self, _: RequestId, _: Reply) {}
     fn next_command(&self) -> impl Future<Output = (RequestId, Command)> {
         when(|| self.command.borrow_mut().take())
-    }
-    fn contact(&self) -> impl Future<Output = ProbeResult> {
-        when(|| self.contact.borrow_mut().take())
-    }
-    fn promised(&self) -> impl Future<Output = FailsafeGrant> {
-        when(|| self.promised.borrow_mut().take())
     }
     fn handled(&self, _: Time, input: &Input, _: &Node) {
         self.inputs.borrow_mut().push(input.clone());
@@ -246,22 +237,6 @@ fn stopped_node_ends_the_loop() {
     world.performed.replace(Some(absent()));
     let exit = step(running.as_mut()).expect("the driver exits");
     assert_eq!(*exit.node.role(), Role::Stopped);
-}
-
-#[test]
-fn peer_results_are_delivered_repeatedly() {
-    let world = World::default();
-    let mut running = world.started();
-    let epoch = Epoch(2);
-    let asked = Time(1);
-    for member in ["b", "c"] {
-        let contact = ProbeResult { epoch, asked, answered: member == "b" };
-        let grant = FailsafeGrant { member: member.into(), epoch, asked };
-        world.contact.replace(Some(contact));
-        world.promised.replace(Some(grant.clone()));
-        step(running.as_mut());
-        assert_eq!(world.inputs(), [Input::Contact(contact), Input::Promised(grant)]);
-    }
 }
 
 #[test]

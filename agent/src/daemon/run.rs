@@ -298,6 +298,6 @@ fn create_node(
         let path = path.display();
         tracing::warn!(%path, %error, "could not open the journal; primacy explain will not cover this run");
     }
-    let node = Node::new(config, incarnation, state).with_peer_queries(true).with_options(options);
+    let node = Node::new(config, incarnation, state).with_options(options);
     Ok((node, journal.ok()))
 }

@@ -24,7 +24,7 @@ const INTERVAL: Span = Span::millis(50);
 /// Tracks whether the local WAL is in doubt. That ends when the server is a primary, or has caught up with one.
 pub(crate) fn observe(state: &mut State) {
     let is_complete = match state.instance() {
-        Instance::Stopped { clean: false, .. } if state.options().asks_peers => {
+        Instance::Stopped { clean: false, .. } => {
             return state.comparison.require();
         }
         Instance::Primary { .. } => true,

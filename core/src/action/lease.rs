@@ -103,9 +103,7 @@ pub(crate) fn send_heartbeat(state: &mut State, out: &mut Output) {
         records.iter().any(|record| matches!(record, Record::Rule(record) if record.epoch > active));
     let end = lease::wal_end_to_publish(state, epoch, activating);
     let mark = Nonce(state.ids.random());
-    if state.options().detects_restore {
-        state.rollback.note_heartbeat(mark, out.now, state.settings.config().ttl);
-    }
+    state.rollback.note_heartbeat(mark, out.now, state.settings.config().ttl);
     let replicated = lost_wal::replicated_end(state, &records);
     let strict = strict::is_due(state, &records);
     let mut put = vec![Record::Beat(Heartbeat { epoch, end, replicated, strict, mark })];
@@ -144,14 +142,12 @@ pub(crate) fn on_heartbeat_result(
 }
 
 fn on_committed(state: &mut State, out: &mut Output, heartbeat: SentHeartbeat, revision: Revision) {
-    if state.options().detects_restore && revision <= heartbeat.floor {
+    if revision <= heartbeat.floor {
         // The revision is reused, so the watch has delivered records that a restore has removed.
         let found = state.store.epoch();
         return state.role.halt(NeedsOperator::StoreWentBack { seen: found, found });
     }
-    if let [Record::Beat(beat), .., Record::Epoch(_)] = &heartbeat.put[..]
-        && state.options().detects_restore
-    {
+    if let [Record::Beat(beat), .., Record::Epoch(_)] = &heartbeat.put[..] {
         state.rollback.note_rewritten(heartbeat.sent, beat.end);
     }
     store::apply_records(state, out.now, heartbeat.put, revision);
@@ -171,8 +167,7 @@ fn on_refused(state: &mut State, out: &mut Output, floor: Revision, view: View) 
         return demote::on_lease_lost(state, out, None);
     }
     let sent = state.store.heartbeat().and_then(|heartbeat| state.rollback.heartbeat_sent(heartbeat.mark));
-    let sent_by = if state.options().detects_restore { sent } else { Some(out.now) };
-    state.lease.resynchronize(state.store.view(), sent_by, state.settings.config().lease_duration());
+    state.lease.resynchronize(state.store.view(), sent, state.settings.config().lease_duration());
     state.lease.schedule_heartbeat(out.now);
     fencing::arm(state, out);
 }

@@ -12,15 +12,14 @@ use crate::state::State;
 use crate::state::lease::SentHeartbeat;
 use crate::types::{OpId, Time};
 
-/// The time at which a request is overdue; `None` if the caller reports its timeout instead.
-fn overdue_at(state: &State, sent: Time) -> Option<Time> {
-    state.options().awaits_late_answers.then(|| sent + state.config().store_patience)
+fn overdue_at(state: &State, sent: Time) -> Time {
+    sent + state.config().store_patience
 }
 
 /// Treats overdue requests as timed out, but keeps them for [`on_response`].
 pub(crate) fn expire(state: &mut State, out: &mut Output) {
     let now = out.now;
-    let is_overdue = |state: &State, sent| overdue_at(state, sent).is_some_and(|time| now >= time);
+    let is_overdue = |state: &State, sent| now >= overdue_at(state, sent);
     let id = state
         .lease
         .in_flight()
@@ -74,9 +73,7 @@ fn on_heartbeat_result(state: &mut State, out: &mut Output, heartbeat: SentHeart
 
 pub(crate) fn timers(state: &State, timers: &mut Timers) {
     let heartbeat = state.lease.in_flight().map(|heartbeat| heartbeat.sent);
-    for time in
-        heartbeat.into_iter().chain(state.store.reading_since()).filter_map(|sent| overdue_at(state, sent))
-    {
-        timers.add(time, Timer::Again);
+    for sent in heartbeat.into_iter().chain(state.store.reading_since()) {
+        timers.add(overdue_at(state, sent), Timer::Again);
     }
 }

@@ -14,14 +14,10 @@ use crate::state::inquiries::Purpose;
 use crate::types::{Name, Span, Time};
 
 pub(crate) fn send_due(state: &mut State, out: &mut Output) {
-    if state.options().asks_peers {
-        probe_leader(state, out);
-        request_grants(state, out);
-        query_successors(state, out);
-        if let Some(tick) = state.options().tick {
-            state.peers.limit_pauses(out.now + tick);
-        }
-    }
+    probe_leader(state, out);
+    request_grants(state, out);
+    query_successors(state, out);
+    state.peers.limit_pauses(out.now + timing::longest_pause(state));
 }
 
 fn probe_leader(state: &mut State, out: &mut Output) {
@@ -40,24 +36,21 @@ fn grant_delay(state: &State) -> Span {
 
 fn request_grants(state: &mut State, out: &mut Output) {
     let Some(request) = early_failover::failsafe_request(state, out.now - grant_delay(state)) else { return };
-    let FailsafeRequest { epoch, nonce, end, members, .. } = request;
+    let FailsafeRequest { epoch, nonce, end, members } = request;
     let ttl = early_failover::grant_duration(state, out.now);
     let timeout = timing::answer_timeout(state, timing::paced(state, FAILSAFE_TIMEOUT));
     for member in members {
         if state.peers.try_request_grant(&member, out.now) {
-            if state.options().awaits_late_answers {
-                state.peers.allow_overlapping_grant_request(&member, out.now);
-            }
+            state.peers.allow_overlapping_grant_request(&member, out.now);
             ask(state, out, Purpose::Failsafe, Question::Grant { member, epoch, nonce, ttl, end }, timeout);
         }
     }
 }
 
 fn on_grant_answer(state: &mut State, out: &mut Output, grant: FailsafeGrant, duration: Span, granted: bool) {
-    let awaits_late_answers = state.options().awaits_late_answers;
     // A member that restarts assumes a grant of the TTL in the lease record, which may have been lowered since the request.
     let is_current = state.lease.epoch() == Some(grant.epoch) && state.settings.had_current_ttl(grant.asked);
-    if granted && awaits_late_answers && is_current {
+    if granted && is_current {
         let end = grant.asked + early_failover::without_drift(state, duration);
         state.lease.note_grant_end(grant.member.clone(), end);
         if duration < state.config().ttl {
@@ -66,7 +59,7 @@ fn on_grant_answer(state: &mut State, out: &mut Output, grant: FailsafeGrant, du
     }
     let is_repeated =
         |open: &Inquiry| matches!(&open.question, Question::Grant { member, .. } if *member == grant.member);
-    if !(awaits_late_answers && state.inquiries.iter().any(is_repeated)) {
+    if !state.inquiries.iter().any(is_repeated) {
         state.peers.finish_grant_request(&grant.member, out.now, granted);
     }
     if granted {
@@ -91,7 +84,7 @@ pub(crate) fn on_answer(state: &mut State, out: &mut Output, inquiry: Inquiry, a
     let asked = inquiry.asked;
     match inquiry.question {
         Question::Liveness(_, epoch) => {
-            let is_slow = state.options().awaits_late_answers && answer == Answer::Liveness(true);
+            let is_slow = answer == Answer::Liveness(true);
             state.peers.note_probed(out.now, is_slow);
             if let Answer::Liveness(answered) = answer {
                 failsafe::on_probe_result(state, ProbeResult { epoch, asked, answered });
@@ -140,9 +133,6 @@ fn on_candidacy(state: &mut State, out: &mut Output, member: Name, asked: Time, 
 
 /// Adds the times at which a request can become due.
 pub(crate) fn timers(state: &State, timers: &mut Timers) {
-    if !state.options().asks_peers {
-        return;
-    }
     state.peers.timers(timers);
     if let Some(missing) = early_failover::probe_time(state) {
         timers.add(missing + timing::paced(state, PROBE_DELAY), Timer::Again);

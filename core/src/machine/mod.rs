@@ -94,12 +94,6 @@ fn apply(state: &mut State, out: &mut Output, input: Input) {
         Input::Performed(id, result) => observe::on_result(state, out, id, result),
         Input::Instance(observation) => observe::on_probe(state, out.now, observation),
         Input::Guard(report) => fencing::on_guard_report(state, out, report),
-        // This is how `Node::find_successor` encodes its result for a caller that polls.
-        Input::Contact(result) if result.epoch == state.store.epoch().next() => {
-            state.election.note_successor(result.answered.then_some(result.asked))
-        }
-        Input::Contact(result) => failsafe::on_probe_result(state, result),
-        Input::Promised(grant) => failsafe::on_grant(state, out, grant),
         Input::Operator(request, command) => command::on_command(state, out, request, command),
     }
 }

@@ -28,9 +28,8 @@ pub(crate) fn visit(state: &mut State, visitor: &mut dyn StateVisitor) {
     state.inquiries.visit(visitor);
     state.remote_standbys.visit(visitor);
     state.comparison.visit(visitor, config.ttl);
-    if state.options().asks_peers {
-        state.peers.visit(visitor, config.ttl);
-    }
+    state.peers.visit(visitor, config.ttl);
+    state.rollback.visit(visitor, state.lease.oldest_open_heartbeat());
     state.ids.finish_visit(visitor);
 }
 

@@ -2,7 +2,6 @@
 
 use super::instance::Observation;
 use super::operation::OperationResult;
-use super::peer::{FailsafeGrant, ProbeResult};
 use super::transaction::{Response, WatchEvent};
 use crate::types::{Epoch, Lsn, Name, Nonce, OpId, RequestId, Span, Time};
 
@@ -23,11 +22,6 @@ pub enum Input {
     Instance(Observation),
     /// The guard's state.
     Guard(Guard),
-    /// The result of probing the leader named by [`Node::probe_target`](crate::Node::probe_target), or of a
-    /// [successor query](crate::successor).
-    Contact(ProbeResult),
-    /// A member granted a [`Node::failsafe_request`](crate::Node::failsafe_request).
-    Promised(FailsafeGrant),
     /// A command from an operator or from another member.
     Operator(RequestId, Command),
 }

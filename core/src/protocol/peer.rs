@@ -13,42 +13,37 @@ pub struct ProbeTarget {
     pub holder: Name,
 }
 
-/// The result of probing the leader, or of a query for a [successor](crate::successor).
-#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
-#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(rename_all = "snake_case"))]
-pub struct ProbeResult {
-    /// The leader's epoch for a leader probe; the next epoch for a successor query.
+/// The result of probing the leader.
+#[derive(Clone, Copy)]
+pub(crate) struct ProbeResult {
+    /// The leader's epoch.
     pub epoch: Epoch,
-    /// When the request was sent.
+    /// When the probe began.
     pub asked: Time,
-    /// The leader answered, or a successor was found.
+    /// The leader answered.
     pub answered: bool,
 }
 
 /// A leader's request that other members hold no election while it cannot reach the store.
-#[derive(Clone, Debug, PartialEq, Eq)]
-pub struct FailsafeRequest {
+pub(crate) struct FailsafeRequest {
     /// The leader's epoch.
     pub epoch: Epoch,
     /// The nonce of that epoch.
     pub nonce: Nonce,
-    /// The duration of the requested grant.
-    pub ttl: Span,
     /// The end of the leader's WAL.
     pub end: Lsn,
     /// The members to ask. Grants from a subset may suffice.
     pub members: Vec<Name>,
 }
 
-/// A member's agreement to a [`FailsafeRequest`].
+/// A member's agreement to a failsafe request.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct FailsafeGrant {
     /// The member that agreed.
     pub member: Name,
     /// The leader's epoch.
     pub epoch: Epoch,
-    /// The time at which the request was obtained from the node, before it was sent.
+    /// When the leader made the request.
     pub asked: Time,
 }
 

@@ -15,8 +15,15 @@ pub trait StateVisitor {
     fn past(&mut self, time: &mut Time, longest: Span);
     /// Visits `seen`, the time at which the node last saw the lease change, and `asked`, the times at which
     /// it sent store reads. Decisions depend only on how these compare with `moments`, the delays after
-    /// `seen` at which a member may act.
-    fn seen(&mut self, seen: &mut Time, asked: &mut [&mut Time], moments: &[Span]);
+    /// `seen` at which a member may act. `awaited` is the time of the read in flight, for which it also matters
+    /// whether the read is just becoming overdue.
+    fn seen(
+        &mut self,
+        seen: &mut Time,
+        asked: &mut [&mut Time],
+        awaited: Option<&mut Time>,
+        moments: &[Span],
+    );
     /// The kill deadline that the guard has acknowledged. The epoch is irrelevant once the deadline has
     /// passed.
     fn armed(&mut self, epoch: &mut Epoch, until: &mut Time);

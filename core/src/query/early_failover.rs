@@ -101,7 +101,7 @@ pub(crate) fn grant_duration(state: &State, now: Time) -> Span {
     // Only the second request extends the lease. With a short `ttl`, its answer could come after the demotion has begun.
     let repeated = now + timing::paced(state, FAILSAFE_TIMEOUT);
     let has_time = !lease::is_kill_deadline_near(state, repeated + Span(config.ttl.0 / 3));
-    let applies = state.options().awaits_late_answers && is_replaceable(state) && !failsafe::is_active(state);
+    let applies = is_replaceable(state) && !failsafe::is_active(state);
     if applies && is_recent && has_time { config.suspect_after.times(2) } else { config.ttl }
 }
 
@@ -138,7 +138,6 @@ pub(crate) fn failsafe_request(state: &State, now: Time) -> Option<FailsafeReque
     };
     let others = state.store.view().members.keys().filter(|name| *name != state.me() && due(name));
     let members: Vec<_> = others.cloned().collect();
-    let (epoch, nonce, ttl) = (lease.epoch, lease.nonce, state.config().ttl);
-    let end = lease::wal_end_to_publish(state, epoch, false);
-    (!members.is_empty()).then_some(FailsafeRequest { epoch, nonce, ttl, end, members })
+    let end = lease::wal_end_to_publish(state, lease.epoch, false);
+    (!members.is_empty()).then_some(FailsafeRequest { epoch: lease.epoch, nonce: lease.nonce, end, members })
 }

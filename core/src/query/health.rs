@@ -59,9 +59,6 @@ pub(crate) fn may_have_successor(state: &State) -> bool {
 
 /// Whether a successor has answered recently, and after the primary's health timeout expired.
 pub(crate) fn has_live_successor(state: &State, now: Time) -> bool {
-    if !state.election.queries_peers() && !state.options().asks_peers {
-        return has_listed_successor(state);
-    }
     state
         .election
         .successor_seen()

@@ -28,7 +28,7 @@ pub(crate) fn missing(state: &State) -> Vec<&Name> {
         home.is_remote(name) && state.store.member(name).is_some_and(|member| member.may_acknowledge())
     };
     let has_enough = followers.keys().filter(|name| counts(name)).count() >= state.config().acks;
-    if has_enough || !state.lease.is_held() || !state.options().asks_peers {
+    if has_enough || !state.lease.is_held() {
         return Vec::new();
     }
     let mut named: Vec<_> = record.quorum.members.iter().collect();

@@ -11,8 +11,7 @@ const REWRITE_INTERVAL: Span = Span::secs(5);
 
 /// The leader's unchanged epoch record, if a heartbeat with these `records` and this `end` of the WAL must rewrite it.
 pub(crate) fn due_rewrite(state: &State, now: Time, records: &[Record], end: Lsn) -> Option<Record> {
-    let epoch =
-        state.lease.epoch().filter(|_| state.options().detects_restore && !state.lease.is_standby())?;
+    let epoch = state.lease.epoch().filter(|_| !state.lease.is_standby())?;
     let writes = |key: Key| records.iter().any(|record| record.key() == key);
     let has_new_wal =
         state.rollback.rewritten().is_none_or(|(at, known)| known != end && now >= at + REWRITE_INTERVAL);
@@ -27,7 +26,7 @@ pub(crate) fn due_rewrite(state: &State, now: Time, records: &[Record], end: Lsn
 /// The revision to remember. An epoch counts once it is activated and this member has joined it, so that the evidence of a restore
 /// lasts for as long as the member may have commits that the cluster lacks.
 pub(crate) fn seen(state: &State) -> Option<LastSeen> {
-    let epoch = state.store.quorum_record().filter(|_| state.options().detects_restore)?.epoch;
+    let epoch = state.store.quorum_record()?.epoch;
     let record = state.store.view().epochs.get(&epoch).filter(|it| !it.holder.as_str().is_empty())?;
     let (data_dir, nonce, revision) = (state.local.data_dir(), record.nonce, record.revision);
     let has_joined = state.local.persistent().lineage.iter().rev().any(|it| *it == (epoch, nonce));

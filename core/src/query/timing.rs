@@ -19,9 +19,14 @@ pub(crate) fn suspect_after(config: &Config, ttl: Span) -> Span {
     if ttl == FOREVER { Span::ZERO } else { config.suspect_after }
 }
 
-/// A fixed duration of the requests to other members, or the tick of a model.
+/// The limit on the pauses and timeouts of requests to other members. They must be over before the next candidate's turn.
+pub(crate) fn longest_pause(state: &State) -> Span {
+    state.config().handover_patience
+}
+
+/// A fixed duration of the requests to other members, within [`longest_pause`].
 pub(crate) fn paced(state: &State, duration: Span) -> Span {
-    state.options().tick.unwrap_or(duration)
+    duration.min(longest_pause(state))
 }
 
 /// How long the response to a heartbeat or a read is awaited. The request is repeated after `store_patience` in any case.
@@ -31,7 +36,7 @@ pub(crate) fn response_timeout(state: &State) -> Span {
 
 /// How long the answer to a request is awaited, if the request is repeated after `patience`.
 pub(crate) fn answer_timeout(state: &State, patience: Span) -> Span {
-    if state.options().awaits_late_answers { patience.max(Span(state.config().ttl.0 / 2)) } else { patience }
+    patience.max(Span(state.config().ttl.0 / 2))
 }
 
 /// The TTL and early failover timeout that make the record safe for `config` as well. A timeout of zero is unlimited.

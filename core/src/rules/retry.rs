@@ -1,13 +1,8 @@
 //! Timing of requests to other members: leader probes, successor queries and failsafe requests.
-//!
-//! [`Node`](crate::Node) applies it if [`asks_peers`](crate::Options::asks_peers) is set.
 
 use crate::protocol::visitor::StateVisitor;
 use crate::types::{Name, Span, Time};
 use alloc::collections::BTreeMap;
-
-/// How often a caller that polls checks whether its node needs a request sent.
-pub const POLL_INTERVAL: Span = Span::millis(50);
 
 /// A leader that answers no attempt of a probe within this time counts as unresponsive.
 pub const PROBE_TIMEOUT: Span = Span::millis(400);
@@ -129,12 +124,6 @@ impl SuccessorQueries {
         self.not_before = now + SUCCESSOR_INTERVAL;
     }
 
-    /// Records that the node needs no successor at `now`.
-    pub fn idle(&mut self, now: Time) {
-        self.not_before = now + POLL_INTERVAL;
-        self.unreachable_since.clear();
-    }
-
     /// Records that `member` answered a query, or that its registration is missing or cannot be read.
     pub fn reset(&mut self, member: &Name) {
         self.unreachable_since.remove(member);
@@ -180,8 +169,6 @@ mod tests {
     #[test]
     fn successor_queries_are_paced() {
         let mut queries = SuccessorQueries::default();
-        queries.idle(ms(10));
-        assert_eq!(queries.next_query(), ms(60));
         queries.start(ms(60));
         assert_eq!(queries.next_query(), ms(560));
     }
@@ -195,7 +182,5 @@ mod tests {
         );
         queries.reset(&b);
         assert!(!queries.presume_alive(&b, ms(20_000), ttl));
-        queries.idle(ms(20_001));
-        assert!(!queries.presume_alive(&b, ms(40_000), ttl));
     }
 }

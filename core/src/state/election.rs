@@ -22,9 +22,6 @@ pub(crate) struct ElectionState {
     /// When the last query that found a successor was sent.
     #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "Option::is_none"))]
     successor_seen: Option<Time>,
-    /// The caller runs successor queries.
-    #[cfg_attr(feature = "serde", serde(default))]
-    queries_peers: bool,
     #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "Option::is_none"))]
     wait_for_leader: Option<WaitForLeader>,
 }
@@ -69,14 +66,6 @@ impl ElectionState {
 
     pub fn successor_seen(&self) -> Option<Time> {
         self.successor_seen
-    }
-
-    pub fn queries_peers(&self) -> bool {
-        self.queries_peers
-    }
-
-    pub fn set_queries_peers(&mut self, enabled: bool) {
-        self.queries_peers = enabled;
     }
 
     pub fn set_leader_unresponsive(&mut self, unresponsive: bool) {

@@ -269,6 +269,15 @@ impl LeaderLease {
         self.get()?.in_flight.as_ref()
     }
 
+    /// When the oldest heartbeat was sent whose outcome is still unknown.
+    pub fn oldest_open_heartbeat(&self) -> Option<Time> {
+        let lease = self.lease.as_ref()?;
+        match &lease.unconfirmed {
+            Some(unconfirmed) => Some(unconfirmed.sent),
+            None => Some(lease.in_flight.as_ref()?.sent),
+        }
+    }
+
     /// Whether a heartbeat has timed out and no later response has shown its outcome.
     pub fn has_unconfirmed(&self) -> bool {
         self.get().is_some_and(|lease| lease.unconfirmed.is_some())

@@ -1,5 +1,7 @@
 //! The evidence that the store or the data directory has gone back to an earlier state.
 
+use crate::protocol::records::Key;
+use crate::protocol::visitor::StateVisitor;
 use crate::types::{DataDirId, LastSeen, Lsn, Nonce, Span, Time};
 use alloc::vec::Vec;
 
@@ -64,5 +66,25 @@ impl Rollback {
 
     pub fn set_unsaved(&mut self, unsaved: bool) {
         self.unsaved = unsaved;
+    }
+
+    /// A visit clears the marks of all heartbeats, so one entry stands for those that are open, the oldest of which was sent at
+    /// `open_since`. A model ends long before new WAL makes another rewrite due, so it only matters whether there was one.
+    pub fn visit(&mut self, visitor: &mut dyn StateVisitor, open_since: Option<Time>) {
+        if let Some(seen) = &mut self.last_seen {
+            visitor.copy(&mut seen.data_dir);
+            visitor.nonce(&mut seen.nonce);
+            visitor.revision(&Key::Epoch(seen.epoch), &mut seen.revision);
+        }
+        if let Some(data_dir) = &mut self.reverted {
+            visitor.copy(data_dir);
+        }
+        if let Some(rewritten) = &mut self.rewritten {
+            *rewritten = (Time(0), Lsn(0));
+        }
+        self.heartbeats.clear();
+        if let Some(sent) = open_since {
+            self.heartbeats.push((Nonce(0), sent));
+        }
     }
 }

@@ -312,18 +312,24 @@ impl StoreCache {
     pub fn visit(&mut self, visitor: &mut dyn StateVisitor, config: &Config, turns: &[Span]) {
         visit_shared(&mut self.view, visitor);
         let mut reads: Vec<&mut Time> = self.last_read.iter_mut().collect();
-        for request in self.overdue_reads.iter_mut().chain(&mut self.request) {
+        for read in &mut self.overdue_reads {
+            visitor.op(&mut read.id);
+            visitor.floor(&mut read.floor);
+            reads.push(&mut read.sent);
+        }
+        let mut awaited = None;
+        if let Some(request) = &mut self.request {
             visitor.op(&mut request.id);
             visitor.floor(&mut request.floor);
             request.put.iter_mut().for_each(|record| visit_record(record, visitor));
             if request.put.is_empty() {
-                reads.push(&mut request.sent);
+                awaited = Some(&mut request.sent);
             } else {
                 // No decision uses the sending time of a write; a claim keeps its own copy.
                 request.sent = Time(0);
             }
         }
-        visitor.seen(&mut self.changed_at, &mut reads, turns);
+        visitor.seen(&mut self.changed_at, &mut reads, awaited, turns);
         visitor.due(&mut self.retry_at);
         // Only procedures use this, and no decision of the node does.
         self.replaced_lease_end = Time(0);

@@ -25,9 +25,7 @@ pub(super) fn step(state: &mut State, out: &mut Output) -> Option<Role> {
 fn report_rollback(state: &mut State, out: &mut Output) {
     let Some(NeedsOperator::StoreWentBack { seen, found }) = state.role.halted() else { return };
     // If no epoch was lost, the record takes the next number, where agents of every version look for it.
-    let is_within_epoch = state.options().detects_restore
-        && (Epoch(1)..=found).contains(&seen)
-        && !state.store.is_standby_cluster();
+    let is_within_epoch = (Epoch(1)..=found).contains(&seen) && !state.store.is_standby_cluster();
     let seen = if is_within_epoch { found.next() } else { seen };
     let view = state.store.view();
     if state.store.is_stale() || view.epochs.last_key_value().is_some_and(|(known, _)| *known >= seen) {

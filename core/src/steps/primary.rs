@@ -188,9 +188,7 @@ fn report_reach_of_commits(state: &mut State, out: &mut Output) {
 /// The watch can report the activation before its response arrives. Clients are admitted only after that response, and must not
 /// wait for another operation then.
 fn awaits_activation_response(state: &State) -> bool {
-    state.options().awaits_late_answers
-        && state.lease.in_flight().is_some()
-        && state.lease.quorum_may_change()
+    state.lease.in_flight().is_some() && state.lease.quorum_may_change()
 }
 
 /// Whether this primary is to become a standby leader. Maintenance mode defers that.

@@ -46,29 +46,14 @@ pub struct Options {
     #[cfg_attr(feature = "serde", serde(skip_serializing_if = "Option::is_none"))]
     pub commit_free_wal: Option<(Position, Position)>,
 
-    /// A failover may [replace crash recovery](crate::policy::crash). The caller must answer [inquiries](crate::inquiry).
+    /// A failover may [replace crash recovery](crate::policy::crash).
     pub crash_failover: bool,
-
-    /// The node times its leader probes, successor queries and failsafe requests itself, and sends them as
-    /// [inquiries](crate::inquiry). Otherwise the caller polls for them.
-    pub asks_peers: bool,
-
-    /// Heartbeats, reads and failsafe requests stay open for half of `ttl` while the node repeats them, and their late answers count.
-    /// The first grant for a late heartbeat is shorter than `ttl`, and a new leader awaits the response to its activation
-    /// before it finishes the promotion.
-    #[cfg_attr(feature = "serde", serde(skip_serializing_if = "core::ops::Not::not"))]
-    pub awaits_late_answers: bool,
-
-    /// The node detects a restore of the store within one epoch. The caller keeps [`Node::last_seen`](crate::Node::last_seen) on disk.
-    #[cfg_attr(feature = "serde", serde(skip_serializing_if = "core::ops::Not::not"))]
-    pub detects_restore: bool,
 
     /// The value that an earlier agent has kept. Only [`Node::with_options`](crate::Node::with_options) reads it.
     #[cfg_attr(feature = "serde", serde(skip_serializing_if = "Option::is_none"))]
     pub last_seen: Option<LastSeen>,
 
-    /// A primary in failsafe mode hands over once its standbys have been able to write to the store for this long. The caller must
-    /// answer [inquiries](crate::inquiry).
+    /// A primary in failsafe mode hands over once its standbys have been able to write to the store for this long.
     #[cfg_attr(feature = "serde", serde(skip_serializing_if = "Option::is_none"))]
     pub cut_off_timeout: Option<Span>,
 
@@ -95,11 +80,6 @@ pub struct Options {
     /// The members whose agents are not running. They may be gone for good, so automatic strict mode does not begin because of them.
     #[cfg_attr(feature = "serde", serde(skip_serializing_if = "BTreeSet::is_empty"))]
     pub absent_members: BTreeSet<Name>,
-
-    /// For a model in which time advances in steps of this length. It replaces the fixed delays, pauses and timeouts of leader probes
-    /// and failsafe requests, as the model replaces the durations in [`Config`](super::Config).
-    #[cfg_attr(feature = "serde", serde(skip_serializing_if = "Option::is_none"))]
-    pub tick: Option<Span>,
 }
 
 /// The newest revision of an activated epoch's record that a member has seen.

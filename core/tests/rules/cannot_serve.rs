@@ -1,6 +1,6 @@
 //! A primary whose storage fails, or that alone is cut off from the store.
 
-use crate::failsafe::{deliver_grant, failsafe_leader};
+use crate::failsafe::failsafe_leader;
 use crate::health::{AGE, heartbeat_until, primary};
 use crate::host::*;
 use primacy_core::inquiry::{Answer, Question, Release};
@@ -31,8 +31,8 @@ struct Cut {
 
 impl Cut {
     fn new() -> Cut {
-        let options = |it: &mut Options| (it.asks_peers, it.cut_off_timeout) = (true, Some(secs(25)));
-        let a = failsafe_leader(0).with_options(options);
+        let options = |it: &mut Options| it.cut_off_timeout = Some(secs(25));
+        let a = failsafe_leader(0).with_options(options).answering_by_hand();
         let config = Config { failsafe: true, ..config("b") };
         let mut saved = persistent_state("b", &[]);
         (saved.lineage, saved.highest) = (a.durable.lineage.clone(), a.durable.highest);
@@ -115,8 +115,8 @@ fn primary_stays_if_a_heartbeat_that_is_older_than_the_grants_commits() {
     let heartbeat = a.take_heartbeat();
     let asked = a.now + ms(10);
     a.now = asked;
-    deliver_grant(a, "b", asked);
-    deliver_grant(a, "c", asked);
+    a.deliver_grant("b", asked);
+    a.deliver_grant("c", asked);
     a.respond(&heartbeat);
     a.complete(&checkpoint);
     assert_eq!((a.role(), a.op()), ("primary", None));

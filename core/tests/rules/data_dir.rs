@@ -353,7 +353,7 @@ fn manual_promotion_is_marked_on_any_timeline() {
         "the agent's own promotion was interrupted"
     );
     assert_eq!(marks(0, &[1, 2], in_recovery(at(2, 200))), [10, 20], "a standby");
-    assert_eq!(marks(0, &[], stopped(at(1, 50))), [], "created for a bootstrap");
+    assert_eq!(marks(0, &[], stopped(at(1, 50))), Vec::<u64>::new(), "created for a bootstrap");
 }
 
 #[test]

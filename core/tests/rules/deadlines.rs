@@ -4,13 +4,18 @@ use crate::host::*;
 use primacy_core::store::WatchEvent;
 use primacy_core::{Input, Timer};
 
-/// The next `count` wake-ups, as offsets from now, if no request is ever answered.
-fn upcoming_deadlines(mut host: Host, count: usize) -> Vec<(primacy_core::Span, Timer)> {
+/// The wake-ups for these timers, as offsets from now, within 6 s in which no request is answered.
+fn upcoming_deadlines(mut host: Host, timers: &[Timer]) -> Vec<(primacy_core::Span, Timer)> {
     let started = host.now;
     let mut found = Vec::new();
-    while let Some((time, why)) = host.node.deadline(host.now).filter(|_| found.len() < count) {
+    while let Some((time, why)) = host.node.deadline(host.now) {
         assert!(time > host.now, "a deadline must be in the future");
-        found.push((time.since(started), why));
+        if time > started + secs(6) {
+            break;
+        }
+        if timers.contains(&why) {
+            found.push((time.since(started), why));
+        }
         host.wake_at(time);
     }
     found
@@ -22,7 +27,11 @@ fn new_node_wakes_immediately() {
     assert_eq!(a.node.deadline(a.now), Some((a.now + us(1), Timer::Begin)));
     let mut a = Host::empty("a");
     a.input(Input::Wake);
-    assert_eq!(a.node.deadline(a.now), None, "the node waits for responses");
+    assert_eq!(
+        a.node.deadline(a.now),
+        Some((a.now + ms(400), Timer::Again)),
+        "the read is repeated when it is overdue"
+    );
     let read = a.take_read();
     a.time_out(&read);
     assert_eq!(a.node.deadline(a.now), Some((a.now + ms(100), Timer::Again)));
@@ -30,16 +39,18 @@ fn new_node_wakes_immediately() {
 
 #[test]
 fn primary_wakes_for_heartbeat_stop_and_kill() {
-    let expected = [(ms(1_250), Timer::Beat), (ms(3_490), Timer::Fence), (ms(4_490), Timer::Fence)];
-    assert_eq!(upcoming_deadlines(Host::primary(), 3), expected);
+    let beats = upcoming_deadlines(Host::primary(), &[Timer::Beat]);
+    assert_eq!(beats[..2], [(ms(1_250), Timer::Beat), (ms(1_750), Timer::Beat)]);
+    let fences = upcoming_deadlines(Host::primary(), &[Timer::Fence]);
+    assert_eq!(fences[..2], [(ms(3_490), Timer::Fence), (ms(4_490), Timer::Fence)]);
     let mut a = Host::primary();
     a.wake_for(Timer::Beat);
-    assert_eq!(a.node.deadline(a.now).map(|(_, why)| why), Some(Timer::Fence), "a heartbeat is in flight");
+    assert_eq!(a.node.deadline(a.now), Some((a.now + ms(400), Timer::Again)), "a heartbeat is in flight");
 }
 
 #[test]
 fn standby_wakes_at_lease_expiry() {
-    assert_eq!(upcoming_deadlines(Host::standby(), 2), [(secs(5), Timer::Election)]);
+    assert_eq!(upcoming_deadlines(Host::standby(), &[Timer::Election]), [(secs(5), Timer::Election)]);
 }
 
 #[test]
@@ -51,6 +62,7 @@ fn earliest_deadline_wins() {
     assert_eq!(a.node.deadline(a.now), Some((a.now + ms(100), Timer::Again)));
     a.switchover(None);
     a.pass_retry_delay();
+    a.settle();
     assert_eq!(a.node.deadline(a.now).map(|(_, why)| why), Some(Timer::Beat));
 }
 

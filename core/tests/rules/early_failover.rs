@@ -5,9 +5,7 @@ use primacy_core::event::Eligibility;
 use primacy_core::instance::{Instance, Op};
 use primacy_core::quorum::SyncStandbys;
 use primacy_core::store::{Key, LeaseRecord, Record};
-use primacy_core::{
-    Command, Config, Epoch, Event, FailsafeGrant, Input, Name, ProbeResult, ProbeTarget, Span, Timer,
-};
+use primacy_core::{Command, Config, Epoch, Event, Input, Name, ProbeTarget, Span, Timer};
 use std::collections::BTreeSet;
 
 /// The `suspect_after` in these tests: the time without a heartbeat after which the leader may be replaced.
@@ -39,8 +37,7 @@ pub fn follower() -> Host {
 
 /// Reports the result of a probe of the current leader.
 fn report_probe(host: &mut Host, answered: bool) {
-    let (epoch, asked) = (host.store.epoch(), host.now);
-    host.input(Input::Contact(ProbeResult { epoch, asked, answered }));
+    host.deliver_probe(host.store.epoch(), host.now, answered);
 }
 
 /// Fails a probe of the leader, so that `b` becomes a candidate and stores its WAL seal.
@@ -99,7 +96,7 @@ fn probe_older_than_heartbeat_is_ignored() {
     let (epoch, asked) = (b.store.epoch(), b.now);
     b.advance(ms(10));
     b.write_watched([heartbeat(2, 210)]);
-    b.input(Input::Contact(ProbeResult { epoch, asked, answered: false }));
+    b.deliver_probe(epoch, asked, false);
     b.wake_at(b.now + SUSPECT_AFTER);
     assert_eq!((b.role(), b.requests.len()), ("standby", 0));
 }
@@ -175,8 +172,7 @@ fn newly_activated_primary_gets_more_time() {
         b.now = activated + seen;
         b.write_watched([heartbeat(3, 200)]);
         report_probe(&mut b, false);
-        let due = b.node.deadline(b.now).into_iter().find(|(_, timer)| *timer == Timer::Election);
-        assert_eq!(due, Some((activated + due_after, Timer::Election)));
+        assert_eq!(b.next_wake_for(Timer::Election), activated + due_after);
     }
 }
 
@@ -187,7 +183,7 @@ fn successful_or_outdated_probe_prevents_early_failover() {
     report_probe(&mut b, true);
     assert_eq!(b.role(), "standby");
     let mut b = follower();
-    b.input(Input::Contact(ProbeResult { epoch: Epoch(1), asked: b.now, answered: false }));
+    b.deliver_probe(Epoch(1), b.now, false);
     b.wake_at(b.now + SUSPECT_AFTER.times(2));
     assert_eq!((b.role(), b.requests.len()), ("standby", 0));
 }
@@ -266,6 +262,7 @@ pub fn early_failover_primary_with(acks: usize, config: Config) -> Host {
     a.wake_for(Timer::Beat);
     let heartbeat = a.take_heartbeat();
     a.respond(&heartbeat);
+    a.refuse_inquiries();
     a
 }
 
@@ -285,13 +282,11 @@ fn replaceable_leader_reports_primary_only_until_suspicion() {
 fn grants_extend_primary_status_past_suspicion() {
     let mut a = early_failover_primary(1);
     let sent = a.now;
-    assert_eq!(a.node.failsafe_request(sent + ms(625) - us(1)), None);
-    let request = a.node.failsafe_request(sent + ms(625)).expect("a heartbeat is overdue");
-    assert_eq!(request.members, ["b", "c"].map(Name::from));
+    assert!(a.asked_at(sent + ms(650) - us(1)).is_empty());
+    assert_eq!(a.asked_at(sent + ms(650)), ["b", "c"], "a heartbeat is overdue");
     assert_eq!(a.node.probe_target(sent + ms(625)), None, "the leader does not probe itself");
     a.now = sent + ms(900);
-    let (member, epoch, asked) = ("c".into(), Epoch(2), sent + ms(800));
-    a.input(Input::Promised(FailsafeGrant { member, epoch, asked }));
+    a.deliver_grant("c", sent + ms(800));
     let until = sent + ms(4_990);
     assert!(a.node.is_primary(until - us(1)) && !a.node.is_primary(until), "even with failsafe_mode off");
 }

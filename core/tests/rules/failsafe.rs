@@ -4,12 +4,13 @@
 use crate::host::*;
 use crate::sync_replication::{restarted_leader, sync_config, sync_primary, sync_quorum, sync_standbys};
 use primacy_core::effect::Reply;
+use primacy_core::inquiry::Question;
 use primacy_core::instance::{Instance, Op, PersistentState};
 use primacy_core::quorum::SyncStandbys;
 use primacy_core::store::{LeaseRecord, Member, Record, Released, Switchover};
 use primacy_core::{
-    Command, Config, DataDirId, Epoch, Event, FailsafeGrant, FailsafeRequest, Incarnation, Input, Lsn, Name,
-    Node, Nonce, RequestId, Span, Time, Timer,
+    Command, Config, DataDirId, Epoch, Event, Incarnation, Input, Lsn, Name, Node, Nonce, RequestId, Span,
+    Time, Timer,
 };
 use std::sync::Arc;
 
@@ -35,23 +36,18 @@ pub fn failsafe_leader(acks: usize) -> Host {
     a
 }
 
-/// Delivers a grant from `member` in response to a request sent at `asked`.
-pub fn deliver_grant(a: &mut Host, member: &str, asked: Time) {
-    a.input(Input::Promised(FailsafeGrant { member: member.into(), epoch: Epoch(2), asked }));
-}
-
 #[test]
 fn async_mode_needs_grants_from_all_electable_members() {
     let mut a = failsafe_leader(0);
     let sent = a.now;
     a.now = sent + secs(2);
-    deliver_grant(&mut a, "b", sent + secs(1));
+    a.deliver_grant("b", sent + secs(1));
     assert_eq!(
         (a.lease_deadline(), a.take_events()),
         (sent + GRANT_DURATION, vec![]),
         "c can still become a candidate"
     );
-    deliver_grant(&mut a, "c", sent + ms(1_200));
+    a.deliver_grant("c", sent + ms(1_200));
     assert_eq!(
         a.lease_deadline(),
         sent + secs(1) + GRANT_DURATION,
@@ -59,11 +55,11 @@ fn async_mode_needs_grants_from_all_electable_members() {
     );
     assert_eq!(a.take_events(), [Event::LivesOnPromises]);
     assert_eq!(a.pending_arms.last(), Some(&(Epoch(2), a.kill_deadline())), "the guard is re-armed");
-    deliver_grant(&mut a, "b", sent + secs(2));
+    a.deliver_grant("b", sent + secs(2));
     assert_eq!(a.lease_deadline(), sent + ms(1_200) + GRANT_DURATION);
     assert_eq!(a.take_events(), [], "reported once");
-    deliver_grant(&mut a, "b", sent);
-    deliver_grant(&mut a, "c", sent);
+    a.deliver_grant("b", sent);
+    a.deliver_grant("c", sent);
     assert_eq!(
         a.lease_deadline(),
         sent + ms(1_200) + GRANT_DURATION,
@@ -77,9 +73,9 @@ fn sync_mode_needs_as_many_grants_as_acks() {
         let mut a = failsafe_leader(acks);
         let sent = a.now;
         a.now = sent + secs(2);
-        deliver_grant(&mut a, "x", sent + secs(2));
-        deliver_grant(&mut a, "b", sent + ms(500));
-        deliver_grant(&mut a, "c", sent + secs(1));
+        a.deliver_grant("x", sent + secs(2));
+        a.deliver_grant("b", sent + ms(500));
+        a.deliver_grant("c", sent + secs(1));
         assert_eq!(a.lease_deadline(), sent + until + GRANT_DURATION, "{acks}");
     }
 }
@@ -106,7 +102,7 @@ fn late_grant_does_not_start_failsafe_mode() {
     a.write_watched([Record::Rule(quorum_record(2, "a", &[]))]);
     let (asked, deadline) = (a.now - secs(7), a.lease_deadline());
     a.now = a.now + ms(100);
-    deliver_grant(&mut a, "b", asked);
+    a.deliver_grant("b", asked);
     assert_eq!((a.lease_deadline(), a.node.is_in_failsafe()), (deadline, false));
 }
 
@@ -115,45 +111,39 @@ fn grant_is_ignored_if_disabled_or_for_other_epoch() {
     let mut a = failsafe_leader(0);
     let before = a.lease_deadline();
     for member in ["b", "c"] {
-        a.input(Input::Promised(FailsafeGrant {
-            member: member.into(),
-            epoch: Epoch(1),
-            asked: a.now + secs(1),
-        }));
+        a.deliver_grant_in(Epoch(1), member, a.now + secs(1));
     }
     assert_eq!(a.lease_deadline(), before);
     let mut a = Host::primary();
     let before = a.lease_deadline();
-    deliver_grant(&mut a, "b", before);
-    deliver_grant(&mut a, "c", before);
-    assert_eq!((a.lease_deadline(), a.node.failsafe_request(a.now + secs(3))), (before, None));
+    a.deliver_grant("b", before);
+    a.deliver_grant("c", before);
+    assert_eq!((a.lease_deadline(), a.questions_at(a.now + secs(3))), (before, vec![]));
 }
 
 #[test]
 fn grants_are_requested_after_missed_heartbeat() {
     let mut a = failsafe_leader(0);
     let (sent, pause) = (a.now, us(1_562_500));
-    assert_eq!(a.node.failsafe_request(sent + pause - us(1)), None);
-    let members = ["b", "c"].map(Name::from).to_vec();
-    let request = FailsafeRequest {
+    let delay = ms(25);
+    assert_eq!(a.questions_at(sent + pause + delay - us(1)), []);
+    let nonce = a.node.lease().unwrap().nonce;
+    let request = |member: &str| Question::Grant {
+        member: member.into(),
         epoch: Epoch(2),
-        nonce: a.node.lease().unwrap().nonce,
+        nonce,
         ttl: secs(5),
         end: Lsn(200),
-        members,
     };
-    assert_eq!(a.node.failsafe_request(sent + pause), Some(request));
-    deliver_grant(&mut a, "b", sent + pause);
-    deliver_grant(&mut a, "c", sent + pause);
+    assert_eq!(a.questions_at(sent + pause + delay), ["b", "c"].map(request));
+    a.deliver_grant("b", sent + pause);
+    a.deliver_grant("c", sent + pause);
     assert!(a.node.is_in_failsafe());
     let last = a.lease_deadline();
     let count = |a: &Host, now: Time| a.node.failsafe_grantors(now).count();
     assert_eq!((count(&a, last - us(1)), count(&a, last)), (2, 0));
-    assert_eq!(a.node.failsafe_request(sent + pause + pause - us(1)), None);
-    assert!(
-        a.node.failsafe_request(sent + pause + pause).is_some(),
-        "repeated until a heartbeat is confirmed"
-    );
+    assert_eq!(a.questions_at(sent + pause + pause - us(1)), []);
+    assert_eq!(a.asked_at(sent + pause + pause), ["b", "c"], "repeated until a heartbeat is confirmed");
     a.wake_at(sent + pause);
     let heartbeat = a.take_heartbeat();
     a.respond(&heartbeat);
@@ -175,14 +165,14 @@ fn unconfirmed_quorum_record_also_needs_grants() {
     let sent = a.now;
     a.time_out(&listing);
     for member in ["b", "c"] {
-        deliver_grant(&mut a, member, sent + secs(1));
+        a.deliver_grant(member, sent + secs(1));
     }
     assert!(a.lease_deadline() < sent + secs(1) + GRANT_DURATION, "d may have been listed");
     a.wake_for(Timer::Beat);
     let next = a.take_heartbeat();
     assert_eq!(next.txn().put.len(), 1, "no further quorum record is written meanwhile");
     a.time_out(&next);
-    deliver_grant(&mut a, "d", sent + secs(1));
+    a.deliver_grant("d", sent + secs(1));
     assert_eq!(a.lease_deadline(), sent + secs(1) + GRANT_DURATION);
 }
 
@@ -191,8 +181,8 @@ fn unactivated_leader_cannot_use_grants() {
     let mut a = Host::last_leader(with_failsafe(config("a")));
     a.settle_until("promoting");
     let before = a.lease_deadline();
-    deliver_grant(&mut a, "b", before);
-    deliver_grant(&mut a, "c", before);
+    a.deliver_grant("b", before);
+    a.deliver_grant("c", before);
     assert_eq!(a.lease_deadline(), before, "the previous epoch's quorum record still applies");
 }
 
@@ -360,7 +350,7 @@ fn grant_from_removed_member_stops_counting() {
     };
     a.write_watched([acknowledged_by(&["b", "c"])]);
     let now = a.now;
-    deliver_grant(&mut a, "b", now);
+    a.deliver_grant("b", now);
     assert!(a.node.is_primary(now + secs(4)));
     a.write_watched([acknowledged_by(&["c"])]);
     assert!(!a.node.is_primary(now + secs(4)));
@@ -383,7 +373,7 @@ fn new_agent_assumes_outstanding_grant() {
     let mut b = Host::new(config, persistent_state("b", &[1, 2]), store, stopped(at(2, 200)));
     b.start();
     let began = b.now;
-    b.input(Input::Contact(primacy_core::ProbeResult { epoch: Epoch(2), asked: b.now, answered: false }));
+    b.deliver_probe(Epoch(2), b.now, false);
     b.wake_for(Timer::Election);
     assert_eq!(b.now, began + secs(5));
 }

@@ -181,16 +181,6 @@ fn running_operation_suspends_health_timeout() {
 }
 
 #[test]
-fn without_peer_queries_a_listed_member_counts_as_live() {
-    for (enabled, role) in [(true, "primary"), (false, "leaving")] {
-        let mut a = primary(&["b"]);
-        a.peers.clear();
-        a.node = a.node.with_peer_queries(enabled);
-        assert_eq!(expire_health_timeout(a).role(), role);
-    }
-}
-
-#[test]
 fn crash_recovery_is_given_up_only_after_the_start_timeout_and_for_a_live_successor() {
     for (needed, live) in [(0, true), (1, true), (1, false)] {
         let config = Config { health_age: AGE, acks: needed, ..sync_config() };

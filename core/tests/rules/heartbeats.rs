@@ -14,7 +14,7 @@ fn heartbeat_compares_lease_and_publishes_wal_end() {
     let sent = a.take_heartbeat();
     assert_eq!(sent.txn().compare, [(Key::Reign, lease_record), (Key::Beat, heartbeat)]);
     assert_eq!(sent.put(), [self::heartbeat(2, 345)]);
-    assert_eq!(sent.until, a.now + ms(400));
+    assert_eq!(sent.until, a.now + ms(2_500), "the response counts for half of the ttl");
 }
 
 #[test]
@@ -267,7 +267,8 @@ fn clean_stop_begins_one_second_before_kill_deadline() {
     let stop = a.take_operation();
     assert_eq!(stop.operation.op, Op::Stop);
     a.wake_at(kill_deadline - us(1));
-    assert_eq!((a.take_events(), a.op()), (vec![], None), "reported once");
+    assert!(matches!(a.take_events()[..], [Event::BeatMissed { .. }]), "the end is reported once");
+    assert_eq!(a.op(), None);
     assert_eq!(a.node.lease().map(|lease| lease.authority), Some(kill_deadline + ms(500)));
     a.wake_at(kill_deadline);
     assert_eq!(a.op(), Some(&Op::Kill), "the clean stop has run out of time");
@@ -299,7 +300,7 @@ fn quorum_change_keeps_published_wal_end() {
     a.observe(writable(at(2, 100), &[("d", 100)]));
     let change = a.take_heartbeat();
     assert_eq!(change.put()[0], heartbeat(2, 300));
-    assert!(matches!(change.txn().put[1..], [Record::Rule(_)]), "{:?}", change.txn().put);
+    assert!(matches!(change.txn().put[1..], [Record::Rule(_), Record::Epoch(_)]), "{:?}", change.txn().put);
 }
 
 #[test]

@@ -5,6 +5,7 @@
 
 use primacy_core::Timer;
 use primacy_core::effect::Reply;
+use primacy_core::inquiry::{Answer, Inquiry, Question};
 use primacy_core::instance::{
     Data, Failure, Instance, Observation, Op, Operation, OperationResult, PersistentState,
 };
@@ -14,6 +15,7 @@ use primacy_core::store::{
     TxnResult, View, WalSeal, WatchEvent,
 };
 use primacy_core::*;
+use serde_json::json;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
@@ -213,6 +215,7 @@ pub struct PendingOperation {
 }
 
 /// A node and its simulated environment.
+#[derive(Clone)]
 pub struct Host {
     pub node: Node,
     pub now: Time,
@@ -237,8 +240,7 @@ pub struct Host {
     pub exited: bool,
     /// The answers of the other members to a query for a successor.
     pub peers: BTreeMap<Name, successor::Candidacy>,
-    /// This member's replay backlog.
-    pub backlog: u64,
+    answers_inquiries: bool,
 }
 
 impl Host {
@@ -248,8 +250,8 @@ impl Host {
             full: false,
             recovered_to: None,
             peers: peers(&[("b", 200), ("c", 200)]),
-            backlog: 0,
-            node: Node::new(Arc::new(config), Incarnation(7), saved.clone()).with_peer_queries(true),
+            answers_inquiries: true,
+            node: Node::new(Arc::new(config), Incarnation(7), saved.clone()),
             now: START,
             store,
             postgres,
@@ -350,16 +352,87 @@ impl Host {
         self.settle();
     }
 
-    /// Passes an input to the node, answers any successor query from `peers`, and queues the resulting
-    /// effects.
+    /// Passes an input to the node, answers its inquiries if the host does that, and queues the resulting effects.
     pub fn input(&mut self, input: Input) -> Vec<Effect> {
         let mut effects = self.effects(input.into());
-        if !self.node.peers_to_query(self.now, self.backlog).is_empty()
-            && let Some(contact) = self.node.find_successor(self.now, self.backlog, &self.peers)
-        {
-            effects.extend(self.effects(Input::Contact(contact).into()));
+        while let Some(answer) = self.automatic_answer() {
+            effects.extend(self.effects(answer));
         }
         self.queue(effects)
+    }
+
+    /// The `peers` answer queries for a successor, and nobody answers a comparison of WAL.
+    fn automatic_answer(&self) -> Option<Message> {
+        if !self.answers_inquiries {
+            return None;
+        }
+        self.node.inquiries().find_map(|inquiry| {
+            let answer = match &inquiry.question {
+                Question::Candidacy(member) => Answer::Candidacy(Some(*self.peers.get(member)?)),
+                Question::WalEnd(_) => Answer::Unknown,
+                _ => return None,
+            };
+            Some(Message::Answer(inquiry.id, answer))
+        })
+    }
+
+    /// Fails the open inquiries.
+    pub fn refuse_inquiries(&mut self) {
+        let open: Vec<OpId> = self.node.inquiries().map(|inquiry| inquiry.id).collect();
+        for id in open {
+            self.step(Message::Answer(id, Answer::Unknown));
+        }
+    }
+
+    /// Leaves all inquiries to the test.
+    pub fn answering_by_hand(mut self) -> Host {
+        self.answers_inquiries = false;
+        self
+    }
+
+    /// Delivers the answer to a question as if the node had asked it at `asked`, so that a test can choose any delay. `purpose` is the
+    /// serialized reason of the inquiry.
+    pub fn answer_as_if_asked(&mut self, purpose: &str, question: Question, asked: Time, answer: Answer) {
+        let inquiry = Inquiry { id: OpId(u32::MAX), question, asked, timeout: secs(3_600) };
+        let mut state = serde_json::to_value(&self.node).expect("a node is serializable");
+        let open = &mut state["inquiries"];
+        if open.is_null() {
+            *open = json!([]);
+        }
+        open.as_array_mut().expect("a list of inquiries").push(json!([purpose, inquiry]));
+        self.node = serde_json::from_value(state).expect("a node");
+        let effects = self.effects(Message::Answer(inquiry.id, answer));
+        self.queue(effects);
+    }
+
+    /// Delivers the result of a probe of the leader of `epoch` that began at `asked`.
+    pub fn deliver_probe(&mut self, epoch: Epoch, asked: Time, answered: bool) {
+        let question = Question::Liveness("a".into(), epoch);
+        self.answer_as_if_asked("EarlyFailover", question, asked, Answer::Liveness(answered));
+    }
+
+    /// Delivers a grant for a whole `ttl` that the leader of `epoch` requested at `asked`.
+    pub fn deliver_grant_in(&mut self, epoch: Epoch, member: &str, asked: Time) {
+        let ttl = self.node.config().ttl;
+        let question = Question::Grant { member: member.into(), epoch, nonce: Nonce(0), ttl, end: Lsn(0) };
+        self.answer_as_if_asked("Failsafe", question, asked, Answer::Granted);
+    }
+
+    /// Delivers a grant that the leader of epoch 2 requested at `asked`.
+    pub fn deliver_grant(&mut self, member: &str, asked: Time) {
+        self.deliver_grant_in(Epoch(2), member, asked);
+    }
+
+    /// The questions that would be open if the node were next woken at `time`.
+    pub fn questions_at(&self, time: Time) -> Vec<Question> {
+        let mut node = self.node.clone();
+        let _ = node.step(time, Input::Wake.into());
+        node.inquiries().map(|inquiry| inquiry.question.clone()).collect()
+    }
+
+    /// The members that would be asked if the node were next woken at `time`.
+    pub fn asked_at(&self, time: Time) -> Vec<String> {
+        self.questions_at(time).iter().filter_map(Question::peer).map(Name::to_string).collect()
     }
 
     /// Passes a message to the node, and returns its effects without queueing them.
@@ -388,7 +461,7 @@ impl Host {
     }
 
     /// Answers the oldest open inquiry.
-    pub fn answer(&mut self, answer: inquiry::Answer) -> Vec<Notice> {
+    pub fn answer(&mut self, answer: Answer) -> Vec<Notice> {
         let id = self.node.inquiries().next().expect("an open inquiry").id;
         self.step(Message::Answer(id, answer))
     }
@@ -433,7 +506,7 @@ impl Host {
 
     /// Wakes the node at each of its deadlines, up to and including the next one for `timer`.
     pub fn wake_for(&mut self, timer: Timer) -> Vec<Effect> {
-        for _ in 0..10 {
+        for _ in 0..1_000 {
             let (time, why) =
                 self.node.deadline(self.now).unwrap_or_else(|| panic!("no {timer:?} timer is pending"));
             let effects = self.wake_at(time);
@@ -442,6 +515,13 @@ impl Host {
             }
         }
         panic!("no {timer:?} timer is pending")
+    }
+
+    /// The time at which [`Host::wake_for`] would end.
+    pub fn next_wake_for(&self, timer: Timer) -> Time {
+        let mut copy = self.clone();
+        copy.wake_for(timer);
+        copy.now
     }
 
     /// Removes and returns the pending heartbeat request.

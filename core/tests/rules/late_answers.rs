@@ -10,10 +10,6 @@ use primacy_core::quorum::SyncStandbys;
 use primacy_core::store::{Response, TxnResult, WatchEvent};
 use primacy_core::{Config, Input, Message, Span, Timer};
 
-fn patient(host: Host) -> Host {
-    host.with_options(|options| (options.asks_peers, options.awaits_late_answers) = (true, true))
-}
-
 /// Follows the node's timers until `condition` holds.
 fn wake_until(host: &mut Host, condition: impl Fn(&Host) -> bool) {
     let end = host.now + secs(5);
@@ -25,7 +21,7 @@ fn wake_until(host: &mut Host, condition: impl Fn(&Host) -> bool) {
 
 /// A leader, its overdue heartbeat, and the repetition of that.
 fn with_two_heartbeats() -> (Host, PendingRequest, PendingRequest) {
-    let mut a = patient(Host::primary());
+    let mut a = Host::primary();
     a.wake_for(Timer::Beat);
     let first = a.take_heartbeat();
     wake_until(&mut a, |a| !a.requests.is_empty());
@@ -78,7 +74,7 @@ fn a_late_refusal_without_a_new_heartbeat_changes_nothing() {
 #[test]
 fn a_late_read_counts_unless_the_watch_has_broken_since() {
     for breaks_again in [false, true] {
-        let mut b = patient(Host::standby());
+        let mut b = Host::standby();
         b.input(Input::News(WatchEvent::Interrupted));
         let first = b.take_read();
         wake_until(&mut b, |b| !b.requests.is_empty());
@@ -95,7 +91,7 @@ fn a_late_read_counts_unless_the_watch_has_broken_since() {
 
 #[test]
 fn a_late_grant_counts_from_its_request() {
-    let mut a = patient(failsafe_leader(0));
+    let mut a = failsafe_leader(0);
     wake_until(&mut a, |a| !requested_grants(a).is_empty());
     let asked = a.now;
     wake_until(&mut a, |a| requested_grants(a).len() == 2);
@@ -107,7 +103,7 @@ fn a_late_grant_counts_from_its_request() {
 
 #[test]
 fn the_first_grant_for_a_late_heartbeat_is_short() {
-    let mut a = patient(early_failover_primary(1));
+    let mut a = early_failover_primary(1);
     wake_until(&mut a, |a| !requested_grants(a).is_empty());
     assert_eq!(requested_grants(&a), [secs(2)]);
     let (asked, open) = (a.now, a.node.inquiries().map(|inquiry| inquiry.id).collect::<Vec<_>>());
@@ -121,7 +117,7 @@ fn the_first_grant_for_a_late_heartbeat_is_short() {
 
 #[test]
 fn clients_are_admitted_first_if_the_watch_reports_the_activation_before_its_response() {
-    let mut a = patient(promoted(sync_config()));
+    let mut a = promoted(sync_config());
     a.observe(sync_primary(100, &[("b", 100)], SyncStandbys::block_commits()));
     let activation = a.take_heartbeat();
     let revision = a.apply(&activation).expect("the activation commits");
@@ -133,14 +129,14 @@ fn clients_are_admitted_first_if_the_watch_reports_the_activation_before_its_res
 
 #[test]
 fn the_first_grant_lasts_the_whole_ttl_if_a_second_one_could_come_too_late() {
-    let mut a = patient(early_failover_primary_with(1, Config { stop_budget: ms(1_500), ..config("a") }));
+    let mut a = early_failover_primary_with(1, Config { stop_budget: ms(1_500), ..config("a") });
     wake_until(&mut a, |a| !requested_grants(a).is_empty());
     assert_eq!(requested_grants(&a), [secs(5)]);
 }
 
 #[test]
 fn a_grant_ends_when_the_ttl_is_lowered() {
-    let mut a = patient(early_failover_primary_with(1, Config { stop_budget: ms(1_500), ..config("a") }));
+    let mut a = early_failover_primary_with(1, Config { stop_budget: ms(1_500), ..config("a") });
     wake_until(&mut a, |a| !requested_grants(a).is_empty());
     for id in a.node.inquiries().map(|inquiry| inquiry.id).collect::<Vec<_>>() {
         a.step(Message::Answer(id, Answer::Granted));

@@ -7,7 +7,7 @@ use crate::sync_replication::{
     sync_standbys,
 };
 use primacy_core::policy::address::{LocalAddress, Standbys, Verdict};
-use primacy_core::{Config, Message, Notice, Span};
+use primacy_core::{Config, Event, Message, Notice, Span};
 
 /// Reports the address and a working server once a second, for `duration` or until the node has a notice.
 fn report(a: &mut Host, address: LocalAddress, duration: Span) -> Vec<Notice> {
@@ -33,7 +33,8 @@ fn unreachable_primary_hands_over_although_it_answers_the_agent() {
     a.observe(writable(at(2, 200), &[]));
     heartbeat_until(&mut a, until);
     assert_eq!(a.role(), "leaving");
-    assert_eq!(a.take_events(), [], "the server is not reported as hung");
+    let is_heartbeat_event = |event: &Event| matches!(event, Event::BeatMissed { .. });
+    assert!(a.take_events().iter().all(is_heartbeat_event), "the server is not reported as hung");
 }
 
 #[test]

@@ -27,7 +27,7 @@ fn primary() -> Host {
     let server = sync_primary(200, &[("b", 200), ("c", 150)], sync_standbys(1, &["b", "c"]));
     let mut a = restarted_leader(sync_config(), sync_quorum(1, &["b", "c"]), server);
     a.settle();
-    a.with_options(|options| options.asks_peers = true)
+    a.answering_by_hand()
 }
 
 fn crash_at(end: u64) -> Instance {

@@ -789,9 +789,13 @@ fn restarted_agent_stays_fenced_until_pause_is_confirmed() {
 fn store_outage_is_silent_while_paused() {
     let mut a = paused();
     a.wake_for(Timer::Beat);
-    assert_eq!(a.node.deadline(a.now), None, "there is no kill deadline");
     let heartbeat = a.take_heartbeat();
     a.time_out(&heartbeat);
+    for _ in 0..50 {
+        let (time, why) = a.node.deadline(a.now).expect("a retry");
+        assert_ne!(why, Timer::Fence, "there is no kill deadline");
+        a.wake_at(time);
+    }
     assert_eq!(a.take_events(), []);
 }
 

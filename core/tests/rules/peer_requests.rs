@@ -8,11 +8,6 @@ use primacy_core::inquiry::Answer;
 use primacy_core::successor::{BACKLOG_MARGIN, Candidacy};
 use primacy_core::{Input, Lsn, Message, Notice, Span};
 
-fn asking(mut host: Host) -> Host {
-    host.peers.clear();
-    host.with_options(|options| options.asks_peers = true)
-}
-
 fn asked(host: &Host) -> Vec<&str> {
     host.node.inquiries().filter_map(|inquiry| Some(inquiry.question.peer()?.as_str())).collect()
 }
@@ -29,17 +24,17 @@ fn time_to_inquiry(host: &mut Host) -> Span {
 
 #[test]
 fn only_a_probe_that_has_failed_starts_an_early_failover() {
-    for (answer, role) in [
-        (Answer::Liveness(true), "standby"),
-        (Answer::Unknown, "standby"),
-        (Answer::Liveness(false), "candidate"),
+    for (answer, pause, role) in [
+        (Answer::Liveness(true), ms(350), "standby"),
+        (Answer::Unknown, ms(100), "standby"),
+        (Answer::Liveness(false), ms(100), "candidate"),
     ] {
-        let mut b = asking(follower());
+        let mut b = follower().answering_by_hand();
         assert_eq!(time_to_inquiry(&mut b), ms(540));
         b.wake_at(b.now + ms(400));
         assert_eq!(asked(&b), ["a"], "one probe at a time");
         b.answer(answer);
-        assert_eq!(time_to_inquiry(&mut b), ms(100));
+        assert_eq!(time_to_inquiry(&mut b), pause);
         b.settle();
         assert_eq!(b.role(), role);
     }
@@ -47,7 +42,7 @@ fn only_a_probe_that_has_failed_starts_an_early_failover() {
 
 #[test]
 fn a_grant_counts_from_its_request_and_a_failure_is_retried() {
-    let mut a = asking(failsafe_leader(0));
+    let mut a = failsafe_leader(0).answering_by_hand();
     let interval = Span(a.node.config().beat_every.0 * 5 / 4);
     assert_eq!(time_to_inquiry(&mut a), interval + ms(25));
     let first = a.now;
@@ -64,7 +59,7 @@ fn a_grant_counts_from_its_request_and_a_failure_is_retried() {
 
 #[test]
 fn a_successor_is_accepted_without_waiting_for_other_members() {
-    let mut a = expire_health_timeout(asking(primary(&["b"])));
+    let mut a = expire_health_timeout(primary(&["b"]).answering_by_hand());
     assert_eq!(a.answer(Answer::Candidacy(None)), []);
     assert_eq!(a.answer(Answer::Unknown), [Notice::NoSuccessor { live_standbys: vec![] }]);
     assert_eq!((time_to_inquiry(&mut a), asked(&a)), (ms(500), vec!["b", "c"]));
@@ -74,7 +69,7 @@ fn a_successor_is_accepted_without_waiting_for_other_members() {
 
 #[test]
 fn an_unreachable_member_is_a_successor_once_its_registration_has_lasted_two_ttls() {
-    let mut a = expire_health_timeout(asking(primary(&["b"])));
+    let mut a = expire_health_timeout(primary(&["b"]).answering_by_hand());
     for _ in 0..21 {
         a.answer(Answer::Registered(Some(Candidacy::new(Lsn(200)))));
         a.answer(Answer::Unknown);
@@ -90,7 +85,7 @@ fn an_unreachable_member_is_a_successor_once_its_registration_has_lasted_two_ttl
 
 #[test]
 fn a_standby_asks_only_while_its_backlog_is_large() {
-    let mut b = asking(Host::standby());
+    let mut b = Host::standby().answering_by_hand();
     b.step(Message::ReplayBacklog(BACKLOG_MARGIN + 1));
     assert_eq!(asked(&b), ["a", "c"]);
     b.step(Message::ReplayBacklog(BACKLOG_MARGIN));

@@ -5,7 +5,7 @@ use primacy_core::instance::Op;
 use primacy_core::pause::{FOREVER, NEVER};
 use primacy_core::store::{LeaseRecord, Record};
 use primacy_core::{
-    Command, Config, Epoch, Event, FailsafeGrant, Guard, Input, MachineId, Message, Notice, Span, Time, Timer,
+    Command, Config, Epoch, Event, Guard, Input, MachineId, Message, Notice, Span, Time, Timer,
 };
 
 fn with_ttl(name: &str, ttl: u64) -> Config {
@@ -113,14 +113,13 @@ fn a_grant_requested_with_the_old_ttl_does_not_extend_the_lease() {
     a.settle();
     a.reconfigure(failsafe(30));
     let heartbeat = a.take_heartbeat();
-    let grant = |asked: Time| Input::Promised(FailsafeGrant { member: "b".into(), epoch: Epoch(2), asked });
     a.advance(ms(300));
     a.respond(&heartbeat);
     let (switched, deadline) = (a.now, a.lease_deadline());
     a.advance(secs(1));
-    a.input(grant(switched - ms(100)));
+    a.deliver_grant("b", switched - ms(100));
     assert_eq!(a.lease_deadline(), deadline);
-    a.input(grant(switched + ms(100)));
+    a.deliver_grant("b", switched + ms(100));
     assert_eq!(a.lease_deadline(), deadline + ms(400));
 }
 
@@ -224,16 +223,16 @@ fn grants_from_maintenance_mode_rule_out_no_early_failover() {
     a.acknowledge_arms();
     let (resume, late) = (a.take_heartbeat(), a.now + secs(1));
     a.advance(ms(100));
-    let grant = Input::Promised(FailsafeGrant { member: "b".into(), epoch: Epoch(2), asked: a.now });
-    a.input(grant.clone());
+    let asked = a.now;
+    a.deliver_grant("b", asked);
     assert!(a.node.is_primary(a.now) && !a.node.is_primary(late), "the store may have a normal lease");
     a.advance(ms(100));
     a.respond(&resume);
     assert!(a.node.is_primary(a.now) && !a.node.is_primary(late), "the grant is dropped");
-    a.input(grant);
+    a.deliver_grant("b", asked);
     assert!(!a.node.is_primary(late), "so is an open request");
     a.advance(ms(100));
-    a.input(Input::Promised(FailsafeGrant { member: "b".into(), epoch: Epoch(2), asked: a.now }));
+    a.deliver_grant("b", a.now);
     assert!(a.node.is_primary(late));
 }
 
@@ -254,16 +253,19 @@ fn turning_synchronous_mode_on_sends_a_heartbeat_and_no_failsafe_request() {
     a.advance(secs(1));
     a.reconfigure(Config { acks: 1, ..base });
     assert!(a.node.awaits_heartbeat());
-    assert_eq!(a.node.failsafe_request(a.now + ms(500)), None);
-    assert_ne!(a.node.failsafe_request(a.now + ms(600)), None);
+    assert_eq!(a.questions_at(a.now + ms(500)), []);
+    assert_ne!(a.questions_at(a.now + ms(600)), []);
 }
 
 #[test]
 fn enabling_the_health_check_starts_its_timeout() {
     let mut a = Host::primary_of(&[("b", 200)]);
     a.reconfigure(Config { health_age: secs(3), ..config("a") });
-    assert_eq!(a.node.peers_to_query(a.now + ms(2_999), 0), []);
-    assert_ne!(a.node.peers_to_query(a.now + secs(3), 0), []);
+    a.peers.clear();
+    let timeout = a.now + secs(3);
+    crate::health::heartbeat_until(&mut a, timeout - us(1));
+    assert_eq!(a.questions_at(a.now), []);
+    assert_ne!(a.questions_at(timeout), []);
 }
 
 #[test]

@@ -3,7 +3,7 @@
 use crate::host::*;
 use primacy_core::instance::Op;
 use primacy_core::store::Record;
-use primacy_core::{Config, Epoch, FailsafeGrant, Input, Options, Span, Time};
+use primacy_core::{Config, Epoch, Input, Options, Span, Time};
 
 /// Primary `a` with a TTL of 60 s and these electable standbys, just after a heartbeat.
 fn leader(standbys: &[&str], retry_timeout: Option<Span>) -> Host {
@@ -31,7 +31,7 @@ fn run_without_store(a: &mut Host, end: Time) {
 }
 
 fn grant(a: &mut Host) {
-    a.input(Input::Promised(FailsafeGrant { member: "b".into(), epoch: Epoch(2), asked: a.now }));
+    a.deliver_grant("b", a.now);
 }
 
 /// A leader that has just entered failsafe mode on a grant from its only standby.
@@ -47,9 +47,8 @@ fn in_failsafe(retry_timeout: Option<Span>) -> Host {
 fn leader_becomes_a_standby_once_a_renewal_has_failed_for_the_timeout() {
     let mut a = in_failsafe(Some(secs(3)));
     let granted = a.now;
-    let asks = |after| {
-        a.node.failsafe_request(granted + after).is_some_and(|asked| asked.members[0].as_str() == "b")
-    };
+    a.refuse_inquiries();
+    let asks = |after| a.asked_at(granted + after).contains(&"b".to_owned());
     assert_eq!((asks(secs(3) - us(1)), asks(secs(3))), (false, true));
     run_without_store(&mut a, granted + secs(60));
     assert_eq!(a.now, granted + secs(6));
@@ -77,9 +76,8 @@ fn each_grant_restarts_the_timeout() {
 #[test]
 fn timeout_counts_from_the_start_of_failsafe_mode_if_a_grant_is_older() {
     let mut a = leader(&["b", "c"], Some(secs(3)));
-    let grant_of_c = FailsafeGrant { member: "c".into(), epoch: Epoch(2), asked: START + secs(1) };
     run_without_store(&mut a, START + secs(2));
-    a.input(Input::Promised(grant_of_c));
+    a.deliver_grant("c", START + secs(1));
     run_without_store(&mut a, START + secs(20));
     grant(&mut a);
     assert_eq!((a.role(), a.node.is_in_failsafe()), ("primary", true));

@@ -10,7 +10,7 @@ const WENT_BACK: NeedsOperator = NeedsOperator::StoreWentBack { seen: Epoch(2), 
 
 /// A backup of the store, and a standby that has seen the leader rewrite its epoch record since.
 fn backup_and_witness() -> (View, Host) {
-    let mut b = Host::standby().with_options(|options| options.detects_restore = true);
+    let mut b = Host::standby();
     let backup = b.store.clone();
     b.write_watched([heartbeat(2, 260), Record::Epoch(epoch_record(2, "a", Some(fork_of(2))))]);
     (backup, b)
@@ -18,8 +18,7 @@ fn backup_and_witness() -> (View, Host) {
 
 fn restart(before: &Host, store: View) -> Host {
     let mut b = Host::new(config("b"), persistent_state("b", &[1, 2]), store, stopped(at(2, 260)));
-    let mut options = Options::default();
-    (options.detects_restore, options.last_seen) = (true, before.node.last_seen());
+    let options = Options { last_seen: before.node.last_seen(), ..Options::default() };
     b.node = b.node.clone().with_options(options);
     b.input(Input::Guard(Guard::Idle));
     b.complete_startup();
@@ -60,7 +59,7 @@ fn wal_is_kept_only_if_the_leader_was_elected_from_a_restored_store() {
 
 #[test]
 fn epoch_record_is_rewritten_only_for_new_wal_and_not_by_every_heartbeat() {
-    let mut a = Host::primary().with_options(|options| options.detects_restore = true);
+    let mut a = Host::primary();
     let mut rewrites = |end| {
         a.observe(writable(at(2, end), &[]));
         let before = a.store.revision(&Key::Epoch(Epoch(2)));
@@ -68,7 +67,7 @@ fn epoch_record_is_rewritten_only_for_new_wal_and_not_by_every_heartbeat() {
         a.settle();
         a.store.revision(&Key::Epoch(Epoch(2))) > before
     };
-    assert_eq!([300, 301, 302, 302, 302].map(&mut rewrites), [true, false, false, false, true]);
+    assert_eq!([300, 301, 302, 302, 302].map(&mut rewrites), [false, false, false, true, false]);
     assert_eq!([302; 10].map(rewrites), [false; 10]);
 }
 

@@ -11,8 +11,8 @@ use primacy_core::visit::{
     visit_watch_event,
 };
 use primacy_core::{
-    Command, Config, DataDirId, Epoch, FailsafeGrant, Guard, Incarnation, Input, Lsn, Node, Nonce, OpId,
-    Position, Revision, Span, Time, Timer,
+    Command, Config, DataDirId, Epoch, Guard, Incarnation, Input, Lsn, Node, Nonce, OpId, Position, Revision,
+    Span, Time, Timer,
 };
 use std::sync::Arc;
 
@@ -21,7 +21,7 @@ struct Shift;
 
 impl StateVisitor for Shift {
     fn past(&mut self, _: &mut Time, _: Span) {}
-    fn seen(&mut self, _: &mut Time, _: &mut [&mut Time], _: &[Span]) {}
+    fn seen(&mut self, _: &mut Time, _: &mut [&mut Time], _: Option<&mut Time>, _: &[Span]) {}
     fn armed(&mut self, _: &mut Epoch, _: &mut Time) {}
     fn due(&mut self, _: &mut Time) {}
     fn revision(&mut self, _: &Key, revision: &mut Revision) {
@@ -72,7 +72,14 @@ impl StateVisitor for Normalize {
         *time = Time(0);
         self.spans.push(longest);
     }
-    fn seen(&mut self, seen: &mut Time, asked: &mut [&mut Time], moments: &[Span]) {
+    fn seen(
+        &mut self,
+        seen: &mut Time,
+        asked: &mut [&mut Time],
+        awaited: Option<&mut Time>,
+        moments: &[Span],
+    ) {
+        awaited.into_iter().for_each(|sent| *sent = Time(0));
         *seen = Time(0);
         asked.iter_mut().for_each(|asked| **asked = Time(0));
         self.moments = moments.to_vec();
@@ -132,7 +139,7 @@ fn shifted_host(name: &str, saved: &PersistentState, store: &View, position: Pos
     visit_view(&mut store, &mut Shift);
     store.as_of.0 += 1;
     let mut host = Host::new(config(name), saved.clone(), store, stopped(position));
-    host.node = Node::new(std::sync::Arc::new(config(name)), Incarnation(8), saved).with_peer_queries(true);
+    host.node = Node::new(std::sync::Arc::new(config(name)), Incarnation(8), saved);
     host.now = START + secs(3_600);
     host
 }
@@ -380,8 +387,7 @@ fn visits_ids_in_persistent_state() {
 fn reports_relevance_of_grant_times() {
     let mut a = Host::primary_with(Config { failsafe: true, ..config("a") });
     for member in ["b", "c"] {
-        let grant = FailsafeGrant { member: member.into(), epoch: Epoch(2), asked: a.now + secs(1) };
-        a.input(Input::Promised(grant));
+        a.deliver_grant(member, a.now + secs(1));
     }
     assert_eq!(normalized(&a.node).1.spans, [ms(4_990); 3], "one per grantor, plus the combined deadline");
     let mut b = Host::standby();

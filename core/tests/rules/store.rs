@@ -30,7 +30,7 @@ fn interrupted_watch_triggers_full_read() {
     let mut b = Host::standby();
     let effects = b.input(Input::News(WatchEvent::Interrupted));
     let read = b.take_read();
-    let until = b.now + ms(400);
+    let until = b.now + ms(2_500);
     assert_eq!(effects, [Effect::Store { id: read.id, until, request: Request::Read }]);
     assert!(b.node.awaits_store());
     b.respond(&read);

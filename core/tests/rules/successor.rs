@@ -4,6 +4,7 @@
 use crate::health::{AGE, expire_health_timeout, heartbeat_until, primary};
 use crate::host::*;
 use crate::sync_replication::{restarted_leader, sync_config, sync_primary, sync_quorum, sync_standbys};
+use primacy_core::inquiry::{Answer, Question};
 use primacy_core::store::{Member, Record, WatchEvent};
 use primacy_core::successor::{ANSWER_LIFETIME, BACKLOG_MARGIN, Candidacy};
 use primacy_core::{Command, Config, DataDirId, Input, Lsn, Span, Timer};
@@ -15,8 +16,14 @@ fn hung(mut a: Host) -> Host {
 }
 
 fn role_after(a: &mut Host, answers: &[(&str, u64)]) -> &'static str {
-    a.peers = peers(answers);
-    a.input(Input::Wake);
+    for (member, candidacy) in peers(answers) {
+        a.answer_as_if_asked(
+            "Successor",
+            Question::Candidacy(member),
+            a.now,
+            Answer::Candidacy(Some(candidacy)),
+        );
+    }
     a.role()
 }
 
@@ -32,9 +39,10 @@ fn a_hung_primary_is_kept_until_a_listed_standby_answers() {
 #[test]
 fn an_answer_from_before_the_timeout_or_a_late_one_does_not_count() {
     let mut a = hung(primary(&["b"]));
-    let (expired, answers) = (a.now, peers(&[("b", 200)]));
+    let expired = a.now;
     let deliver = |a: &mut Host, asked| {
-        a.input(Input::Contact(a.node.find_successor(asked, 0, &answers).unwrap()));
+        let answer = Answer::Candidacy(Some(Candidacy::new(Lsn(200))));
+        a.answer_as_if_asked("Successor", Question::Candidacy("b".into()), asked, answer);
         a.role()
     };
     assert_eq!(deliver(&mut a, expired - us(1)), "primary");
@@ -54,8 +62,13 @@ fn a_successor_is_within_the_lag_bound_unless_loss_is_accepted() {
     };
     assert_eq!(role_after(&mut ahead(), &[("b", 200)]), "leaving");
     let mut a = ahead();
-    a.peers.values_mut().for_each(|peer| peer.loss_accepted = true);
-    a.input(Input::Wake);
+    let candidacy = Candidacy { loss_accepted: true, ..Candidacy::new(Lsn(199)) };
+    a.answer_as_if_asked(
+        "Successor",
+        Question::Candidacy("b".into()),
+        a.now,
+        Answer::Candidacy(Some(candidacy)),
+    );
     assert_eq!(a.role(), "leaving");
 }
 
@@ -102,13 +115,13 @@ fn only_a_running_standby_with_access_to_the_store_is_a_candidate() {
 fn a_large_replay_backlog_yields_only_to_an_equal_position() {
     let delay = |backlog: u64, rival_end: u64| {
         let mut b = Host::standby();
-        b.backlog = backlog;
+        b.step(primacy_core::Message::ReplayBacklog(backlog));
         b.write_watched([Record::Pledge(wal_seal("c", 2, at(2, rival_end)))]);
-        b.wake_for(Timer::Election);
+        b.wake_at(b.node.unchanged_since() + secs(5));
         let started = b.now;
         b.settle();
-        if b.role() == "candidate" {
-            b.wake_for(Timer::Election);
+        while b.role() == "candidate" {
+            b.wake_at(b.node.deadline(b.now).expect("a timer").0);
             b.settle();
         }
         assert_eq!(b.role(), "primary", "the rival never claims");

@@ -3,7 +3,7 @@
 use crate::host::*;
 use primacy_core::instance::Op;
 use primacy_core::store::Record;
-use primacy_core::{Action, Config, Epoch, FailsafeGrant, Input, Notice, Span, Timer};
+use primacy_core::{Action, Config, Epoch, Input, Notice, Span, Timer};
 
 const TIMEOUT: Span = secs(30);
 
@@ -58,7 +58,7 @@ fn only_the_grants_of_all_electable_standbys_resume() {
     let mut a = leader(&["b", "c"]);
     suspend(&mut a);
     for (member, resumes) in [("b", false), ("c", true)] {
-        a.input(Input::Promised(FailsafeGrant { member: member.into(), epoch: Epoch(2), asked: a.now }));
+        a.deliver_grant(member, a.now);
         assert_eq!(a.node.is_primary(a.now), resumes, "{member}");
     }
 }
@@ -67,17 +67,16 @@ fn only_the_grants_of_all_electable_standbys_resume() {
 fn grant_that_has_not_resumed_is_not_renewed() {
     let mut a = leader(&["b", "c"]);
     suspend(&mut a);
-    let is_asked = |a: &Host, name: &str| {
-        a.node.failsafe_request(a.now).is_some_and(|request| request.members.contains(&name.into()))
-    };
+    let is_asked = |a: &Host, name: &str| a.asked_at(a.now).contains(&name.to_owned());
     let grant = |a: &mut Host, member: &str| {
-        a.input(Input::Promised(FailsafeGrant { member: member.into(), epoch: Epoch(2), asked: a.now }));
+        a.deliver_grant(member, a.now);
     };
     assert!(is_asked(&a, "b"));
     grant(&mut a, "b");
     a.advance(secs(10));
     assert!(!is_asked(&a, "b"));
     grant(&mut a, "c");
+    a.advance(ms(700));
     assert!(is_asked(&a, "b"), "together with that of c, a new grant suffices");
     grant(&mut a, "b");
     assert!(a.node.is_primary(a.now));

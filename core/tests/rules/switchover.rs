@@ -90,6 +90,10 @@ fn replies_unknown_after_twenty_seconds() {
     b.switchover(None);
     b.settle();
     let asked = b.now;
+    while b.now + secs(2) <= asked + secs(19) {
+        b.advance(secs(2));
+        b.write_watched([heartbeat(2, 200)]);
+    }
     b.wake_for(Timer::Answer);
     assert_eq!(b.now, asked + secs(20));
     assert_eq!(b.take_replies(), replied(Reply::Unknown));

@@ -56,7 +56,8 @@ impl StateVisitor for Disguise {
     fn past(&mut self, time: &mut Time, _: Span) {
         self.shift(time);
     }
-    fn seen(&mut self, seen: &mut Time, asked: &mut [&mut Time], _: &[Span]) {
+    fn seen(&mut self, seen: &mut Time, asked: &mut [&mut Time], awaited: Option<&mut Time>, _: &[Span]) {
+        awaited.into_iter().for_each(|time| self.shift(time));
         self.shift(seen);
         asked.iter_mut().for_each(|time| self.shift(time));
     }

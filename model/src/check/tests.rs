@@ -40,7 +40,7 @@ fn rotation_covers_every_large_world() {
 
 #[test]
 fn stateright_is_the_default() {
-    let (code, report) = run_json(&["key"]);
+    let (code, report) = run_json(&["leader-key-loss"]);
     assert_eq!((code, &report["result"], &report["checker"]), (0, &json!("proved"), &json!("stateright")));
     assert_eq!(report["worlds"][0]["states"], WORLDS[0].states());
 }
@@ -49,7 +49,8 @@ fn stateright_is_the_default() {
 fn reached_limit_is_incomplete_and_records_nothing() {
     let out = tempfile::tempdir().unwrap();
     let (path, junit) = (out.path().to_str().unwrap(), out.path().join("junit.xml"));
-    let arguments = ["key", "--time-limit=0", "--write", "--out", path, "--junit", junit.to_str().unwrap()];
+    let arguments =
+        ["leader-key-loss", "--time-limit=0", "--write", "--out", path, "--junit", junit.to_str().unwrap()];
     let (code, report) = run_json(&arguments);
     assert_eq!(
         (code, &report["result"], &report["worlds"][0]["limit"]),
@@ -107,7 +108,7 @@ fn bad_input_names_the_place_and_the_remedy() {
     let path = file.path().to_str().unwrap();
     std::fs::write(path, "sites: {}\nprimry: a\n").unwrap();
     let cases: [(&[&str], _, _); 4] = [
-        (&["key", "no\u{1b}pe"], "unknown world \"no\\u{1b}pe\"", "use one of: leader-key-loss"),
+        (&["leader-key-loss", "no\u{1b}pe"], "unknown world \"no\\u{1b}pe\"", "use one of: leader-key-loss"),
         (&[path], path, "with --cluster"),
         (&["--out", path], path, "name a writable directory"),
         (&["--cluster", path], "line 2", "primary"),

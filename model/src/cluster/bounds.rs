@@ -14,7 +14,7 @@ struct Rule {
     text: &'static str,
 }
 
-const RULES: [Rule; 10] = [
+const RULES: [Rule; 9] = [
     Rule {
         members: 1..=MEMBERS_MAX,
         restrict: restrict::no_repairs,
@@ -44,7 +44,7 @@ const RULES: [Rule; 10] = [
     Rule {
         members: 4..=MEMBERS_MAX,
         restrict: restrict::accurate_probes,
-        text: "a standby's probe fails only if the leader is unreachable, and then at once, in the order of the members' names",
+        text: "a standby's probe fails only if the leader is unreachable; no response from etcd arrives after the request was repeated",
     },
     Rule {
         members: 4..=5,
@@ -61,11 +61,6 @@ const RULES: [Rule; 10] = [
         restrict: restrict::replication_in_reverse_order,
         text: "standbys receive the commit in the reverse order of their names",
     },
-    Rule {
-        members: 6..=MEMBERS_MAX,
-        restrict: restrict::punctual_failsafe_requests,
-        text: "a running leader sends each failsafe request in the tick in which it is due",
-    },
 ];
 
 fn rules(members: usize) -> impl Iterator<Item = Rule> {
@@ -78,6 +73,7 @@ pub(super) fn with_outages(outages: u8) -> Bounds {
         epoch_max: 2,
         commits: 1,
         prompt: true,
+        late_answers: true,
         troubles: Some(outages),
         zombies: 1,
         doubts: true,

@@ -15,7 +15,7 @@ fn config(cluster: &Cluster, host: HostId, member: &Member) -> Config {
     let (real, model) =
         (&member.config, ticks(cluster.name_in_world(member, &name(host).to_string()).as_str()));
     let (ttl, suspect_after) = match has_early_failover(real) {
-        // These nodes make inquiries, and their first failsafe grant is shorter than the lease.
+        // With this lease, the first failsafe grant is shorter than the others. It would make larger clusters too slow to check.
         true if real.failsafe && cluster.members.len() <= 3 => (Span(8), Span(3)),
         true => (Span(6), Span(3)),
         false => (model.ttl, Span::ZERO),

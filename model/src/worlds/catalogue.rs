@@ -47,7 +47,13 @@ pub const WORLDS: &[WorldSpec] = &[
         name: "leader-key-loss",
         question: "does any decision depend on the Patroni-compatible leader key?",
         limits: "no message loss, exact clocks, punctual timers, no crashes; stops at the first failover",
-        bounds: || Bounds { epoch_max: 1, leader_key_goes: true, slow_stops: true, ..Bounds::default() },
+        bounds: || Bounds {
+            epoch_max: 1,
+            leader_key_goes: true,
+            late_answers: true,
+            slow_stops: true,
+            ..Bounds::default()
+        },
         goals: &[KEY_GONE],
         ..DEFAULT
     },
@@ -336,7 +342,7 @@ pub const WORLDS: &[WorldSpec] = &[
         question: "can a leader without the store safely stay primary on a failsafe grant from the only candidate?",
         limits: "two hosts, the first isolated from the store for any length of time, one fault, exact clocks; operations \
              take no time; stops at the first failover",
-        configure: |config| (config.failsafe, config.ttl) = (true, Span(4)),
+        configure: |config| config.failsafe = true,
         prepare: isolated_from_store,
         bounds: || Bounds {
             epoch_max: 1,
@@ -351,14 +357,14 @@ pub const WORLDS: &[WorldSpec] = &[
     WorldSpec {
         name: "failsafe-retry-timeout",
         question: "can a leader in failsafe mode safely drop its lease before the lease ends?",
-        limits: "two hosts, the first isolated from the store for any length of time, exact clocks, no crashes; only stops take \
-             time; stops at the first failover",
+        limits: "two hosts, the first isolated from the store for any length of time, one stalled request, exact clocks, no crashes; \
+             only stops take time; stops at the first failover",
         configure: |config| config.failsafe = true,
         prepare: isolated_with_retry_timeout,
         bounds: || Bounds {
             epoch_max: 1,
             prompt: true,
-            troubles: Some(0),
+            troubles: Some(1),
             slow_stops: true,
             ..Bounds::default()
         },

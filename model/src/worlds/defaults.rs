@@ -1,6 +1,6 @@
 //! Worlds with the configuration that `primacy init` creates: three hosts with quorum commit, early failover and failsafe mode.
 //!
-//! Their nodes send leader probes and failsafe requests as inquiries, and await late answers, as in the agent.
+//! In these worlds the store's response may also arrive after the node has repeated its request.
 
 use super::goals::{ELECTED, FAILSAFE_EXTENDED, REPLACED_EARLY, SYNC_COMMIT, THIRD, WRITABLE};
 use super::restrict::{commits_before_failover, heal_together, no_repairs, no_stalls, until_new_primary};
@@ -29,6 +29,7 @@ pub(super) fn bounds(faults: u8) -> Bounds {
         epoch_max: 2,
         commits: 1,
         prompt: true,
+        late_answers: true,
         troubles: Some(faults),
         replicate: true,
         ..Bounds::default()

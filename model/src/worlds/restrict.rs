@@ -30,20 +30,10 @@ pub fn commits_before_failover(world: &World, events: &mut Vec<Event>) {
     events.retain(|event| world.epoch().0 == 1 || !matches!(event, Event::Commit(_)));
 }
 
-/// Only the first leader sends failsafe requests, and only after a fault. They arrive at once if they can.
+/// A failsafe request arrives at once if it can.
 pub fn prompt_failsafe_requests(world: &World, events: &mut Vec<Event>) {
     if let Some(arrival) = failsafe_arrival(world, events) {
         *events = vec![arrival];
-    } else if world.spent.troubles == 0 || world.epoch().0 > 1 {
-        events.retain(|event| !matches!(event, Event::Plead(_)));
-    }
-}
-
-/// Time does not pass while a failsafe request is due. Requests that would all be lost or refused stay due for good, so they do
-/// not count.
-pub fn punctual_failsafe_requests(world: &World, events: &mut Vec<Event>) {
-    if events.iter().any(|event| matches!(event, Event::Plead(_)) && has_lasting_effect(world, event)) {
-        events.retain(|event| !matches!(event, Event::Advance(_)));
     }
 }
 
@@ -54,18 +44,15 @@ pub fn no_stalls(_: &World, events: &mut Vec<Event>) {
 
 /// A probe of the leader fails only after a fault, but then also if the leader is alive.
 pub fn probes_after_fault(world: &World, events: &mut Vec<Event>) {
-    events.retain(|event| world.spent.troubles > 0 || !matches!(event, Event::Contact(..)));
+    if world.spent.troubles == 0 {
+        accurate_probes(world, events);
+    }
 }
 
-/// A probe of the leader fails only if the leader is unreachable, and then at once, for the standbys in the order of their names.
-pub fn accurate_probes(world: &World, events: &mut Vec<Event>) {
-    let fails = |event: &&Event| {
-        matches!(event, Event::Contact(host, _) if world.can_reach_leader(*host) == Some(false))
-            && has_effect(world, event)
-    };
-    match events.iter().find(fails) {
-        Some(probe) => *events = vec![probe.clone()],
-        None => events.retain(|event| !matches!(event, Event::Contact(..))),
+/// A probe of the leader fails only if the leader is unreachable.
+pub fn accurate_probes(_: &World, events: &mut Vec<Event>) {
+    if events.iter().any(|event| matches!(event, Event::Contact(_, true))) {
+        events.retain(|event| !matches!(event, Event::Contact(_, false)));
     }
 }
 
@@ -111,16 +98,6 @@ pub fn new_primary(world: &World) -> Option<HostId> {
             node.is_primary(world.local(*host)) && node.lease().is_some_and(|lease| lease.epoch.0 > 1)
         })
     })
-}
-
-/// Whether the world still differs after the event and the arrival of all failsafe requests that can arrive.
-fn has_lasting_effect(world: &World, event: &Event) -> bool {
-    let mut step = next(world, event, &[]);
-    while let Next::World(after, _) = &step {
-        let Some(arrival) = failsafe_arrival(after, &after.events()) else { return **after != *world };
-        step = next(after, &arrival, &[]);
-    }
-    matches!(step, Next::Assertion(_))
 }
 
 /// The first of these events that delivers a failsafe request.

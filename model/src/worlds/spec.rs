@@ -78,6 +78,9 @@ pub struct Goal {
     pub is_reached: fn(&Step<'_>) -> bool,
 }
 
+/// With more hosts, late answers make a world too large.
+const LATE_ANSWERS_HOSTS_MAX: usize = 3;
+
 pub(super) const NAMES: [&str; 7] = ["a", "b", "c", "d", "e", "f", "g"];
 
 /// A configuration in ticks, with just enough resolution to separate the moments that matter. A heartbeat is
@@ -114,7 +117,8 @@ impl WorldSpec {
         NAMES[usize::from(host)]
     }
 
-    fn setup(&self, bounds: Bounds) -> Arc<Setup> {
+    fn setup(&self, mut bounds: Bounds) -> Arc<Setup> {
+        bounds.late_answers &= self.hosts <= LATE_ANSWERS_HOSTS_MAX;
         let configs = (0..self.hosts).map(|host| {
             let mut config = self.members.get(host).cloned().unwrap_or_else(|| ticks(NAMES[host]));
             (self.configure)(&mut config);
@@ -186,9 +190,10 @@ impl WorldSpec {
 
     /// A clone of `state` in which no faults are enabled and epochs are unlimited.
     pub fn without_bounds(&self, state: &World) -> World {
-        let late_checkpoints = (self.bounds)().late_checkpoints;
+        let Bounds { late_checkpoints, late_answers, .. } = (self.bounds)();
         let mut world = state.clone();
-        world.setup = self.setup(Bounds { epoch_max: u32::MAX, late_checkpoints, ..Bounds::default() });
+        world.setup =
+            self.setup(Bounds { epoch_max: u32::MAX, late_checkpoints, late_answers, ..Bounds::default() });
         world
     }
 }

@@ -77,7 +77,13 @@ pub(super) const WITH_GRANTS: WorldSpec = WorldSpec {
     limits: "no commit; all hosts lose the store, and the primary its standbys; once it is suspended, the standbys regain the store \
          and the primary its first standby, at any moments; stops when a new primary accepts writes",
     prepare,
-    bounds: || Bounds { epoch_max: 2, prompt: true, troubles: Some(1), ..Bounds::default() },
+    bounds: || Bounds {
+        epoch_max: 2,
+        prompt: true,
+        late_answers: true,
+        troubles: Some(1),
+        ..Bounds::default()
+    },
     outage: DISTURBANCE,
     restrict: |world, events| {
         until_new_primary(world, events);

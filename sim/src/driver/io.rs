@@ -9,8 +9,7 @@ use primacy_core::inquiry::{Answer, Inquiry};
 use primacy_core::instance::{Observation, Operation, OperationResult};
 use primacy_core::store::{Request, Response, WatchEvent};
 use primacy_core::{
-    Command, Effect, Epoch, Event, FailsafeGrant, Guard, Input, Message, Node, Notice, OpId, ProbeResult,
-    RequestId, Time,
+    Command, Effect, Epoch, Event, Guard, Input, Message, Node, Notice, OpId, RequestId, Time,
 };
 use primacy_driver::{ARM_TIMEOUT, Clock, ExternalIo, OPERATION_GRACE, Postgres, Store};
 use std::future::Future;
@@ -169,14 +168,6 @@ impl ExternalIo for AgentTask {
 
     fn next_command(&self) -> impl Future<Output = (RequestId, Command)> {
         self.when(|inbox| inbox.commands.pop_front())
-    }
-
-    fn contact(&self) -> impl Future<Output = ProbeResult> {
-        self.when(|inbox| inbox.probe_results.pop_front())
-    }
-
-    fn promised(&self) -> impl Future<Output = FailsafeGrant> {
-        self.when(|inbox| inbox.grants.pop_front())
     }
 
     fn next_message(&self) -> impl Future<Output = Message> {

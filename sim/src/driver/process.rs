@@ -4,10 +4,7 @@ use super::contract::Contract;
 use primacy_core::inquiry::Answer;
 use primacy_core::instance::{Observation, OperationResult};
 use primacy_core::store::{Response, WatchEvent};
-use primacy_core::{
-    Command, Config, Epoch, FailsafeGrant, Guard, Incarnation, Input, Message, OpId, ProbeResult, RequestId,
-    Time,
-};
+use primacy_core::{Command, Config, Epoch, Guard, Incarnation, Input, Message, OpId, RequestId, Time};
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -53,8 +50,6 @@ pub(super) struct Inbox {
     pub observation: Option<Observation>,
     pub watch_events: VecDeque<WatchEvent>,
     pub commands: VecDeque<(RequestId, Command)>,
-    pub probe_results: VecDeque<ProbeResult>,
-    pub grants: VecDeque<FailsafeGrant>,
     /// The newest configuration that the driver has not read.
     pub config: Option<Arc<Config>>,
     /// The configuration that the driver has read and is about to apply.
@@ -119,12 +114,7 @@ impl Inbox {
         let answered =
             self.answers.values().any(Option::is_some) || self.inquiries.values().any(Option::is_some);
         let received = !self.guard.is_empty() || !self.watch_events.is_empty() || !self.commands.is_empty();
-        answered
-            || received
-            || !self.messages.is_empty()
-            || self.config.is_some()
-            || !self.probe_results.is_empty()
-            || !self.grants.is_empty()
+        answered || received || !self.messages.is_empty() || self.config.is_some()
     }
 
     fn put(&mut self, input: Input) {
@@ -147,8 +137,6 @@ impl Inbox {
             Input::Instance(_) => {}
             Input::News(event) => self.watch_events.push_back(event),
             Input::Operator(request, command) => self.commands.push_back((request, command)),
-            Input::Contact(result) => self.probe_results.push_back(result),
-            Input::Promised(grant) => self.grants.push_back(grant),
             Input::Wake => unreachable!("an externally driven agent has its own timers"),
         }
     }

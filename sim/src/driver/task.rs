@@ -69,11 +69,7 @@ impl Harness {
         }
         let inputs = std::mem::take(&mut self.run.borrow_mut().inputs);
         let messages = self.run.borrow_mut().take_messages();
-        for (host, message) in inputs
-            .into_iter()
-            .map(|(host, input)| (host, self.run.borrow().world.message_for(host, input)))
-            .chain(messages)
-        {
+        for (host, message) in inputs.into_iter().chain(messages) {
             if let Some(task) = &self.tasks.borrow()[usize::from(host)] {
                 task.receive_message(message);
             }

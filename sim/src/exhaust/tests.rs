@@ -85,7 +85,7 @@ fn injects_nothing_after_the_fault_phase() {
 #[test]
 fn election_winner_may_be_promoted_manually() {
     let text =
-        "# x\nsynchronous standbys 1\nlasts 24s\n8s host dies primary for 12s\n12.476s manual promotion b\n";
+        "# x\nsynchronous standbys 1\nlasts 24s\n8s host dies primary for 12s\n12.447s manual promotion b\n";
     let outcome = Playback::of(&primacy_scenarios::parse("x", text).unwrap(), true).finish(0, &[]);
     assert_eq!(outcome.violation, None);
     assert!(outcome.story.contains("as a member with all acknowledged commits"), "{}", outcome.story);

@@ -32,9 +32,7 @@ impl Scope {
     pub(crate) fn of(world: &World, event: &Event) -> Scope {
         match *event {
             Event::Commit(host) | Event::Replicate(host) => Scope::wal(world, host),
-            Event::Wake(host) | Event::Look(host) | Event::Plead(host) | Event::Expire(host, _) => {
-                Scope::agent(world, host)
-            }
+            Event::Wake(host) | Event::Look(host) | Event::Expire(host, _) => Scope::agent(world, host),
             Event::Deliver(id) => {
                 let envelope = world.flights.iter().find(|envelope| envelope.id == id);
                 envelope.map_or(Scope::World, |envelope| match &envelope.cargo {

@@ -9,10 +9,13 @@
 use crate::rng::Rng;
 use crate::world::World;
 use primacy_core::policy::retry::{
-    FAILSAFE_TIMEOUT, FailsafeRetries, POLL_INTERVAL, PROBE_AGENT_OFFSETS, PROBE_POSTGRES_OFFSETS,
-    PROBE_TIMEOUT, SuccessorQueries,
+    FAILSAFE_TIMEOUT, FailsafeRetries, PROBE_AGENT_OFFSETS, PROBE_POSTGRES_OFFSETS, PROBE_TIMEOUT,
+    SuccessorQueries,
 };
 use primacy_core::{Name, Span, Time};
+
+/// The time between two attempts to start a request.
+const STEP: Span = Span::millis(50);
 
 /// The shortest allowed pause between a failed request and the next one to the same member.
 const MIN_PAUSE: Span = Span::millis(200);
@@ -44,7 +47,7 @@ impl Check {
     pub(super) fn advance(&mut self, world: &World, rng: &mut Rng) -> Result<(), String> {
         let names = [Name::from("b"), Name::from("c")];
         for _ in 0..8 {
-            self.now = self.now + POLL_INTERVAL;
+            self.now = self.now + STEP;
             for (name, requests) in names.iter().zip(&mut self.members) {
                 requests.poll(&mut self.retries, name, self.now, rng)?;
             }

@@ -1,4 +1,4 @@
-//! Runs whose nodes make inquiries, and whose primaries crash often.
+//! Answers the nodes' inquiries, and crashes their primaries often.
 
 use super::inquiries::{Asker, Inquiries};
 use super::state::Run;
@@ -18,47 +18,41 @@ const DECISIONS: [&str; 6] =
     [CRASH_FAILOVER, "crash_recovery", "cut_off", "storage_failed", "primary_suspended", "primary_resumed"];
 
 impl Run {
-    /// Lets the nodes of a run that has not started yet make inquiries.
-    pub(crate) fn with_inquiries(self, seed: u64) -> Run {
-        let hosts = vec![Asker::default(); usize::from(self.hosts())];
-        let inquiries = Inquiries {
-            rng: Rng::new(seed.rotate_left(41)),
-            hosts,
-            crash_at: 15_000_000,
-            slow_at: 20_000_000,
-            messages: Vec::new(),
-            address_loss: None,
-            rollback: Default::default(),
-            cut_off_timeout: match self.routine {
-                Some(_) => Span::millis(self.plan.knobs.ttl_ms) + Span::secs(20),
-                None => Span::secs(if seed.is_multiple_of(3) { 25 } else { 1 }),
-            },
-            suspend_timeout: [Some(Span::secs(30)), Some(Span::secs(30)), Some(Span::secs(3)), None]
-                [(seed / 8 % 4) as usize],
-            disturbance: None,
-            handover: Default::default(),
-        };
-        Run { inquiries: Some(inquiries), ..self }
+    /// Lets a run that has not started yet go beyond its plan: it adds crashes, slow periods and the phases after the quiet one, and
+    /// varies the agents' timeouts.
+    pub(crate) fn with_added_faults(mut self, seed: u64) -> Run {
+        let Some(inquiries) = &mut self.inquiries else { return self };
+        inquiries.adds_faults = true;
+        if self.routine.is_none() {
+            inquiries.cut_off_timeout = Span::secs(if seed.is_multiple_of(3) { 25 } else { 1 });
+        }
+        match seed / 8 % 4 {
+            2 => inquiries.suspend_timeout = Some(Span::secs(3)),
+            3 => inquiries.suspend_timeout = None,
+            _ => {}
+        }
+        self
     }
 
     /// Starts the inquiries that the last step has opened, and checks its decision about a crash.
     pub(super) fn serve_inquiries(&mut self) {
         let Some(mut inquiries) = self.inquiries.take() else { return };
         self.check_notices(&inquiries);
-        if self.routine.is_none() {
-            self.add_crash(&mut inquiries);
+        if inquiries.adds_faults {
+            if self.routine.is_none() {
+                self.add_crash(&mut inquiries);
+            }
+            self.add_slow_period(&mut inquiries);
         }
-        self.add_slow_period(&mut inquiries);
         for (host, asker) in (0..).zip(&mut inquiries.hosts) {
             let member = self.routine.as_ref().map(|routine| &routine.members[usize::from(host)]);
+            let boot = self.world.hosts[usize::from(host)].boot;
             self.world.set_options(host, |options| {
                 options.crash_failover = member.is_none_or(|it| it.crash_failover);
                 options.retry_timeout = member.map_or(options.retry_timeout, |it| it.retry_timeout);
                 options.cut_off_timeout = Some(inquiries.cut_off_timeout);
                 options.suspend_timeout = member.map_or(inquiries.suspend_timeout, |it| it.suspend_timeout);
-                options.asks_peers = true;
-                options.awaits_late_answers = true;
-                if !std::mem::replace(&mut options.detects_restore, true) {
+                if asker.started.replace(boot) != Some(boot) {
                     options.last_seen = asker.last_seen;
                 }
             });
@@ -131,7 +125,9 @@ impl Run {
         let told = &mut inquiries.hosts[usize::from(host)].told;
         if let Err(problem) = told.check(&self.world, host) {
             self.record_violation(Violation { id: "I44", what: format!("adjusted lease: {problem}") });
-        } else if let Some(message) = told.draw(&self.world, host, &mut inquiries.rng, self.schedule.calm) {
+        } else if inquiries.adds_faults
+            && let Some(message) = told.draw(&self.world, host, &mut inquiries.rng, self.schedule.calm)
+        {
             self.send_message(host, message);
         }
     }

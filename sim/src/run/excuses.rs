@@ -111,6 +111,12 @@ mod tests {
         for name in ["forced-failover-partition.json", "restored-etcd-partition.json"] {
             let SavedPlan { seed, mut plan, .. } =
                 SavedPlan::read(&regressions::directory().join(name)).unwrap();
+            // Members that outlive the backup for long would detect the restore.
+            for fault in &mut plan.troubles {
+                if name.starts_with("restored") && matches!(fault.what, FaultKind::HostDies(_)) {
+                    fault.at_ms = 20_001;
+                }
+            }
             let bound = plan.knobs.ttl_ms * 1_200;
             let times = overlaps(Run::new(seed, &plan, false, false));
             let (healed, _) = times.iter().rfind(|(_, is_cut)| *is_cut).expect(name);

@@ -13,7 +13,7 @@ impl Run {
         let knobs = Knobs { clock_ppm: vec![0; world.hosts.len()], ..Knobs::quiet(ttl_ms) };
         let plan = Plan { knobs, troubles: Vec::new(), length_ms: 0, bereaved: false };
         // Invariant I48 needs to see each change separately.
-        Run { conformance: Monitor::default(), ..Run::in_world(world, seed, &plan, false) }
+        Run { conformance: Monitor::default(), inquiries: None, ..Run::in_world(world, seed, &plan, false) }
     }
 
     /// Records, for invariant I18, whether this host has a successor now that its agent asks for one.

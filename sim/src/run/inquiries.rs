@@ -1,9 +1,10 @@
-//! The state of a run whose nodes make inquiries.
+//! The state of a run's inquiries and of the faults that it adds to its plan.
 
 use super::losses::Commit;
 use crate::invariants::adjusted_lease::Told;
 use crate::invariants::crash_failover::Crash;
 use crate::invariants::full_standby::Space;
+use crate::plan::Plan;
 use crate::rng::Rng;
 use crate::world::event::{Fault, HostId};
 use primacy_core::inquiry::{Answer, Release};
@@ -16,6 +17,8 @@ use std::collections::VecDeque;
 pub(super) struct Inquiries {
     pub rng: Rng,
     pub hosts: Vec<Asker>,
+    /// Whether the run has more faults than its plan.
+    pub adds_faults: bool,
     /// The earliest time of the next added crash, in microseconds.
     pub crash_at: u64,
     /// The earliest start of the next slow period, in microseconds.
@@ -34,6 +37,26 @@ pub(super) struct Inquiries {
     pub disturbance: Option<Epoch>,
     /// The remaining steps of the handover phase, each with the time until the next one in microseconds.
     pub handover: VecDeque<(HandoverStep, u64)>,
+}
+
+impl Inquiries {
+    /// The agents have their default timeouts.
+    pub(super) fn new(seed: u64, plan: &Plan) -> Inquiries {
+        Inquiries {
+            rng: Rng::new(seed.rotate_left(41)),
+            hosts: vec![Asker::default(); usize::from(plan.knobs.hosts())],
+            adds_faults: false,
+            crash_at: 15_000_000,
+            slow_at: 20_000_000,
+            messages: Vec::new(),
+            address_loss: None,
+            rollback: VecDeque::new(),
+            cut_off_timeout: Span::millis(plan.knobs.ttl_ms) + Span::secs(20),
+            suspend_timeout: Some(Span::secs(30)),
+            disturbance: None,
+            handover: VecDeque::new(),
+        }
+    }
 }
 
 /// A step of the handover phase.
@@ -63,6 +86,8 @@ pub(super) enum RollbackStep {
 /// The inquiries of one host.
 #[derive(Clone, Default)]
 pub(super) struct Asker {
+    /// The last agent that has started.
+    pub started: Option<Incarnation>,
     /// The last inquiry that has been started.
     pub last: Option<(Incarnation, OpId)>,
     /// The answers on their way, each with its arrival time and the agent that has asked.

@@ -73,7 +73,6 @@ pub(super) fn event_code(event: &Event) -> u64 {
         Event::Replayed(host) => 0xe00 + u64::from(*host),
         Event::Commit(host) => 0x800 + u64::from(*host),
         Event::Contact(host, _) => 0xf00 + u64::from(*host),
-        Event::Plead(host) => 0x1000 + u64::from(*host),
         Event::OrphansEnd(host) => 0x900 + u64::from(*host),
         Event::Fault(_) => 0xa00,
         Event::Operate(host, _) => 0xb00 + u64::from(*host),

@@ -25,7 +25,7 @@ impl Run {
         let mut faults = std::mem::take(&mut plan.troubles);
         faults.sort_by_key(|fault| Reverse(fault.at_ms));
         let routine = Some(Routine { members, faults });
-        Run { routine, ..Run::in_world(world, seed, &plan, with_trace) }.with_inquiries(seed)
+        Run { routine, ..Run::in_world(world, seed, &plan, with_trace) }.with_added_faults(seed)
     }
 
     /// Schedules the faults that begin until `until`, in microseconds, with their hosts counted from the current leader.

@@ -9,7 +9,7 @@ use crate::invariants::{Violation, quiescence};
 use crate::plan::name;
 use crate::schedule::SlowPeriod;
 use crate::world::event::HostId;
-use primacy_core::{Event, Node};
+use primacy_core::Event;
 
 /// The length of that phase, in multiples of `ttl`.
 const PHASE_TTLS: u64 = 3;
@@ -27,14 +27,11 @@ impl Run {
         self.begin_slow_period(SlowPeriod { host, until, delay: (0, rng.between(ttl / 20, ttl / 3)) });
     }
 
-    /// Slows down all hosts of a quiet cluster, and returns for how many microseconds. Only nodes that await late answers are tested.
+    /// Slows down all hosts of a quiet cluster, and returns for how many microseconds.
     pub(super) fn begin_slow_phase(&mut self) -> Option<u64> {
-        let rng = &mut self.inquiries.as_mut().filter(|_| self.quiet)?.rng;
+        let rng = &mut self.inquiries.as_mut().filter(|it| self.quiet && it.adds_faults)?.rng;
         let nodes = || self.world.hosts.iter().filter_map(|machine| machine.node());
         let ttl = nodes().map(|node| node.config().ttl.0).min()?;
-        if !nodes().all(|node: &Node| node.options().awaits_late_answers) {
-            return None;
-        }
         let retry_timeout = nodes().filter_map(|node| node.options().retry_timeout).min();
         let request = retry_timeout.map_or(ttl / 4, |timeout| (ttl / 4).min(timeout.0 * 9 / 10));
         let (length, longest) = (PHASE_TTLS * ttl, request / 2);

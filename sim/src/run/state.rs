@@ -15,13 +15,13 @@ use crate::invariants::protocol::Protocol;
 use crate::invariants::{
     Violation, crash_failover, failover_settings, hung_primary, needless_failover, progress,
 };
-use crate::plan::{FaultKind, HOSTS_MAX, MemberSettings, Plan, PlannedFault};
+use crate::plan::{FaultKind, MemberSettings, Plan, PlannedFault};
 use crate::reconfiguration::Reconfiguration;
 use crate::recording::Recording;
 use crate::schedule::Schedule;
 use crate::world::event::{Event, Fault, HostId};
 use crate::world::{StepOutput, World};
-use primacy_core::{Config, Input};
+use primacy_core::{Config, Message};
 use std::sync::Arc;
 
 /// A run in progress. A clone continues exactly like the original.
@@ -32,14 +32,14 @@ pub struct Run {
     /// The queue of future events.
     pub schedule: Schedule,
     /// Inputs for externally driven agents that have not been delivered yet.
-    pub inputs: Vec<(HostId, Input)>,
+    pub inputs: Vec<(HostId, Message)>,
     /// The recording for a picture; `None` unless one was requested.
     pub film: Option<Recording>,
     /// Configurations for externally driven agents that have not been delivered yet.
     pub(crate) configs: Vec<(HostId, Arc<Config>)>,
     /// The configuration changes; `None` in a run without any.
     pub(super) reconfiguration: Option<Reconfiguration>,
-    /// `None` in a run whose nodes make no inquiries.
+    /// `None` if the caller answers the nodes' inquiries.
     pub(super) inquiries: Option<Inquiries>,
     /// The backups; `None` in a run that restores none.
     pub(super) restores: Option<Restores>,
@@ -80,8 +80,6 @@ pub struct Run {
     pub(super) switchover_attempts: hung_primary::SwitchoverAttempts,
     /// An empty output buffer, reused across steps to avoid allocations.
     pub(super) output: StepOutput,
-    /// For each agent, the number of consecutive probes that the leader did not answer.
-    pub(super) unanswered_probes: [u8; HOSTS_MAX as usize],
     /// These are added to `counts` at the end.
     pub(super) moves: TransitionCounts,
     /// Whether the last step that was checked in full left the world [steady](crate::invariants::steady).
@@ -154,7 +152,7 @@ impl Run {
             film: None,
             configs: Vec::new(),
             reconfiguration: None,
-            inquiries: None,
+            inquiries: Some(Inquiries::new(seed, plan)),
             procedure: None,
             restores: Restores::new(seed, plan),
             watch_lag: WatchLag::new(seed),
@@ -183,7 +181,6 @@ impl Run {
             conformance: Monitor::new(plan),
             switchover_attempts: hung_primary::SwitchoverAttempts::default(),
             output: StepOutput::default(),
-            unanswered_probes: [0; HOSTS_MAX as usize],
             moves: TransitionCounts::default(),
             is_steady: false,
             bias: None,

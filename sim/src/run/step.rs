@@ -11,11 +11,8 @@ use crate::world::event::{Event, Fault, HostId, Site};
 use crate::world::{StepOutput, World};
 use std::fmt::Write as _;
 
-/// The interval between an agent's requests to its peers, in microseconds.
-const PROBE_US: u64 = 200_000;
-
-/// The number of consecutive unanswered probes after which an agent reports the leader as unresponsive.
-const UNANSWERED_PROBES: u8 = 4;
+/// The interval of a host's periodic work, in microseconds.
+const PERIOD_US: u64 = 200_000;
 
 impl Run {
     pub(super) fn apply_next_event(&mut self) {
@@ -26,8 +23,8 @@ impl Run {
         }
         match event {
             Event::Commit(_) => self.commit(),
-            Event::Contact(host, true) if self.inquiries.is_some() => self.deliver_answers(host),
-            Event::Contact(host, _) => self.probe(host),
+            Event::Contact(host, true) => self.deliver_answers(host),
+            Event::Contact(host, false) => self.tend_host(host),
             Event::Look(host) => {
                 // Only the periodic probe, once a second, schedules the next one. Probes triggered in between
                 // do not.
@@ -42,29 +39,14 @@ impl Run {
         }
     }
 
-    /// Polls a node that makes no inquiries for its peer requests: failsafe requests, and a probe of the leader if the node
-    /// suspects it. A probe needs a connection, so it fails if either direction is cut. False alarms are left
-    /// to the model checker.
-    fn probe(&mut self, host: HostId) {
-        self.schedule.at(self.world.now + PROBE_US, Event::Contact(host, false));
-        self.aim_faults(self.world.now + PROBE_US);
+    /// The periodic work for one host.
+    fn tend_host(&mut self, host: HostId) {
+        self.schedule.at(self.world.now + PERIOD_US, Event::Contact(host, false));
+        self.aim_faults(self.world.now + PERIOD_US);
         self.check_routine();
         self.end_excuses();
         self.tend_watch(host);
-        if self.inquiries.is_some() {
-            return self.tend_asker(host);
-        }
-        self.step(&Event::Plead(host));
-        let unanswered_probes = &mut self.unanswered_probes[usize::from(host)];
-        let Some(answered) = self.world.can_reach_leader(host) else {
-            *unanswered_probes = 0;
-            self.failover_history.record_successor(&self.world, host);
-            return self.step(&Event::Contact(host, true));
-        };
-        *unanswered_probes = if answered { 0 } else { unanswered_probes.saturating_add(1) };
-        if answered || *unanswered_probes >= UNANSWERED_PROBES {
-            self.step(&Event::Contact(host, answered));
-        }
+        self.tend_asker(host);
     }
 
     /// The client commits on every host that accepts writes.

@@ -2,7 +2,6 @@
 
 use super::event::{Event, Fault, HostId};
 use super::host::{Agent, Message, UNAWAITED};
-use super::model_inquiries::with_agent_options;
 use super::output::StepOutput;
 use super::state::World;
 use primacy_core::effect::Reply;
@@ -10,7 +9,7 @@ use primacy_core::inquiry::Answer;
 use primacy_core::instance::{Op, Operation};
 use primacy_core::store::{Request, Response, TxnResult, WatchEvent};
 use primacy_core::{
-    Action, Command, Config, Effect, Input, MachineId, Message as NodeMessage, Node, OpId, Span,
+    Action, Command, Config, Effect, Input, MachineId, Message as NodeMessage, Node, OpId, Options, Span,
 };
 use std::sync::Arc;
 
@@ -47,9 +46,6 @@ pub fn input_label(input: &Input) -> &'static str {
         Input::Performed(..) => "operation failed",
         Input::Instance(_) => "probe result",
         Input::Guard(_) => "guard status",
-        Input::Contact(contact) if contact.answered => "peer answered",
-        Input::Contact(_) => "leader unresponsive",
-        Input::Promised(_) => "failsafe grant",
         Input::Operator(_, Command::Promise { .. }) => "failsafe request",
         Input::Operator(_, Command::Pause(true)) => "maintenance on",
         Input::Operator(_, Command::Pause(false)) => "maintenance off",
@@ -89,14 +85,23 @@ pub fn effect_label(effect: &Effect) -> &'static str {
 impl World {
     /// Gives an input to a node and executes its effects. Returns false if the agent cannot accept input.
     pub(crate) fn feed_input(&mut self, host: HostId, input: Input, output: &mut StepOutput) -> bool {
+        self.feed_message(host, input.into(), output)
+    }
+
+    pub(super) fn feed_message(
+        &mut self,
+        host: HostId,
+        message: NodeMessage,
+        output: &mut StepOutput,
+    ) -> bool {
         if !self.is_reachable(host) {
             return false;
         }
         if self.setup.outside {
-            output.inputs.push((host, input));
+            output.inputs.push((host, message));
             return true;
         }
-        self.step_node(host, self.message_for(host, input), output)
+        self.step_node(host, message, output)
     }
 
     /// Gives a message to a node that the world owns, and executes its actions. Returns false if the agent is down or frozen.
@@ -193,6 +198,7 @@ impl World {
                 Effect::Store { id, until, request } => {
                     // An externally driven agent enforces the timeout itself.
                     if !self.setup.outside {
+                        let until = self.store_timeout(host, until);
                         self.host(host).waiting.push((id, until));
                         output.possible.push(Event::Expire(host, id));
                     }
@@ -311,12 +317,12 @@ impl World {
         let config = self.config_file(host);
         self.restart_hang_timer(host);
         self.update_start_mode(host, config.acks);
-        let makes_inquiries = self.setup.models_inquiries();
+        let crash_failover = self.setup.instant && config.suspect_after > Span::ZERO;
         let setup = Arc::clone(&self.setup);
         let machine = self.host(host);
         machine.boot.0 += 1;
-        let node = Node::new(config, machine.boot, machine.saved.clone()).with_peer_queries(true);
-        let node = if makes_inquiries { with_agent_options(node) } else { node };
+        let node = Node::new(config, machine.boot, machine.saved.clone());
+        let node = node.with_options(Options { crash_failover, ..Options::default() });
         machine.agent = Agent::Up(Box::new(setup.with_sites(node)));
         let guard = machine.guard.status();
         if let Agent::Up(node) = &self.hosts[usize::from(host)].agent

@@ -35,11 +35,7 @@ impl World {
             Event::LookFails(host) => self.probe_fails(*host, output),
             Event::Replicate(host) => self.replicate(*host, output),
             Event::Replayed(host) => self.replayed(*host, output),
-            Event::Contact(host, answered) => {
-                self.answer_probe(*host, *answered, output)
-                    || self.deliver_leader_probe(*host, *answered, output)
-            }
-            Event::Plead(host) => self.send_failsafe_requests(*host, output),
+            Event::Contact(host, answered) => self.answer_probe(*host, *answered, output),
             Event::Commit(host) if self.is_remote(*host) => self.remote_commit(*host, output),
             Event::Commit(host) => self.commit(*host, output),
             Event::OrphansEnd(host) => std::mem::take(&mut self.host(*host).postgres.orphans),

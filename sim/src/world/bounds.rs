@@ -15,6 +15,9 @@ pub struct Bounds {
     pub loss: bool,
     /// Store requests are answered at once, unless they stall (`Event::Stall`).
     pub prompt: bool,
+    /// A response may arrive after the node has repeated its request. Otherwise the request times out when it is overdue, although it
+    /// may still take effect.
+    pub late_answers: bool,
     /// The maximum total number of faults of all enabled kinds, not counting lost ticks; `None` for no limit.
     pub troubles: Option<u8>,
     /// The maximum total number of ticks that clocks lose; `None` for no limit.

@@ -37,7 +37,6 @@ fn is_fault(event: &Event) -> bool {
         | Event::Replicate(_)
         | Event::Replayed(_)
         | Event::Contact(..)
-        | Event::Plead(_)
         | Event::Commit(_)
         | Event::OrphansEnd(_)
         | Event::Operate(..) => false,
@@ -67,9 +66,10 @@ impl World {
         if self.exceeds_epoch_bound() {
             return events;
         }
-        if self.setup.bounds.prompt
-            && (self.inquiry_events(self.allows_fault(), &mut events) || self.prompt_events(&mut events))
-        {
+        if self.inquiry_events(self.allows_fault(), &mut events) {
+            return events;
+        }
+        if self.setup.bounds.prompt && self.prompt_events(&mut events) {
             return events;
         }
         self.time_events(&mut events);
@@ -192,23 +192,6 @@ impl World {
         }
         if self.setup.bounds.replicate && self.streams(host).is_some() {
             events.push(Event::Replicate(host));
-        }
-        // Offer a leader probe only once the early failover timeout has passed. An earlier result would have
-        // no effect, because the next heartbeat overrides it.
-        let due = |node: &Node| {
-            let after = node.view().reign.as_ref().map_or(Span::ZERO, |lease| lease.suspect_after);
-            node.lease().is_none()
-                && node.probe_target(now).is_some()
-                && now >= node.unchanged_since() + after
-        };
-        let polled = machine.running().filter(|node| !node.options().asks_peers);
-        if self.setup.bounds.doubts && polled.is_some_and(due) {
-            events.push(Event::Contact(host, false));
-            events.extend(self.setup.bounds.wavers.then_some(Event::Contact(host, true)));
-        }
-        let needs_grants = |node: &Node| node.config().failsafe && node.failsafe_request(now).is_some();
-        if polled.is_some_and(needs_grants) {
-            events.push(Event::Plead(host));
         }
         let commits = within(self.spent.commits, self.setup.bounds.commits);
         if commits && machine.awake() && machine.postgres.can_acknowledge() {

@@ -58,8 +58,6 @@ pub enum Event {
     /// The agent probed a leader that its node suspects, and got an answer (`true`) or none, possibly a false
     /// alarm. An agent that suspects no leader looks for a successor instead, if its node needs one.
     Contact(HostId, bool),
-    /// The agent sends the failsafe requests that its node needs.
-    Plead(HostId),
     /// A client commits a row at this host.
     Commit(HostId),
     /// Sessions that outlived their postmaster exit.
@@ -240,7 +238,6 @@ impl fmt::Display for Event {
             Event::Replayed(host) => write!(f, "{} has replayed its own WAL", name(*host)),
             Event::Contact(host, true) => write!(f, "{} reaches the leader", name(*host)),
             Event::Contact(host, false) => write!(f, "{} cannot reach the leader", name(*host)),
-            Event::Plead(host) => write!(f, "{} sends failsafe requests", name(*host)),
             Event::Commit(host) => write!(f, "a client commits on {}", name(*host)),
             Event::OrphansEnd(host) => write!(f, "the orphaned sessions on {} exit", name(*host)),
             Event::Fault(fault) => write!(f, "{fault}"),

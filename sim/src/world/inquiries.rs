@@ -8,7 +8,7 @@ use super::state::World;
 use primacy_core::inquiry::{Answer, Inquiry, Inventory, Question};
 use primacy_core::quorum::Quorum;
 use primacy_core::successor::BACKLOG_MARGIN;
-use primacy_core::{Command, Incarnation, Input, Message, Notice, OpId, Options};
+use primacy_core::{Command, FailsafeGrant, Incarnation, Message, Notice, OpId, Options};
 use std::collections::BTreeSet;
 
 impl World {
@@ -41,26 +41,18 @@ impl World {
         if let Question::Grant { ref member, epoch, nonce, ttl, end } = inquiry.question
             && let Some(member) = self.setup.host(member)
         {
-            let is_earlier =
-                |cargo: &_| matches!(cargo, host::Message::Plea { by: sender, .. } if *sender == by);
-            if !self.hosts[usize::from(by)].node().is_some_and(|node| node.options().awaits_late_answers) {
-                self.flights.retain(|envelope| envelope.host != member || !is_earlier(&envelope.cargo));
-            }
             let command = Command::Promise { epoch, nonce, ttl, end };
             self.send(member, host::Message::Plea { by, asked: inquiry.asked, command }, output);
         }
     }
 
-    /// The message with which an input reaches a node. For a node that has asked for it, a grant is an answer.
-    pub(crate) fn message_for(&self, host: HostId, input: Input) -> Message {
-        let Input::Promised(grant) = &input else { return input.into() };
-        let Some(node) = self.hosts[usize::from(host)].node().filter(|node| node.options().asks_peers) else {
-            return input.into();
-        };
-        let inquiry = node.inquiries().find(|open| {
+    /// The answer to the inquiry that has asked for this grant.
+    pub(super) fn answer_with_grant(&self, host: HostId, grant: &FailsafeGrant) -> Message {
+        let has_asked = |open: &&Inquiry| {
             open.asked == grant.asked
                 && matches!(&open.question, Question::Grant { member, .. } if *member == grant.member)
-        });
+        };
+        let inquiry = self.hosts[usize::from(host)].node().and_then(|node| node.inquiries().find(has_asked));
         Message::Answer(inquiry.map_or(UNAWAITED, |inquiry| inquiry.id), Answer::Granted)
     }
 

@@ -77,7 +77,9 @@ impl World {
                 self.host(host).asked.push((request, by, FailsafeGrant { member, epoch, asked }));
                 return self.feed_input(host, Input::Operator(request, command), output);
             }
-            Message::Promise(grant) => return self.feed_input(host, Input::Promised(grant), output),
+            Message::Promise(grant) => {
+                return self.feed_message(host, self.answer_with_grant(host, &grant), output);
+            }
             Message::Pause(paused) => {
                 self.host(host).paused = paused;
                 self.restart_hang_timer(host);

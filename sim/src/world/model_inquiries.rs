@@ -1,41 +1,17 @@
-//! Leader probes and failsafe requests in models whose nodes make inquiries, as the agent's do.
+//! Leader probes and failsafe requests in models.
 //!
-//! A probe or a comparison of WAL is answered at once. A failsafe request arrives at once too, unless it stalls or its recipient is frozen; it may then arrive
-//! at any time. A request that is lost or refused fails at once. Its timeout would have the same effect, because the node repeats a
+//! A probe or a comparison of WAL is answered at once. Where store requests are prompt, a failsafe request arrives at once too,
+//! unless it stalls or its recipient is frozen; it may then arrive at any time.
+//! A request that is lost or refused fails at once. Its timeout would have the same effect, because the node repeats a
 //! request after one tick in either case.
 
 use super::event::{Event, HostId};
 use super::host::{Envelope, Message};
 use super::output::StepOutput;
-use super::state::{Setup, World};
+use super::state::World;
 use primacy_core::inquiry::{Answer, Inquiry, Question};
 use primacy_core::store::{Response, TxnResult};
-use primacy_core::{Input, Message as NodeMessage, Node, OpId, Options, Span, Time};
-
-/// With more hosts, inquiries make a model too large.
-const HOSTS_MAX: usize = 3;
-
-impl Setup {
-    /// Whether this is a model whose nodes make inquiries. They do if they have both failsafe mode and early failover, like the
-    /// members that `primacy init` creates.
-    pub fn models_inquiries(&self) -> bool {
-        self.instant
-            && self.configs.len() <= HOSTS_MAX
-            && self.configs.iter().all(|config| config.failsafe && config.suspect_after > Span::ZERO)
-    }
-}
-
-/// Gives a new node the options that the agent always sets.
-pub(super) fn with_agent_options(node: Node) -> Node {
-    let options = Options {
-        asks_peers: true,
-        awaits_late_answers: true,
-        crash_failover: true,
-        tick: Some(Span(1)),
-        ..Options::default()
-    };
-    node.with_options(options)
-}
+use primacy_core::{Input, Message as NodeMessage, Node, OpId, Span, Time};
 
 fn unknown_outcome(op: OpId) -> Input {
     Input::Answered(op, Response::Transact(TxnResult::Unknown))
@@ -49,8 +25,16 @@ pub(super) fn timer_has_work(node: &Node, now: Time) -> bool {
 }
 
 impl World {
+    /// The time at which a store request that is sent now times out, if the node waits for it until `until`.
+    pub(super) fn store_timeout(&self, host: HostId, until: Time) -> Time {
+        if !self.setup.instant || self.setup.bounds.late_answers {
+            return until;
+        }
+        until.min(self.local(host) + self.setup.configs[usize::from(host)].store_patience)
+    }
+
     fn open_probe(&self, host: HostId) -> Option<&Inquiry> {
-        let node = self.hosts[usize::from(host)].running().filter(|_| self.setup.models_inquiries())?;
+        let node = self.hosts[usize::from(host)].running().filter(|_| self.setup.instant)?;
         node.inquiries().find(|open| matches!(open.question, Question::Liveness(..)))
     }
 
@@ -67,9 +51,6 @@ impl World {
 
     /// If a probe, a comparison of WAL or a failsafe request was just sent, lists the only events allowed next, and returns true.
     pub(super) fn inquiry_events(&self, may_stall: bool, events: &mut Vec<Event>) -> bool {
-        if !self.setup.models_inquiries() {
-            return false;
-        }
         let mut hosts = 0..self.hosts.len() as HostId;
         if let Some((host, probe)) = hosts.find_map(|host| Some((host, self.open_probe(host)?))) {
             let is_reachable = self.answer(host, &probe.question) == Answer::Liveness(true);
@@ -86,6 +67,9 @@ impl World {
             events.extend(may_stall.then_some(Event::LookFails(host)));
             return true;
         }
+        if !self.setup.bounds.prompt {
+            return false;
+        }
         let is_new =
             |envelope: &&Envelope| !envelope.stalled && matches!(envelope.cargo, Message::Plea { .. });
         let Some(request) = self.flights.iter().find(is_new) else { return false };
@@ -96,7 +80,7 @@ impl World {
 
     /// Fails one of the host's failsafe requests that can no longer be granted. Returns whether there was any.
     pub(super) fn fail_lost_request(&mut self, host: HostId, output: &mut StepOutput) -> bool {
-        let node = self.hosts[usize::from(host)].running().filter(|_| self.setup.models_inquiries());
+        let node = self.hosts[usize::from(host)].running().filter(|_| self.setup.instant);
         let is_lost = |open: &&Inquiry| {
             let Question::Grant { member, .. } = &open.question else { return false };
             !self.flights.iter().any(|envelope| match &envelope.cargo {
@@ -119,7 +103,7 @@ impl World {
     /// only forgets such a request, so the moment of the timeout makes no difference.
     pub(super) fn forget_lost_store_request(&mut self, host: HostId, output: &mut StepOutput) -> bool {
         let (machine, now) = (&self.hosts[usize::from(host)], self.local(host));
-        let Some(node) = machine.running().filter(|_| self.setup.models_inquiries()) else { return false };
+        let Some(node) = machine.running().filter(|_| self.setup.instant) else { return false };
         let is_in_flight = |op: OpId| {
             let carries =
                 |cargo: &Message| matches!(cargo, Message::Ask(id, _) | Message::Answer(id, _) if *id == op);
@@ -141,7 +125,7 @@ impl World {
         let peer = inquiry.question.peer().and_then(|name| self.setup.host(name));
         let listens =
             |peer: HostId| self.hosts[usize::from(peer)].node().is_some() && self.answers_probe(peer, host);
-        if self.setup.models_inquiries() && peer.is_some_and(listens) {
+        if self.setup.instant && peer.is_some_and(listens) {
             self.request_grant(host, inquiry, output);
         }
     }

@@ -438,12 +438,7 @@ impl World {
         if machine.postgres.hangs() {
             return Observation::NOTHING;
         }
-        Observation {
-            instance: self.probed(host),
-            saved: Some(machine.saved.clone()),
-            // A node that makes inquiries decides this itself, from the levels of free space.
-            full: machine.postgres.full && !machine.node().is_some_and(|node| node.options().asks_peers),
-        }
+        Observation { instance: self.probed(host), saved: Some(machine.saved.clone()), full: false }
     }
 
     pub(crate) fn instance(&self, host: HostId) -> Instance {

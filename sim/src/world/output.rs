@@ -1,7 +1,6 @@
 //! The output of one step of a world.
 
 use super::event::{Event, HostId};
-use primacy_core::Input;
 
 /// The output of one step, apart from its change to the world.
 #[derive(Clone, Debug, Default)]
@@ -17,7 +16,7 @@ pub struct StepOutput {
     /// The labels of notable store writes for which no node emits an event.
     pub written: Vec<&'static str>,
     /// Inputs for externally driven agents.
-    pub inputs: Vec<(HostId, Input)>,
+    pub inputs: Vec<(HostId, primacy_core::Message)>,
     /// Replies to operators.
     pub replies: Vec<(HostId, primacy_core::effect::Reply)>,
     /// The hosts whose agents shut down cleanly.

@@ -7,30 +7,9 @@ use super::postgres::Process;
 use super::state::World;
 use primacy_core::store::View;
 use primacy_core::successor::BACKLOG_MARGIN;
-use primacy_core::{Command, FailsafeRequest, Input, Lsn, Node, ProbeResult, ProbeTarget, RequestId, Role};
+use primacy_core::{Lsn, Node, RequestId, Role};
 
 impl World {
-    /// Delivers the result of a leader probe. If the node suspects no leader, runs its successor query
-    /// instead.
-    pub(super) fn deliver_leader_probe(
-        &mut self,
-        host: HostId,
-        answered: bool,
-        output: &mut StepOutput,
-    ) -> bool {
-        let asked = self.local(host);
-        let target = self.hosts[usize::from(host)].running().and_then(|node| node.probe_target(asked));
-        let Some(ProbeTarget { epoch, .. }) = target else { return self.query_peers(host, output) };
-        self.feed_input(host, Input::Contact(ProbeResult { epoch, asked, answered }), output)
-    }
-
-    /// Whether the leader that this node suspects would answer a probe now, or `None` if the node suspects no
-    /// leader.
-    pub fn can_reach_leader(&self, host: HostId) -> Option<bool> {
-        let target = self.hosts[usize::from(host)].running()?.probe_target(self.local(host))?;
-        Some(self.setup.host(&target.holder).is_some_and(|leader| self.answers_probe(leader, host)))
-    }
-
     /// Whether the kernel of `asked` would accept a connection from `by` for the agent or for PostgreSQL, even if those hang.
     pub(super) fn answers_probe(&self, asked: HostId, by: HostId) -> bool {
         let (here, there) = (Site::Host(by), Site::Host(asked));
@@ -41,24 +20,6 @@ impl World {
             && machine.awake()
             && has_listener
             && self.accepts_connections(asked)
-    }
-
-    /// Sends the failsafe requests that the node needs, and abandons its earlier ones.
-    pub(crate) fn send_failsafe_requests(&mut self, host: HostId, output: &mut StepOutput) -> bool {
-        let asked = self.local(host);
-        let request = self.hosts[usize::from(host)].running().and_then(|node| node.failsafe_request(asked));
-        let Some(FailsafeRequest { epoch, nonce, ttl, end, members }) = request else { return false };
-        self.flights.retain(|envelope| match envelope.cargo {
-            Message::Plea { by, .. } => by != host,
-            Message::Promise(_) => envelope.host != host,
-            _ => true,
-        });
-        let members: Vec<_> = members.iter().filter_map(|name| self.setup.host(name)).collect();
-        for member in members {
-            let command = Command::Promise { epoch, nonce, ttl, end };
-            self.send(member, Message::Plea { by: host, asked, command }, output);
-        }
-        true
     }
 
     /// Sends a member's answer to a failsafe request back to the leader.
@@ -78,25 +39,6 @@ impl World {
         if granted && self.passes(Site::Host(host), Site::Host(by)) {
             self.send(by, Message::Promise(grant), output);
         }
-    }
-
-    /// Runs the query that this host's node needs, if any.
-    fn query_peers(&mut self, host: HostId, output: &mut StepOutput) -> bool {
-        let machine = &self.hosts[usize::from(host)];
-        let Some(node) = machine.running() else { return false };
-        let (asked, backlog) = (self.local(host), self.backlog(host));
-        let peers = node.peers_to_query(asked, backlog);
-        if peers.is_empty() && !machine.postgres.hangs() {
-            return false;
-        }
-        let answers = peers.into_iter().filter_map(|name| {
-            let peer = self.setup.host(&name)?;
-            Some((name, self.live_standby(peer, host)?.candidacy(self.backlog(peer))?))
-        });
-        if let Some(contact) = node.find_successor(asked, backlog, &answers.collect()) {
-            return self.feed_input(host, Input::Contact(contact), output);
-        }
-        self.excuse_hang(host)
     }
 
     /// The hung-primary invariant counts a hang only while the leader can be replaced. Returns whether it cannot.

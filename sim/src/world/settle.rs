@@ -39,9 +39,7 @@ impl World {
                     op == UNAWAITED || !self.store.up || !self.hosts[usize::from(envelope.host)].listens()
                 }
                 Message::Answer(..) => true,
-                Message::Plea { .. } => {
-                    self.setup.models_inquiries() && !self.hosts[usize::from(envelope.host)].listens()
-                }
+                Message::Plea { .. } => !self.hosts[usize::from(envelope.host)].listens(),
                 Message::News(_)
                 | Message::Done(..)
                 | Message::Arm(..)

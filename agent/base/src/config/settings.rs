@@ -164,9 +164,6 @@ impl Settings {
                 &self.scope,
                 &self.name,
             ),
-            asks_peers: true,
-            awaits_late_answers: true,
-            detects_restore: true,
             // The leader's keys expire after `ttl`, and only then are routes empty.
             cut_off_timeout: Some(self.core.ttl + primacy_core::Span::secs(20)),
             crash_failover: self.crash_failover,

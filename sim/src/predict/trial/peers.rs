@@ -8,10 +8,13 @@ use crate::world::StepOutput;
 use crate::world::event::{Event, HostId};
 use primacy_core::Input;
 use primacy_core::inquiry::{Answer, Inquiry};
-use primacy_core::policy::retry::{POLL_INTERVAL, PROBE_AGENT_OFFSETS};
+use primacy_core::policy::retry::PROBE_AGENT_OFFSETS;
 
 /// The interval at which an agent checks whether to probe PostgreSQL, in microseconds.
 const POLL_US: u64 = 10_000;
+
+/// The interval at which etcd and the hung-primary invariants are updated, in microseconds.
+const SLOW_POLL_US: u64 = 50_000;
 
 /// The intervals between two probes of PostgreSQL in microseconds: normally, and for [`FAST_PERIOD_US`] after an operation.
 const LOOK_US: (u64, u64) = (1_000_000, 200_000);
@@ -31,7 +34,7 @@ impl Trial {
                     now + if now < state.operated_at + FAST_PERIOD_US { LOOK_US.1 } else { LOOK_US.0 };
                 self.look(host);
             }
-            if now.is_multiple_of(POLL_INTERVAL.0) {
+            if now.is_multiple_of(SLOW_POLL_US) {
                 self.poll_etcd(host);
                 self.run.record_successor(host);
                 self.run.world.excuse_hang(host);

@@ -176,7 +176,6 @@ impl Trial {
             self.run.world.set_options(host, |options| {
                 options.crash_failover = member.crash_failover;
                 options.suspend_timeout = member.suspend_timeout;
-                options.asks_peers = true;
             });
             let timeout = member.retry_timeout;
             self.change(|world, output| {
