@@ -3,12 +3,10 @@
 pub use crate::node::Node;
 pub use crate::policy::{archive, rebuild, rejoin, signals};
 pub use crate::protocol::conditions::{Conditions, Finding};
-pub use crate::protocol::effect::Effect;
 pub use crate::protocol::event::Event;
 pub use crate::protocol::input::{Command, Guard, Input};
-pub use crate::protocol::message::{Action, Message};
-pub use crate::protocol::notice::Notice;
 pub use crate::protocol::obstacle::Obstacle;
+pub use crate::protocol::output::Output;
 pub use crate::protocol::peer::{FailsafeGrant, ProbeTarget};
 pub use crate::protocol::status::Status;
 pub use crate::protocol::timer::Timer;
@@ -18,9 +16,9 @@ pub use crate::types::{
     RequestId, Revision, Span, Strict, SystemId, Time,
 };
 
-/// The actions that a node requests, and its replies to commands.
-pub mod effect {
-    pub use crate::protocol::effect::{Effect, Reply};
+/// The outputs of a node, and its replies to commands.
+pub mod output {
+    pub use crate::protocol::output::{Output, Reply};
 }
 
 /// The rules for which members may be elected, and when.
@@ -31,7 +29,7 @@ pub mod effect {
 /// | `Leader` | Was the last active leader, with the same data directory, and is not known to have lost WAL | At once if the lease still names it on this machine; otherwise at lease expiry |
 /// | `Consented` | Chosen by an operator who accepted the data loss | At lease expiry or release |
 /// | `Complete` | Synchronous mode: has followed a leader that was elected after the last activation | At lease expiry or release |
-/// | `Pledged` | Synchronous mode: listed or the last leader, and the best of enough members that have sealed their WAL | At lease expiry or release, or once the leader is unresponsive |
+/// | `Sealed` | Synchronous mode: listed or the last leader, and the best of enough members that have sealed their WAL | At lease expiry or release, or once the leader is unresponsive |
 /// | `Listed` | Asynchronous mode: listed, the last leader or a follower of a later epoch; in the elected history; within the lag limit | At lease expiry or release |
 ///
 /// Until a new leader activates its epoch by writing a quorum record, the previous record decides elections. No commit of that
@@ -40,8 +38,8 @@ pub mod election {}
 
 /// The events that a node reports, and the conditions that need an operator.
 pub mod event {
+    pub use crate::protocol::event::RecoveryReason;
     pub use crate::protocol::event::{Eligibility, Event, FieldValue, NeedsOperator};
-    pub use crate::protocol::notice::RecoveryReason;
 }
 
 /// The inputs of a node.

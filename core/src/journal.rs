@@ -4,11 +4,9 @@
 mod stored_input;
 
 use crate::node::Node;
-use crate::protocol::effect::Effect;
 use crate::protocol::event::Event;
+use crate::protocol::input::Input;
 use crate::protocol::instance::PersistentState;
-use crate::protocol::message::{Action, Message};
-use crate::protocol::notice::Notice;
 use crate::types::{Config, Incarnation, Options, Time};
 use alloc::boxed::Box;
 use alloc::string::String;
@@ -25,17 +23,17 @@ pub struct Entry {
     pub at: Option<String>,
     /// The node with which the agent started.
     pub start: Option<Box<Node>>,
-    /// The node after the previous message. Events of that message may still follow.
+    /// The node after the previous input. Events of that input may still follow.
     pub snapshot: Option<Box<Node>>,
-    /// A message that the node processed.
-    pub message: Option<Message>,
-    /// The action with which the node reported an event or a notice.
-    pub report: Option<Action>,
+    /// An input that the node processed.
+    pub input: Option<Input>,
+    /// An event that the node emitted.
+    pub event: Option<Event>,
     /// The number of lines dropped so far because the disk was slow.
     pub dropped: Option<u64>,
 }
 
-/// Inputs and configurations have keys of their own, which all releases read. Other messages are under `message`.
+/// Releases up to 0.4.0 wrote some inputs under `message`, and some events under `notice`.
 #[derive(Default, serde::Deserialize)]
 #[serde(default)]
 struct StoredEntry {
@@ -43,24 +41,22 @@ struct StoredEntry {
     at: Option<String>,
     start: Option<Start>,
     node: Option<Box<Node>>,
+    #[serde(alias = "message")]
     input: Option<StoredInput>,
     config: Option<Arc<Config>>,
     options: Options,
-    message: Option<Message>,
+    #[serde(alias = "notice")]
     event: Option<Event>,
-    notice: Option<Notice>,
     dropped: Option<u64>,
 }
 
 impl From<StoredEntry> for Entry {
     fn from(stored: StoredEntry) -> Entry {
-        let StoredEntry { t, at, start, node, input, config, options, message, event, notice, dropped } =
-            stored;
+        let StoredEntry { t, at, start, node, input, config, options, event, dropped } = stored;
         let start = start.map(|start| Box::new(start.node().with_options(options.clone())));
-        let change = config.map(|config| Message::Configure(config, Some(options)));
-        let message = message.or(input.map(|stored| Message::Input(stored.0))).or(change);
-        let report = event.map(|event| Action::Effect(Effect::Tell(event))).or(notice.map(Action::Report));
-        Entry { t, at, start, snapshot: node, message, report, dropped }
+        let change = config.map(|config| Input::Configure(config, Some(options)));
+        let input = input.map(|stored| stored.0).or(change);
+        Entry { t, at, start, snapshot: node, input, event, dropped }
     }
 }
 

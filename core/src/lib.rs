@@ -1,32 +1,31 @@
 //! The state machine behind Primacy's failover decisions.
 //!
 //! A [`Node`] decides what one member of a PostgreSQL cluster does. It has no clock, performs no I/O and uses no source of
-//! randomness: [`Node::step`] takes the time and a [`Message`] and returns [`Action`]s, whose results come back as messages. The
+//! randomness: [`Node::step`] takes the time and an [`Input`] and returns [`Output`]s, whose results come back as inputs. The
 //! agent, the simulator and the model checker all run this code.
 //!
 //! ```
 //! use primacy_core::instance::{Instance, Observation, OperationResult};
 //! use primacy_core::store::{Request, Response, View};
-//! use primacy_core::{Action, Config, Effect, Incarnation, Input, Node, Span, Time};
+//! use primacy_core::{Config, Incarnation, Input, Node, Output, Span, Time};
 //!
 //! let config = Config::new("db1".into(), Span::secs(5));
 //! let mut node = Node::new(config.into(), Incarnation(42), Default::default());
 //!
 //! // A new node probes PostgreSQL and reads the store. Here both turn out to be empty.
 //! let mut next = Vec::new();
-//! for action in node.step(Time(0), Input::Wake.into()) {
-//!     let Action::Effect(effect) = action else { continue };
+//! for output in node.step(Time(0), Input::Wake) {
 //!     let found = Observation { instance: Instance::Absent, ..Observation::NOTHING };
-//!     let result = match effect {
-//!         Effect::Postgres(id, _) => Input::Performed(id, OperationResult { failure: None, found, recovered_to: None }),
-//!         Effect::Store { id, .. } => Input::Answered(id, Response::Read(Some(View::default()))),
+//!     let result = match output {
+//!         Output::Postgres(id, _) => Input::Performed(id, OperationResult { failure: None, found, recovered_to: None }),
+//!         Output::Store { id, .. } => Input::Response(id, Response::Read(Some(View::default()))),
 //!         _ => continue,
 //!     };
-//!     next.extend(node.step(Time(1_000), result.into()));
+//!     next.extend(node.step(Time(1_000), result));
 //! }
 //!
 //! // It therefore tries to claim the bootstrap, and is not a primary yet.
-//! assert!(matches!(next[..], [Action::Effect(Effect::Store { request: Request::Transact(_), .. })]));
+//! assert!(matches!(next[..], [Output::Store { request: Request::Transact(_), .. }]));
 //! assert!(!node.status(Time(1_000)).is_primary);
 //! ```
 //!

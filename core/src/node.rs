@@ -2,11 +2,12 @@
 
 use crate::machine;
 use crate::protocol::event::{Eligibility, NeedsOperator};
+use crate::protocol::input::Input;
 use crate::protocol::inquiry::Inquiry;
 use crate::protocol::instance::{Instance, PersistentState};
-use crate::protocol::message::{Action, Message};
 use crate::protocol::obstacle::Obstacle;
 use crate::protocol::operation::{Op, Operation};
+use crate::protocol::output::Output;
 use crate::protocol::peer::{Candidacy, ProbeTarget, StoreAccess, WalEnd};
 use crate::protocol::records::LeaseRecord;
 use crate::protocol::status::Status;
@@ -51,10 +52,10 @@ impl Node {
         self
     }
 
-    /// Processes a message and returns the actions to perform. `now` must never decrease.
+    /// Processes an input and returns the outputs to perform. `now` must never decrease.
     #[must_use]
-    pub fn step(&mut self, now: Time, message: Message) -> Vec<Action> {
-        machine::step(&mut self.state, now, message)
+    pub fn step(&mut self, now: Time, input: Input) -> Vec<Output> {
+        machine::step(&mut self.state, now, input)
     }
 
     /// The next time after `now` at which the node needs [`Input::Wake`](crate::Input::Wake), and the reason.
@@ -144,7 +145,7 @@ impl Node {
         self.state.rollback.last_seen()
     }
 
-    /// Whether the last [`Message::Reverted`] still applies.
+    /// Whether the last [`Input::Reverted`] still applies.
     pub fn is_reverted(&self) -> bool {
         rollback::is_reverted(&self.state)
     }
@@ -195,7 +196,7 @@ impl Node {
         maintenance::is_paused(&self.state)
     }
 
-    /// The last [`Message::Hold`].
+    /// The last [`Input::Hold`].
     pub fn is_held(&self) -> bool {
         self.state.requests.is_held()
     }
@@ -289,7 +290,7 @@ impl Node {
         early_failover::probe_target(&self.state, now)
     }
 
-    /// The result of the last [`Message::Address`].
+    /// The result of the last [`Input::Address`].
     pub fn address_verdict(&self) -> Verdict {
         self.state.host.address_verdict()
     }

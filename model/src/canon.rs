@@ -109,7 +109,7 @@ fn walk(world: &mut World, t: &mut dyn Walker) {
             Message::Guard(primacy_core::Guard::Idle | primacy_core::Guard::Lost) => {}
             Message::Plea { asked, command, .. } => {
                 t.past(asked, counts);
-                if let Command::Promise { nonce, .. } = command {
+                if let Command::FailsafeRequest { nonce, .. } = command {
                     t.nonce(nonce);
                 }
             }
@@ -179,7 +179,7 @@ struct Revisions {
 /// The key under which this record's revisions are ranked. WAL seals are ranked together with the quorum
 /// record, because elections compare their revisions.
 fn compared_with(key: &Key) -> &Key {
-    if matches!(key, Key::Pledge(_)) { &Key::Rule } else { key }
+    if matches!(key, Key::WalSeal(_)) { &Key::Quorum } else { key }
 }
 
 impl Revisions {

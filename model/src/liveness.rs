@@ -98,7 +98,7 @@ fn delivers_quorum_record(world: &World, event: &Event) -> bool {
     let Event::Deliver(id) = event else { return false };
     let Some(envelope) = world.flights.iter().find(|envelope| envelope.id == *id) else { return false };
     let Message::Ask(_, Request::Transact(txn)) = &envelope.cargo else { return false };
-    !envelope.stalled && txn.put.iter().any(|record| matches!(record, Record::Rule(_)))
+    !envelope.stalled && txn.put.iter().any(|record| matches!(record, Record::Quorum(_)))
 }
 
 /// Applies the first enabled event that changes the state. Time advances only if there is none.

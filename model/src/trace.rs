@@ -103,15 +103,15 @@ fn message(envelope: &Envelope) -> String {
 fn record(record: &Record) -> &'static str {
     match record {
         Record::Initialize(_) => "cluster identity",
-        Record::Reign(lease) if lease.released.is_some() => "lease release",
-        Record::Reign(_) => "lease",
-        Record::Beat(_) => "heartbeat",
-        Record::Rule(_) => "quorum record",
+        Record::Lease(lease) if lease.released.is_some() => "lease release",
+        Record::Lease(_) => "lease",
+        Record::Heartbeat(_) => "heartbeat",
+        Record::Quorum(_) => "quorum record",
         Record::Switchover(_) => "switchover request",
         Record::Leader(_) => "leader key",
         Record::Epoch(_) => "epoch record",
-        Record::Pledge(seal) if seal.held => "WAL seal",
-        Record::Pledge(_) => "WAL seal withdrawal",
+        Record::WalSeal(seal) if seal.held => "WAL seal",
+        Record::WalSeal(_) => "WAL seal withdrawal",
         Record::Member(_) => "member record",
     }
 }

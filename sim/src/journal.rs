@@ -5,10 +5,10 @@
 
 use crate::states;
 use crate::world::Transition;
-use crate::world::agent::message_label;
+use crate::world::agent::input_label;
 use anyhow::{Context, Result, bail};
 use primacy_core::journal::{CORE_VERSION, Entry, Header};
-use primacy_core::{Action, Message, Node, Time};
+use primacy_core::{Event, Input, Node, Output, Time};
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::path::PathBuf;
 /// The replay state of one agent process.
@@ -16,7 +16,7 @@ struct AgentReplay {
     node: Node,
     started: Option<Time>,
     /// Events that the core has emitted and that are not yet matched with a journal line.
-    emitted: VecDeque<Action>,
+    emitted: VecDeque<Event>,
     /// Whether the last input was replayed. If the replay began at a snapshot after it, its events are
     /// unknown.
     saw_input: bool,
@@ -108,17 +108,14 @@ impl ReplayReport {
             self.passed_over += 1;
             return;
         };
-        if let Some(message) = line.message {
-            self.call(replay, line.t, message, number);
+        if let Some(input) = line.input {
+            self.call(replay, line.t, input, number);
         }
-        if let Some(event) = line.report.filter(|_| replay.saw_input) {
+        if let Some(event) = line.event.filter(|_| replay.saw_input) {
             let emitted = replay.emitted.pop_front();
             if emitted.as_ref() != Some(&event) {
-                let event = event.text().unwrap_or_default();
-                let emitted = emitted
-                    .as_ref()
-                    .and_then(Action::text)
-                    .map_or("nothing".to_owned(), |emitted| format!("\"{emitted}\""));
+                let emitted =
+                    emitted.as_ref().map_or("nothing".to_owned(), |emitted| format!("\"{emitted}\""));
                 self.wrong.push(format!(
                     "line {number}: the agent emitted \"{event}\", but the core emitted {emitted}"
                 ));
@@ -130,27 +127,27 @@ impl ReplayReport {
         }
     }
 
-    /// Replays one message, and queues the events that the journal must show next.
-    fn call(&mut self, agent: &mut AgentReplay, now: Time, message: Message, number: u64) {
-        for unmatched in agent.emitted.drain(..).filter_map(|action| action.text()) {
+    /// Replays one input, and queues the events that the journal must show next.
+    fn call(&mut self, agent: &mut AgentReplay, now: Time, input: Input, number: u64) {
+        for unmatched in agent.emitted.drain(..) {
             self.wrong.push(format!(
                 "line {number}: the core emitted \"{unmatched}\" earlier, but the agent did not"
             ));
         }
         agent.saw_input = true;
         let before = agent.node.role().label();
-        let kind = message_label(&message);
-        let actions = agent.node.step(now, message);
+        let kind = input_label(&input);
+        let outputs = agent.node.step(now, input);
         self.inputs += 1;
         *self.moves.entry((before, kind, agent.node.role().label())).or_default() += 1;
         let started = *agent.started.get_or_insert(now);
-        for action in actions {
-            let Some(event) = action.text() else { continue };
+        for output in outputs {
+            let Output::Event(event) = output else { continue };
             if let Some(trace) = &mut self.story {
                 let (since, name) = (now.since(started), &agent.node.config().me);
                 trace.push_str(&format!("{:>11.6}s {name} {event}\n", since.0 as f64 / 1e6));
             }
-            agent.emitted.push_back(action);
+            agent.emitted.push_back(event);
         }
     }
 }
@@ -217,7 +214,7 @@ mod tests {
     use super::*;
     use primacy_core::instance::PersistentState;
     use primacy_core::store::View;
-    use primacy_core::{Config, Effect, Event, Incarnation, Input, Span};
+    use primacy_core::{Config, Event, Incarnation, Input, Output, Span};
     use serde_json::json;
     use std::sync::Arc;
 
@@ -234,8 +231,8 @@ mod tests {
         for (t, input) in [(5, json!("wake")), (7, read), (9, foreign)] {
             lines.push(json!({"t": t, "input": input}).to_string());
             let input: Input = serde_json::from_value(input).unwrap();
-            for effect in node.step(Time(t), input.into()) {
-                if let Action::Effect(Effect::Tell(event)) = effect {
+            for effect in node.step(Time(t), input) {
+                if let Output::Event(event) = effect {
                     lines.push(json!({"t": t, "event": event}).to_string());
                 }
             }
@@ -319,7 +316,7 @@ mod tests {
         let mut node = last.snapshot.expect("the journal ends with a snapshot");
         let config = Config { priority: 7, ..node.config().clone() };
         let change = json!({"t": 10, "config": config});
-        drop(node.step(Time(10), primacy_core::Message::Configure(Arc::new(config), None)));
+        drop(node.step(Time(10), primacy_core::Input::Configure(Arc::new(config), None)));
         let snapshot = json!({"at": "today", "core": CORE_VERSION, "t": 10, "node": node});
         let report = replay_text(&format!("{journal}{change}\n{snapshot}\n"));
         assert_eq!((report.inputs, report.wrong), (4, Vec::new()));

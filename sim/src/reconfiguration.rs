@@ -60,7 +60,7 @@ impl Change {
         match self {
             Change::Ttl(ttl_ms) => {
                 config.ttl = Span::millis(ttl_ms);
-                config.beat_every = Span(config.ttl.0 / 4);
+                config.heartbeat_interval = Span(config.ttl.0 / 4);
                 config.drift = Span(config.ttl.0 * 2 * rate_ppm / 1_000_000);
                 config.demote_lead = Span::millis(if ttl_ms < 5_000 { 500 } else { 1_000 });
             }
@@ -72,7 +72,7 @@ impl Change {
                 config.failsafe = on;
                 config.forget_after = if on { Span::secs(15) } else { Span::ZERO };
             }
-            Change::StartTimeout(timeout) => config.start_patience = timeout,
+            Change::StartTimeout(timeout) => config.start_timeout = timeout,
         }
     }
 }
@@ -196,7 +196,7 @@ impl Reconfiguration {
             if let Some(node) = machine.node().filter(|node| node.is_in_failsafe()) {
                 *failsafe = node.lease_deadline().unwrap_or_default().max(*failsafe);
             }
-            let Some(lease) = &world.store.view.reign else { continue };
+            let Some(lease) = &world.store.view.lease else { continue };
             let SimGuard::Armed { epoch, until } = machine.guard else { continue };
             let leads = lease.holder == *world.setup.name(host) && lease.epoch == epoch;
             let exempt = until == NEVER || until <= *failsafe || world.record.forgotten.is_some();
@@ -218,7 +218,7 @@ impl Reconfiguration {
 pub(crate) fn check_delivery(before: &Node, after: &Node, wanted: &Config, now: Time) -> Result<(), String> {
     let me = &wanted.me;
     let never_expires =
-        |node: &Node| node.view().reign.as_ref().is_some_and(|it| it.ttl == FOREVER && it.released.is_none());
+        |node: &Node| node.view().lease.as_ref().is_some_and(|it| it.ttl == FOREVER && it.released.is_none());
     let is_frozen = never_expires(after) && wanted.ttl < before.config().ttl;
     if is_frozen && after.config().ttl != before.config().ttl {
         return Err(format!("{me} lowered its ttl in maintenance mode"));
@@ -229,7 +229,7 @@ pub(crate) fn check_delivery(before: &Node, after: &Node, wanted: &Config, now: 
     }
     // A timer that happens to be due would act in any call, so compare with a clone that only handles its timer.
     let mut control = before.clone();
-    drop(control.step(now, Input::Wake.into()));
+    drop(control.step(now, Input::Wake));
     let is_working = match control.role() {
         Role::Primary(_) => {
             matches!(control.instance(), Instance::Primary { .. }) && !control.is_in_failsafe()
@@ -239,7 +239,7 @@ pub(crate) fn check_delivery(before: &Node, after: &Node, wanted: &Config, now: 
                 && control.is_leader_current(now)
                 && control
                     .view()
-                    .reign
+                    .lease
                     .as_ref()
                     .is_some_and(|lease| lease.holder != *me && lease.released.is_none())
         }
@@ -264,7 +264,7 @@ pub(crate) fn check_delivery(before: &Node, after: &Node, wanted: &Config, now: 
 pub(crate) fn check_settled(world: &World, any_resumed: bool) -> Result<(), String> {
     for (host, machine) in (0..).zip(&world.hosts) {
         let (Some(node), wanted) = (machine.running(), world.config_file(host)) else { continue };
-        let lease = world.store.view.reign.as_ref().filter(|lease| lease.holder == wanted.me);
+        let lease = world.store.view.lease.as_ref().filter(|lease| lease.holder == wanted.me);
         let is_stale = |ttl: Span| ttl < wanted.ttl || (ttl > wanted.ttl && !any_resumed);
         if !is_in_effect(node.config(), &wanted, false) || lease.is_some_and(|lease| is_stale(lease.ttl)) {
             return Err(format!("{} still uses its old lease timings in a healthy cluster", wanted.me));
@@ -274,14 +274,14 @@ pub(crate) fn check_settled(world: &World, any_resumed: bool) -> Result<(), Stri
 }
 
 fn is_in_effect(actual: &Config, wanted: &Config, ignore_timings: bool) -> bool {
-    let Config { ttl, drift, beat_every, demote_lead, suspect_after, .. } =
+    let Config { ttl, drift, heartbeat_interval, demote_lead, suspect_after, .. } =
         *if ignore_timings { actual } else { wanted };
     // Maintenance mode changes by a command; the field only holds its value at the agent's start.
     *actual
         == Config {
             ttl,
             drift,
-            beat_every,
+            heartbeat_interval,
             demote_lead,
             suspect_after,
             paused: actual.paused,
@@ -305,7 +305,7 @@ mod tests {
             let (mut wanted, mut after) = (old.clone(), before.clone());
             change.apply(&mut wanted, 1_000);
             assert!(check_delivery(&before, &after, &wanted, Time(1)).is_err(), "{change}");
-            drop(after.step(Time(1), primacy_core::Message::Configure(Arc::new(wanted.clone()), None)));
+            drop(after.step(Time(1), primacy_core::Input::Configure(Arc::new(wanted.clone()), None)));
             assert_eq!(check_delivery(&before, &after, &wanted, Time(1)), Ok(()));
         }
     }

@@ -156,7 +156,7 @@ impl Recording {
         let now = world.now;
         self.wrong.record(now, violated.then(|| ("broken", "an invariant is violated".to_owned())));
         self.store.record(now, (!world.store.up).then(|| ("fault", "no quorum".to_owned())));
-        let lease = world.store.view.reign.as_ref().map(|lease| &*lease.value);
+        let lease = world.store.view.lease.as_ref().map(|lease| &*lease.value);
         let leader = lease.filter(|lease| lease.released.is_none());
         self.lease.record(now, leader.map(|r| ("lease", format!("{}, epoch {}", r.holder, r.epoch))));
         let members = usize::from(members(world));
@@ -189,7 +189,7 @@ impl Lane {
                 let state = ("authority", format!("lease of epoch {}", lease.epoch));
                 // A lower TTL moves the node's deadline back, but the other members wait for the one in the lease record.
                 let is_lowered =
-                    node.view().reign.as_ref().is_some_and(|it| {
+                    node.view().lease.as_ref().is_some_and(|it| {
                         it.ttl > node.config().ttl && it.ttl != primacy_core::pause::FOREVER
                     });
                 let earlier = self.authority.0.last().filter(|_| is_lowered).map_or(0, |span| span.to);

@@ -120,7 +120,7 @@ fn check_deletion(world: &World, host: &Host, data: &Data) -> Result<(), String>
     let (view, end) = (&world.store.view, data.position());
     // After a rewind or a manual promotion, the saved lineage is stale until the agent examines the
     // directory.
-    let is_unexamined = host.saved.mending || data.timelines.iter().any(Timeline::is_by_hand);
+    let is_unexamined = host.saved.rewinding || data.timelines.iter().any(Timeline::is_by_hand);
     if is_unexamined || end.epoch >= view.epoch() {
         return Ok(());
     }

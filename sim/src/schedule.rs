@@ -189,7 +189,7 @@ impl Schedule {
     fn erratic_delay(&mut self, message: &Message) -> u64 {
         let (chance, longest) = match message {
             _ if self.calm || !self.is_erratic => return 0,
-            Message::Ask(_, Request::Transact(txn)) if !matches!(txn.put[..], [Record::Beat(_)]) => {
+            Message::Ask(_, Request::Transact(txn)) if !matches!(txn.put[..], [Record::Heartbeat(_)]) => {
                 (300, 3_000_000)
             }
             _ => (100, 400_000),
@@ -326,7 +326,7 @@ impl Schedule {
     /// Extra time for an operation in microseconds: on slow storage, or for a promotion with a replay
     /// backlog.
     fn extra_duration(&mut self, postgres: &Postgres, op: &Op) -> u64 {
-        let slow = postgres.slow && !matches!(op, Op::Look | Op::Kill);
+        let slow = postgres.slow && !matches!(op, Op::Probe | Op::Kill);
         let backlog = postgres.paused && *op == Op::Promote;
         let max = if slow || backlog { 15_000_000 } else { return 0 };
         self.rng.between(0, max)
@@ -345,26 +345,26 @@ impl Schedule {
 
 fn requests_lease(message: &Message) -> bool {
     let Message::Ask(_, Request::Transact(txn)) = message else { return false };
-    txn.put.iter().any(|record| matches!(record, Record::Reign(_)))
+    txn.put.iter().any(|record| matches!(record, Record::Lease(_)))
 }
 
 /// The minimum and maximum simulated duration of an operation, in microseconds. The minimum is the time
 /// measured on a small real instance.
 fn duration(op: &Op) -> (u64, u64) {
     match op {
-        Op::Look => (1_000, 20_000),
+        Op::Probe => (1_000, 20_000),
         Op::Initdb => (800_000, 2_000_000),
         Op::Clone(_) => (500_000, 5_000_000),
         Op::Rewind(_) => (200_000, 2_000_000),
         // A quarantine can be slow, because the agent first measures the data directory and the WAL that
         // would be lost with it.
-        Op::SetAside => (1_000, 9_500_000),
+        Op::Quarantine => (1_000, 9_500_000),
         Op::StartStandby => (100_000, 500_000),
         Op::StartInPlace => (200_000, 900_000),
         Op::Follow(_) => (5_000, 50_000),
         Op::CloseSources => (100_000, 200_000),
         Op::Promote => (50_000, 200_000),
-        Op::Settle => (1_000, 30_000),
+        Op::FinishPromotion => (1_000, 30_000),
         Op::Require(_) => (5_000, 60_000),
         Op::Checkpoint => (10_000, 300_000),
         Op::Stop => (50_000, 400_000),

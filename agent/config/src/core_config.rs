@@ -82,15 +82,15 @@ fn from_dynamic(name: &str, dcs: &raw::Dcs, tags: &raw::Tags, errors: &mut Error
     config.lag_bytes_max = dcs.maximum_lag_on_failover();
     match dcs.primary_start_timeout.or(dcs.master_start_timeout) {
         Some(0) => config.restarts_max = 0,
-        Some(seconds) => config.start_patience = Span::secs(seconds.min(SECONDS_PER_DAY)),
+        Some(seconds) => config.start_timeout = Span::secs(seconds.min(SECONDS_PER_DAY)),
         None => {}
     }
     // These default timeouts are so long that, in practice, a stop or a clone runs for as long as it makes
     // progress.
-    config.stop_patience = Span::secs(SECONDS_PER_DAY);
-    config.clone_patience = Span::secs(21 * SECONDS_PER_DAY);
+    config.stop_timeout = Span::secs(SECONDS_PER_DAY);
+    config.clone_timeout = Span::secs(21 * SECONDS_PER_DAY);
     if let Some(seconds @ 1..) = dcs.primary_stop_timeout.or(dcs.master_stop_timeout) {
-        config.stop_patience = Span::secs(seconds.clamp(STOP_SECONDS_MIN, SECONDS_PER_DAY));
+        config.stop_timeout = Span::secs(seconds.clamp(STOP_SECONDS_MIN, SECONDS_PER_DAY));
     }
     config.priority = tags.priority();
     config.sync_priority = tags.sync_priority();
@@ -135,8 +135,8 @@ fn acks(dcs: &raw::Dcs, errors: &mut Errors) -> (usize, bool) {
 /// Describes an error in a derived setting by the configuration key that it is derived from.
 fn describe_by_key(error: &ConfigError) -> String {
     let key = match error.field {
-        "ttl" | "stop_budget" | "beat_every" => "bootstrap.dcs.ttl",
-        "store_patience" | "retry_after" => "bootstrap.dcs.retry_timeout",
+        "ttl" | "stop_budget" | "heartbeat_interval" => "bootstrap.dcs.ttl",
+        "store_timeout" | "retry_after" => "bootstrap.dcs.retry_timeout",
         other => other,
     };
     format!("{key}: {}", error.rule)

@@ -20,10 +20,10 @@ const ELECTION_EXTRA_MAX: Span = Span::millis(800);
 pub(super) fn apply(core: &mut Config, kill_budget: Option<&str>, errors: &mut Errors) {
     // The timeouts grow by 160 ms for each second by which `ttl` exceeds its default.
     let extra = Span(core.ttl.0.saturating_sub(Span::secs(TTL_SECONDS).0) * 16 / 100);
-    core.store_patience = core.store_patience + extra.min(REQUEST_EXTRA_MAX);
+    core.store_timeout = core.store_timeout + extra.min(REQUEST_EXTRA_MAX);
     let extra = extra.min(ELECTION_EXTRA_MAX);
     core.election_window = core.election_window + extra;
-    core.handover_patience = core.handover_patience + extra;
+    core.handover_timeout = core.handover_timeout + extra;
     if core.suspect_after > Span::ZERO {
         // Two consecutive heartbeats must fit into `suspect_after`, and each takes longer on a slow etcd.
         core.suspect_after = core.suspect_after + extra;
@@ -66,7 +66,7 @@ mod tests {
     #[test]
     fn timeouts_grow_with_ttl_and_stay_valid() {
         assert_eq!(applied(5, None), Ok(Config::new("a".into(), Span::secs(5))));
-        assert_eq!(applied(10, None).unwrap().store_patience, Span::millis(1_200));
+        assert_eq!(applied(10, None).unwrap().store_timeout, Span::millis(1_200));
         (5..=3_600).for_each(|ttl| assert_eq!(applied(ttl, None).unwrap().validate(), Ok(())));
     }
 

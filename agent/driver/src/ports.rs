@@ -1,14 +1,11 @@
 //! The traits through which the driver performs I/O, and the timeouts that it enforces on them.
 
-use primacy_core::effect::Reply;
 use primacy_core::inquiry::{Answer, Inquiry};
 use primacy_core::instance::{Observation, Operation, OperationResult};
+use primacy_core::output::Reply;
 use primacy_core::store::{Request, Response, WatchEvent};
-use primacy_core::{
-    Command, Config, Epoch, Event, Guard, Input, Message, Node, Notice, Options, RequestId, Span, Time,
-};
-use std::future::{Future, pending, ready};
-use std::sync::Arc;
+use primacy_core::{Command, Epoch, Event, Guard, Input, Node, RequestId, Span, Time};
+use std::future::{Future, ready};
 
 /// How long the guard may take to acknowledge a kill deadline before it counts as lost.
 pub const ARM_TIMEOUT: Span = Span::millis(500);
@@ -70,41 +67,14 @@ pub trait Postgres {
 pub trait ExternalIo {
     /// Records an event of the node.
     fn tell(&self, now: Time, event: &Event);
-    /// Records a notice of the node.
-    fn record_notice(&self, _now: Time, _notice: &Notice) {}
     /// Puts a question to another member's agent.
-    fn ask_peer(&self, _inquiry: Inquiry) -> impl Future<Output = Answer> {
-        ready(Answer::Unknown)
-    }
+    fn ask_peer(&self, inquiry: Inquiry) -> impl Future<Output = Answer>;
     /// Delivers the reply to an operator's command.
     fn reply(&self, request: RequestId, reply: Reply);
     /// Waits for the next operator command. Must be cancel safe.
     fn next_command(&self) -> impl Future<Output = (RequestId, Command)>;
-    /// Waits for a message that no other method delivers, such as new settings. It takes precedence over all others.
-    fn next_message(&self) -> impl Future<Output = Message> {
-        async { Message::Configure(self.next_config().await, self.changed_options()) }
-    }
-    /// Called after each message and before its actions are executed, to journal it and publish the node's state.
-    fn stepped(&self, now: Time, message: &Message, node: &Node) {
-        match message {
-            Message::Input(input) => self.handled(now, input, node),
-            Message::Configure(..) => self.reconfigured(now, node),
-            _ => {}
-        }
-    }
-
-    /// Called by the default [`stepped`](ExternalIo::stepped) for an input.
-    fn handled(&self, _now: Time, _input: &Input, _node: &Node) {}
-    /// Supplies the default [`next_message`](ExternalIo::next_message) with a validated configuration. By default there is never one.
-    fn next_config(&self) -> impl Future<Output = Arc<Config>> {
-        pending()
-    }
-    /// The options that belong to the configuration that [`next_config`](ExternalIo::next_config) has just returned. `None`, the
-    /// default, keeps the node's options.
-    fn changed_options(&self) -> Option<Options> {
-        None
-    }
-    /// Like [`handled`](ExternalIo::handled), for a configuration change. A leader adopts new lease
-    /// timings only with its next heartbeat, so [`Node::config`] may still show the old ones.
-    fn reconfigured(&self, _now: Time, _node: &Node) {}
+    /// Waits for an input that no other method delivers, such as new settings. It takes precedence over all others.
+    fn next_input(&self) -> impl Future<Output = Input>;
+    /// Called after each input and before its outputs are executed, to journal it and publish the node's state.
+    fn stepped(&self, now: Time, input: &Input, node: &Node);
 }

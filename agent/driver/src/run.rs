@@ -2,7 +2,7 @@
 
 use crate::ports::{Clock, ExternalIo, Postgres, Store};
 use crate::tasks::Tasks;
-use primacy_core::{Action, Effect, Node};
+use primacy_core::{Node, Output};
 
 /// The result of a clean shutdown. The node holds no lease, and PostgreSQL has stopped unless maintenance mode is on.
 #[derive(Debug)]
@@ -24,25 +24,22 @@ where
     loop {
         // `now` is the time of the last input, so that a timer that has expired since then still fires.
         tasks.wake_at(node.deadline(now).map(|(time, _)| time));
-        let message = tasks.next().await;
+        let input = tasks.next().await;
         now = clock.now();
-        tracing::trace!(?now, next = ?message, "input");
-        let actions = node.step(now, message.clone());
-        io.stepped(now, &message, &node);
+        tracing::trace!(?now, ?input, "input");
+        let outputs = node.step(now, input.clone());
+        io.stepped(now, &input, &node);
         let mut exit = false;
-        for action in actions {
-            match action {
-                Action::Effect(Effect::Store { id, until, request }) => {
-                    tasks.send_request(id, until, request)
-                }
-                Action::Effect(Effect::Postgres(id, operation)) => tasks.start_operation(id, operation),
-                Action::Effect(Effect::Arm { epoch, until }) => tasks.arm(epoch, until),
-                Action::Effect(Effect::Reply(request, reply)) => io.reply(request, reply),
-                Action::Effect(Effect::Tell(event)) => io.tell(now, &event),
-                Action::Effect(Effect::Exit) => exit = true,
-                Action::Suspend { epoch, until } => tasks.suspend(epoch, until),
-                Action::Ask(inquiry) => tasks.ask(inquiry),
-                Action::Report(notice) => io.record_notice(now, &notice),
+        for output in outputs {
+            match output {
+                Output::Store { id, until, request } => tasks.send_request(id, until, request),
+                Output::Postgres(id, operation) => tasks.start_operation(id, operation),
+                Output::Arm { epoch, until } => tasks.arm(epoch, until),
+                Output::Reply(request, reply) => io.reply(request, reply),
+                Output::Event(event) => io.tell(now, &event),
+                Output::Exit => exit = true,
+                Output::Suspend { epoch, until } => tasks.suspend(epoch, until),
+                Output::Ask(inquiry) => tasks.ask(inquiry),
             }
         }
         tasks.cancel_closed_inquiries(&node);

@@ -5,7 +5,7 @@ use crate::timeout::with_deadline;
 use primacy_core::inquiry::{Answer, Inquiry};
 use primacy_core::instance::{Failure, Observation, Operation, OperationResult};
 use primacy_core::store::{Request, Response, TxnResult, WatchEvent};
-use primacy_core::{Command, Epoch, Guard, Input, Message, Node, OpId, RequestId, Time};
+use primacy_core::{Command, Epoch, Guard, Input, Node, OpId, RequestId, Time};
 use std::future::{Future, poll_fn};
 use std::pin::Pin;
 use std::task::{Context, Poll};
@@ -17,7 +17,7 @@ pub(crate) struct Tasks<'a, C, S, P, O> {
     store: &'a S,
     postgres: &'a P,
     io: &'a O,
-    message: Pending<'a, Message>,
+    other_input: Pending<'a, Input>,
     guard: Pending<'a, Guard>,
     arming: Option<Pending<'a, Guard>>,
     /// The kill deadline to send once the guard has acknowledged the previous one. A newer one replaces it.
@@ -47,7 +47,7 @@ impl<'a, C: Clock, S: Store, P: Postgres, O: ExternalIo> Tasks<'a, C, S, P, O> {
             store,
             postgres,
             io,
-            message: Box::pin(io.next_message()),
+            other_input: Box::pin(io.next_input()),
             guard: Box::pin(postgres.guard()),
             arming: None,
             next_kill_deadline: None,
@@ -147,16 +147,16 @@ impl<'a, C: Clock, S: Store, P: Postgres, O: ExternalIo> Tasks<'a, C, S, P, O> {
         }));
     }
 
-    /// Waits for the next message. A configuration change is returned first: the agent
+    /// Waits for the next input. A configuration change is returned first: the agent
     /// has already switched to the new settings, and no operation may be polled until the node has them too.
-    pub(crate) async fn next(&mut self) -> Message {
+    pub(crate) async fn next(&mut self) -> Input {
         poll_fn(|cx| {
-            if let Poll::Ready(message) = self.message.as_mut().poll(cx) {
-                self.message = Box::pin(self.io.next_message());
-                return Poll::Ready(message);
+            if let Poll::Ready(input) = self.other_input.as_mut().poll(cx) {
+                self.other_input = Box::pin(self.io.next_input());
+                return Poll::Ready(input);
             }
             if let Poll::Ready(input) = self.poll_input(cx) {
-                return Poll::Ready(input.into());
+                return Poll::Ready(input);
             }
             self.poll_inquiries(cx)
         })
@@ -168,7 +168,7 @@ impl<'a, C: Clock, S: Store, P: Postgres, O: ExternalIo> Tasks<'a, C, S, P, O> {
             return Poll::Ready(Input::Guard(guard));
         }
         if let Poll::Ready((id, response)) = self.poll_store_requests(cx) {
-            return Poll::Ready(Input::Answered(id, response));
+            return Poll::Ready(Input::Response(id, response));
         }
         if let Poll::Ready((id, result)) = poll_slot(&mut self.operation, cx) {
             return Poll::Ready(Input::Performed(id, result));
@@ -184,19 +184,19 @@ impl<'a, C: Clock, S: Store, P: Postgres, O: ExternalIo> Tasks<'a, C, S, P, O> {
         }
         if let Poll::Ready(event) = self.watch_event.as_mut().poll(cx) {
             self.watch_event = Box::pin(self.store.news());
-            return Poll::Ready(Input::News(event));
+            return Poll::Ready(Input::Watch(event));
         }
         if let Poll::Ready((request, command)) = self.command.as_mut().poll(cx) {
             self.command = Box::pin(self.io.next_command());
-            return Poll::Ready(Input::Operator(request, command));
+            return Poll::Ready(Input::Command(request, command));
         }
         Poll::Pending
     }
 
-    fn poll_inquiries(&mut self, cx: &mut Context<'_>) -> Poll<Message> {
+    fn poll_inquiries(&mut self, cx: &mut Context<'_>) -> Poll<Input> {
         for index in 0..self.inquiries.len() {
             if let Poll::Ready(answer) = self.inquiries[index].1.as_mut().poll(cx) {
-                return Poll::Ready(Message::Answer(self.inquiries.remove(index).0, answer));
+                return Poll::Ready(Input::Answer(self.inquiries.remove(index).0, answer));
             }
         }
         Poll::Pending

@@ -1,10 +1,11 @@
 //! Tests the driver against fakes. The tests poll it manually, so nothing happens between two polls.
 
 use crate::{ARM_TIMEOUT, Clock, Exit, ExternalIo, OPERATION_GRACE, Postgres, Store, run};
-use primacy_core::effect::Reply;
+use primacy_core::inquiry::{Answer, Inquiry};
 use primacy_core::instance::{
     Failure, Instance, Observation, Op, Operation, OperationResult, PersistentState,
 };
+use primacy_core::output::Reply;
 use primacy_core::store::{Request, Response, View, WatchEvent};
 use primacy_core::{
     Command, Config, Epoch, Event, Guard, Incarnation, Input, Node, OpId, RequestId, Role, Span, Time,
@@ -89,14 +90,18 @@ impl ExternalIo for World {
     fn next_command(&self) -> impl Future<Output = (RequestId, Command)> {
         when(|| self.command.borrow_mut().take())
     }
-    fn handled(&self, _: Time, input: &Input, _: &Node) {
-        self.inputs.borrow_mut().push(input.clone());
+    async fn next_input(&self) -> Input {
+        Input::Configure(when(|| self.config.borrow_mut().take()).await, None)
     }
-    fn next_config(&self) -> impl Future<Output = Arc<Config>> {
-        when(|| self.config.borrow_mut().take())
+    async fn ask_peer(&self, _: Inquiry) -> Answer {
+        Answer::Unknown
     }
-    fn reconfigured(&self, _: Time, node: &Node) {
-        self.reconfigured.borrow_mut().push((node.config().ttl, self.inputs.borrow().len()));
+    fn stepped(&self, _: Time, input: &Input, node: &Node) {
+        if let Input::Configure(..) = input {
+            self.reconfigured.borrow_mut().push((node.config().ttl, self.inputs.borrow().len()));
+        } else {
+            self.inputs.borrow_mut().push(input.clone());
+        }
     }
 }
 
@@ -149,7 +154,7 @@ fn unanswered_request_is_unknown_at_its_deadline() {
     // The response is ready in the same poll as the deadline, so it counts as late.
     world.answer.replace(Some(Response::Read(Some(View::default()))));
     step(running.as_mut());
-    assert!(world.inputs().contains(&Input::Answered(OpId(2), Response::Read(None))));
+    assert!(world.inputs().contains(&Input::Response(OpId(2), Response::Read(None))));
 }
 
 #[test]
@@ -160,7 +165,7 @@ fn response_carries_its_request_id() {
     world.performed.replace(Some(absent()));
     step(running.as_mut());
     let inputs = world.inputs();
-    assert_eq!(inputs[0], Input::Answered(OpId(2), Response::Read(Some(View::default()))));
+    assert_eq!(inputs[0], Input::Response(OpId(2), Response::Read(Some(View::default()))));
     assert_eq!(inputs[1], Input::Performed(OpId(1), absent()));
 }
 
@@ -171,7 +176,7 @@ fn new_operation_cancels_the_previous_one() {
     world.guard.borrow_mut().push_back(Guard::Lost);
     step(running.as_mut());
     let operations = world.operations.borrow().join(", ");
-    let probe = Op::Look;
+    let probe = Op::Probe;
     let kill = Op::Kill;
     assert_eq!(operations, format!("begin {probe}, end {probe}, begin {kill}"));
 }
@@ -225,7 +230,7 @@ fn a_guard_that_does_not_acknowledge_counts_as_lost() {
     world.at(Time(0) + ARM_TIMEOUT);
     let mut next = pin!(tasks.next());
     let polled = next.as_mut().poll(&mut Context::from_waker(Waker::noop()));
-    assert_eq!(polled, Poll::Ready(primacy_core::Message::Input(Input::Guard(Guard::Lost))));
+    assert_eq!(polled, Poll::Ready(Input::Guard(Guard::Lost)));
 }
 
 #[test]

@@ -52,7 +52,7 @@ impl Postgres {
         let setup = LiveSetup::new(Arc::clone(&settings), Arc::clone(&options));
         let postmaster = Postmaster::new(Arc::clone(&settings));
         let sql = Sessions::new(setup.clone());
-        let requested = Requested::new(settings.wishes.clone());
+        let requested = Requested::new(settings.desired.clone());
         Postgres {
             binaries: Binaries::new(setup.clone()),
             hba: Hba::new(setup.clone(), requested.clone(), postmaster.clone(), sql.clone()),

@@ -55,7 +55,7 @@ pub struct Settings {
     /// `synchronous_standby_names`, and the user's own value applies.
     pub ends_synchronous: bool,
     /// The initial desired configuration.
-    pub wishes: DesiredConfig,
+    pub desired: DesiredConfig,
     /// The user's own configuration file, to be included instead of the data directory's original
     /// `postgresql.conf`.
     pub custom_conf: Option<PathBuf>,

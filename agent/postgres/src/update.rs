@@ -13,7 +13,7 @@ impl Postgres {
     /// operation.
     ///
     /// All other fields keep their values, and so does a role whose name differs. For the replication mode see
-    /// [`Postgres::switch_sync_mode`], and for `wishes` see [`Postgres::reconfigure`].
+    /// [`Postgres::switch_sync_mode`], and for `desired` see [`Postgres::reconfigure`].
     ///
     /// The password file and the generated lines of `pg_hba.conf` are rewritten. On a primary, changed passwords are set
     /// in the background. A standby uses new connection options and a new `restore_command` from the next

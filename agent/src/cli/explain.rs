@@ -87,7 +87,7 @@ fn postgres(instance: &Instance) -> String {
 
 /// The leader according to this member's view of the store.
 fn leader(node: &Node, now: Time) -> String {
-    let Some(lease) = &node.view().reign else { return "none recorded in the store".to_owned() };
+    let Some(lease) = &node.view().lease else { return "none recorded in the store".to_owned() };
     let leader = &lease.holder;
     let epoch = lease.epoch;
     let age = now.since(node.unchanged_since());
@@ -100,7 +100,7 @@ fn leader(node: &Node, now: Time) -> String {
 /// Explains why the member was the leader, a candidate, or neither.
 fn reason(node: &Node, now: Time, prefix: &str) -> String {
     let valid_lease =
-        node.view().reign.as_ref().filter(|lease| lease.released.is_none() && now < node.lease_expiry(lease));
+        node.view().lease.as_ref().filter(|lease| lease.released.is_none() && now < node.lease_expiry(lease));
     if let Some(why) = node.needs_operator() {
         format!("needs an operator: {}", STORE.name_in(&why.to_string()))
     } else if node.is_leader(now) {
@@ -132,7 +132,7 @@ mod tests {
     use super::*;
     use primacy_core::instance::PersistentState;
     use primacy_core::store::View;
-    use primacy_core::{Config, Effect, Incarnation, Input, Span};
+    use primacy_core::{Config, Incarnation, Input, Output, Span};
     use serde_json::{Value, json};
     use std::sync::Arc;
 
@@ -152,8 +152,8 @@ mod tests {
         for (t, input) in inputs {
             lines.push(json!({"t": t, "input": input}));
             let input: Input = serde_json::from_value(input).expect("an input");
-            let result = node.step(Time(t), input.into()).into_iter().filter_map(|effect| match effect {
-                primacy_core::Action::Effect(Effect::Tell(event)) => Some(json!({"t": t, "event": event})),
+            let result = node.step(Time(t), input).into_iter().filter_map(|effect| match effect {
+                Output::Event(event) => Some(json!({"t": t, "event": event})),
                 _ => None,
             });
             lines.extend(result);

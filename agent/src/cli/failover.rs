@@ -57,7 +57,7 @@ async fn force(args: &FailoverArgs, settings: &Settings, snapshot: &Snapshot) ->
         loss.to_owned()
     };
     // The candidate checks this too, unless it reaches other members than this host.
-    let last_leader = snapshot.view.reign.as_ref().map(|lease| lease.holder.as_str());
+    let last_leader = snapshot.view.lease.as_ref().map(|lease| lease.holder.as_str());
     let failover = ForcedFailover { candidate: &name, last_leader, excluded: &args.exclude };
     failover.check(&members, None).map_err(Failure::not_done)?;
     let warning = [vec![loss], failover.risks(&members)].concat().join(".\n");

@@ -41,7 +41,7 @@ async fn wait_for_members(settings: &Settings, paused: bool) -> Result<(), Failu
         let mut pending: Vec<&str> = pending.map(|(name, _)| name.as_str()).collect();
         // A leader's lease does not expire in maintenance mode. Failover works again only after that leader has
         // restored the normal lease, even if its agent is not running at present.
-        let unfenced = snapshot.view.reign.as_ref().filter(|lease| !paused && lease.ttl == FOREVER);
+        let unfenced = snapshot.view.lease.as_ref().filter(|lease| !paused && lease.ttl == FOREVER);
         pending.extend(unfenced.map(|lease| lease.holder.as_str()).filter(|_| pending.is_empty()));
         if pending.is_empty() {
             return Ok(());

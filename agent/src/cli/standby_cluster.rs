@@ -109,7 +109,8 @@ async fn demote_in_store(
 
 /// Whether the cluster has no leader, at the latest once the key of a stopped one has expired.
 async fn loses_leader(args: &PromoteArgs, settings: &Settings, snapshot: &Snapshot) -> bool {
-    let heartbeat = |snapshot: &Snapshot| snapshot.view.beat.as_ref().map(|heartbeat| heartbeat.revision);
+    let heartbeat =
+        |snapshot: &Snapshot| snapshot.view.heartbeat.as_ref().map(|heartbeat| heartbeat.revision);
     let deadline = Instant::now() + Duration::from_secs(args.timeout.into());
     while Instant::now() < deadline
         && let Ok(current) = read_cluster(settings).await
@@ -243,14 +244,14 @@ async fn wait_for_leader(
     while Instant::now() < deadline {
         // The change is stored, so an etcd outage now is no reason to report a failure.
         if let Ok(Snapshot { contents, view, .. }) = read_cluster(settings).await
-            && let Some(lease) = view.reign.as_ref().filter(|_| is_standby_cluster(&view) == standby)
+            && let Some(lease) = view.lease.as_ref().filter(|_| is_standby_cluster(&view) == standby)
             && let Some(leader) = contents.members.get(lease.holder.as_str())
             && leader.role == role
             && leader.state == "running"
         {
             let end = match view.epochs.get(&lease.epoch).and_then(|record| record.fork) {
                 Some(fork) if !standby => Some(format!("; timeline {} branched at {fork}", lease.epoch)),
-                _ => view.beat.as_ref().map(|heartbeat| format!("; its WAL ends at {}", heartbeat.end)),
+                _ => view.heartbeat.as_ref().map(|heartbeat| format!("; its WAL ends at {}", heartbeat.end)),
             };
             return Ok(NewLeader { name: lease.holder.to_string(), end: end.unwrap_or_default() });
         }

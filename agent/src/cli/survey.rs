@@ -74,7 +74,7 @@ pub async fn read(settings: &Settings, given: &[Endpoint]) -> Result<Survey, Fai
 
 /// Adds a leader whose keys have expired, if it answers as the leader at its saved address. Failsafe mode keeps such a leader.
 pub(super) async fn add_cut_off_leader(settings: &Settings, stored: &mut Snapshot) {
-    let Some(lease) = stored.view.reign.as_ref().filter(|lease| lease.released.is_none()) else { return };
+    let Some(lease) = stored.view.lease.as_ref().filter(|lease| lease.released.is_none()) else { return };
     let name = lease.holder.to_string();
     if stored.contents.leader.is_some() && stored.contents.members.contains_key(&name) {
         return;

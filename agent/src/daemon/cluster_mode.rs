@@ -41,6 +41,6 @@ pub(super) fn options(settings: &Settings, directory: &Directory, node: Option<&
         }
     }
     // The directory has the configuration once the node has a lease record.
-    options.awaits_configuration = node.is_none_or(|node| node.view().reign.is_none());
+    options.awaits_configuration = node.is_none_or(|node| node.view().lease.is_none());
     options
 }

@@ -20,15 +20,15 @@ use crate::store::sites;
 use crate::telemetry;
 use crate::telemetry::journal::Journal;
 use crate::telemetry::rate_limit::LogRateLimiter;
-use primacy_core::effect::Reply;
 use primacy_core::event::{Eligibility, NeedsOperator};
 use primacy_core::inquiry::{Answer, Inquiry};
 use primacy_core::instance::Instance;
 use primacy_core::instance::Op;
+use primacy_core::output::Reply;
 use primacy_core::status::ServiceRole;
 use primacy_core::store::{Key, Record, Response, TxnResult, WatchEvent};
 use primacy_core::successor::BACKLOG_MARGIN;
-use primacy_core::{Command, Config, Event, Input, Message, Node, Notice, Options, RequestId, Time};
+use primacy_core::{Command, Config, Event, Input, Node, Options, RequestId, Time};
 use primacy_core::{Revision, Span, Status};
 use primacy_driver::ExternalIo;
 use serde_json::json;
@@ -294,7 +294,7 @@ impl AgentIo {
             Event::Failed { op, .. } if op.is_deferrable() || *op == Op::StartInPlace => {
                 self.failure_log.is_due(now, &event.to_string()).is_none()
             }
-            Event::LivesOnPromises => self.failsafe_log.is_due(now, "failsafe").is_none(),
+            Event::EnteredFailsafe => self.failsafe_log.is_due(now, "failsafe").is_none(),
             _ => false,
         }
     }
@@ -313,22 +313,30 @@ impl AgentIo {
 /// Whether `input` is one of those that every heartbeat causes.
 fn is_heartbeat(input: &Input) -> bool {
     match input {
-        Input::Wake | Input::Guard(_) | Input::Answered(_, Response::Transact(TxnResult::Committed(_))) => {
+        Input::Wake | Input::Guard(_) | Input::Response(_, Response::Transact(TxnResult::Committed(_))) => {
             true
         }
-        Input::News(WatchEvent::Changed(_, records)) => matches!(records[..], [Record::Beat(_)]),
+        Input::Watch(WatchEvent::Changed(_, records)) => matches!(records[..], [Record::Heartbeat(_)]),
         _ => false,
     }
 }
 
 /// The revisions of the lease and quorum records, if the node is the leader.
 fn leader_revisions(node: &Node) -> LeaderRevisions {
-    node.lease().map(|_| [Key::Reign, Key::Rule].map(|key| node.view().revision(&key)))
+    node.lease().map(|_| [Key::Lease, Key::Quorum].map(|key| node.view().revision(&key)))
 }
 
 impl ExternalIo for AgentIo {
     fn tell(&self, now: Time, event: &Event) {
-        if matches!(event, Event::Froze { .. } | Event::Deserted { .. }) {
+        if let Some(journal) = &self.journal {
+            journal.event(now, event);
+        }
+        if let Event::NoSuccessor { live_standbys } = event
+            && self.successor_log.is_due(now, &format!("{live_standbys:?}")).is_none()
+        {
+            return;
+        }
+        if matches!(event, Event::Halted { .. } | Event::LeaderMissing { .. }) {
             self.unreported.set(None);
         }
         let is_standby = |node: &Node| {
@@ -342,9 +350,9 @@ impl ExternalIo for AgentIo {
         };
         if !self.is_repetition(now, event) {
             telemetry::log_event(event, &message);
-            self.failsafe_logged.set(self.failsafe_logged.get() || *event == Event::LivesOnPromises);
+            self.failsafe_logged.set(self.failsafe_logged.get() || *event == Event::EnteredFailsafe);
         }
-        if matches!(event, Event::Stands { right: Eligibility::Listed, .. }) && !is_standby {
+        if matches!(event, Event::ClaimsLease { right: Eligibility::Listed, .. }) && !is_standby {
             tracing::warn!(
                 "replication is asynchronous, so this failover loses any commit that had not reached this \
                  node; the old primary reports them when it rejoins"
@@ -352,23 +360,6 @@ impl ExternalIo for AgentIo {
         }
         self.elections.observe(event, &self.status);
         self.status.events.emit_core(event, &message);
-        if let Some(journal) = &self.journal {
-            journal.event(now, event);
-        }
-    }
-
-    fn record_notice(&self, now: Time, notice: &Notice) {
-        if let Some(journal) = &self.journal {
-            journal.notice(now, notice);
-        }
-        if let Notice::NoSuccessor { live_standbys } = notice
-            && self.successor_log.is_due(now, &format!("{live_standbys:?}")).is_none()
-        {
-            return;
-        }
-        telemetry::log_notice(notice);
-        self.elections.observe_notice(notice, &self.status);
-        self.status.events.emit(notice.name(), notice, &json!(notice)[notice.name()]);
     }
 
     async fn ask_peer(&self, inquiry: Inquiry) -> Answer {
@@ -402,11 +393,11 @@ impl ExternalIo for AgentIo {
         }
     }
 
-    fn stepped(&self, now: Time, message: &Message, node: &Node) {
+    fn stepped(&self, now: Time, input: &Input, node: &Node) {
         if let Some(journal) = &self.journal {
-            journal.message(now, message, node);
+            journal.input(now, input, node);
         }
-        if matches!(message, Message::Input(input) if is_heartbeat(input)) && self.is_published(now, node) {
+        if is_heartbeat(input) && self.is_published(now, node) {
             drop(self.store_node(now, node));
             // A proxy needs each renewal, because its last confirmation ends after two heartbeat intervals.
             self.status.node_changed.send_replace(());
@@ -418,7 +409,7 @@ impl ExternalIo for AgentIo {
         }
     }
 
-    async fn next_message(&self) -> Message {
+    async fn next_input(&self) -> Input {
         tokio::select! {
             biased;
             change = receive(&self.config_changes) => {
@@ -426,13 +417,10 @@ impl ExternalIo for AgentIo {
                 self.applied.set(Some(change.applied));
             }
             Some(message) = self.status.next_message() => return message,
-            () = self.backlog_changed.notified() => return Message::ReplayBacklog(self.backlog.get()),
+            () = self.backlog_changed.notified() => return Input::ReplayBacklog(self.backlog.get()),
             () = self.options_outdated.notified() => {}
         }
-        Message::Configure(
-            self.last_config.borrow().clone(),
-            Some(self.options(self.status.node().as_deref())),
-        )
+        Input::Configure(self.last_config.borrow().clone(), Some(self.options(self.status.node().as_deref())))
     }
 }
 

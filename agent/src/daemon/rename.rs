@@ -78,7 +78,7 @@ pub(super) async fn apply(client: &StoreClient, settings: &Settings, held: &Held
 /// The name in a lease that was taken on this machine, by a release that wrote no [`LastStart`].
 async fn leader_on(client: &StoreClient, machine: MachineId) -> Option<Name> {
     let snapshot = timeout(LOOKUP_TIMEOUT, Snapshot::read(&client.strict())).await.ok()?.ok()?;
-    snapshot.view.reign.filter(|lease| lease.machine == machine).map(|lease| lease.holder.clone())
+    snapshot.view.lease.filter(|lease| lease.machine == machine).map(|lease| lease.holder.clone())
 }
 
 async fn transfer(client: &StoreClient, old: &Name, new: &Name, id: DataDirId) -> anyhow::Result<()> {

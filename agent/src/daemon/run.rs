@@ -115,7 +115,7 @@ async fn run_member(
     let live = LiveSettings::new(settings);
     let (core, config_changes) = mpsc::unbounded_channel();
     let absence = before.as_ref().and_then(|it| it.lease_needed);
-    status.tell(primacy_core::Message::Absence(absence));
+    status.tell(primacy_core::Input::Absence(absence));
     let settings = live.get();
     etcd.connect(&client, &status);
     if let Some(node_site) = node_site {

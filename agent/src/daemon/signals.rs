@@ -5,7 +5,7 @@ use crate::peer::contact::Port;
 use crate::status::StatusHandle;
 use crate::store::directory::{Directory, Member};
 use anyhow::Context as _;
-use primacy_core::{Command, Message};
+use primacy_core::{Command, Input};
 use std::collections::BTreeMap;
 use std::time::Duration;
 use tokio::signal::unix::{Signal, SignalKind, signal};
@@ -61,8 +61,8 @@ pub(super) async fn shut_down_on(mut signals: ShutdownSignals, status: StatusHan
     }
 }
 
-fn running_members(members: &BTreeMap<String, Member>) -> Message {
-    Message::RunningMembers(members.keys().map(|name| name.as_str().into()).collect())
+fn running_members(members: &BTreeMap<String, Member>) -> Input {
+    Input::RunningMembers(members.keys().map(|name| name.as_str().into()).collect())
 }
 
 /// Waits until the agent of one of `members` has exited. The key of a member that is merely cut off expires

@@ -51,7 +51,7 @@ async fn published_endpoint(client: &StoreClient, name: &Name, held: &Held) -> O
     let snapshot = timeout(STORE_TIMEOUT, Snapshot::read(&client.strict())).await.ok()?.ok()?;
     let machine = machine::id(&held.run_dir).ok()?;
     let leads =
-        snapshot.view.reign.as_ref().is_some_and(|lease| {
+        snapshot.view.lease.as_ref().is_some_and(|lease| {
             lease.holder == *name && lease.machine == machine && lease.released.is_none()
         });
     snapshot.contents.members.get(name.as_str()).filter(|_| !leads)?.api_endpoint()

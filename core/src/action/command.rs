@@ -3,13 +3,13 @@
 //! Any member accepts a switchover and writes it to the store for the current epoch. The leader performs or refuses it, and the
 //! accepting member replies with the outcome that it observes.
 
-use super::output::Output;
+use super::outputs::Outputs;
 use super::{restart, store};
-use crate::protocol::effect::Reply;
 use crate::protocol::event::Event;
 use crate::protocol::input::Command;
 use crate::protocol::instance::Instance;
 use crate::protocol::operation::Op;
+use crate::protocol::output::Reply;
 use crate::protocol::records::{Key, Record, Refusal, Switchover};
 use crate::query::{failsafe, lease, operator, rejoin, standby_cluster};
 use crate::rules::standby_cluster::REMOTE;
@@ -23,7 +23,7 @@ use alloc::vec;
 /// How long a switchover or failover waits for its outcome. Patroni's clients wait as long.
 const REPLY_TIMEOUT: Span = Span::secs(20);
 
-pub(crate) fn on_command(state: &mut State, out: &mut Output, request: RequestId, command: Command) {
+pub(crate) fn on_command(state: &mut State, out: &mut Outputs, request: RequestId, command: Command) {
     match command {
         Command::Shutdown => {
             state.requests.begin_exit();
@@ -38,12 +38,12 @@ pub(crate) fn on_command(state: &mut State, out: &mut Output, request: RequestId
         Command::Switchover { to } => request_switchover(state, out, request, to),
         Command::Failover { consent } => request_failover(state, out, request, consent),
         Command::Restart => restart::on_request(state, out, request),
-        Command::Promise { epoch, nonce, ttl, end } => {
+        Command::FailsafeRequest { epoch, nonce, ttl, end } => {
             let granted = failsafe::may_grant(state, epoch, nonce, ttl);
             if granted {
                 state.election.add_grant(GivenGrant { epoch, until: out.now + ttl, end });
             }
-            out.reply(request, Reply::Promises(granted));
+            out.reply(request, Reply::Granted(granted));
         }
         Command::Reinit { consent } => {
             let reply = request_reclone(state, out, consent);
@@ -53,7 +53,7 @@ pub(crate) fn on_command(state: &mut State, out: &mut Output, request: RequestId
 }
 
 /// A data directory that is part of a live primary's history holds nothing unique, so it is replaced without confirmation.
-fn request_reclone(state: &mut State, out: &mut Output, accept_loss: bool) -> Reply {
+fn request_reclone(state: &mut State, out: &mut Outputs, accept_loss: bool) -> Reply {
     if state.lease.is_standby() {
         return reclone_standby_leader(state, out, accept_loss);
     }
@@ -93,7 +93,7 @@ fn request_reclone(state: &mut State, out: &mut Output, accept_loss: bool) -> Re
 }
 
 /// The node cannot tell whether the remote upstream has all of a standby leader's WAL, so the operator must always accept a loss.
-fn reclone_standby_leader(state: &mut State, out: &mut Output, accept_loss: bool) -> Reply {
+fn reclone_standby_leader(state: &mut State, out: &mut Outputs, accept_loss: bool) -> Reply {
     let idle = state.role.is_primary() && !state.role.replaces_data() && !state.requests.is_exiting();
     let (Some(data), Some(epoch), true) = (state.local.data(), state.lease.epoch(), idle) else {
         return Reply::Busy;
@@ -109,7 +109,7 @@ fn reclone_standby_leader(state: &mut State, out: &mut Output, accept_loss: bool
     Reply::Reinitializes
 }
 
-fn request_failover(state: &mut State, out: &mut Output, request: RequestId, accept_loss: bool) {
+fn request_failover(state: &mut State, out: &mut Outputs, request: RequestId, accept_loss: bool) {
     let (record, ours) = match (state.store.lease_record(), state.local.data()) {
         (None, _) => return out.reply(request, Reply::NoPrimary),
         (Some(_), _) if state.requests.leader_change().is_some() => return out.reply(request, Reply::Busy),
@@ -121,7 +121,7 @@ fn request_failover(state: &mut State, out: &mut Output, request: RequestId, acc
     if !accept_loss {
         return out.reply(request, Reply::MayLose { ours, published });
     }
-    let (data_dir, heartbeat) = (state.local.data_dir(), state.store.revision(&Key::Beat));
+    let (data_dir, heartbeat) = (state.local.data_dir(), state.store.revision(&Key::Heartbeat));
     let change = LeaderChange {
         request,
         epoch: record.epoch,
@@ -134,7 +134,7 @@ fn request_failover(state: &mut State, out: &mut Output, request: RequestId, acc
     out.emit(Event::Consented { ours, published });
 }
 
-fn request_switchover(state: &mut State, out: &mut Output, request: RequestId, to: Option<Name>) {
+fn request_switchover(state: &mut State, out: &mut Outputs, request: RequestId, to: Option<Name>) {
     let refusal = match (state.store.lease_record(), state.store.quorum_record()) {
         (Some(_), _) if state.requests.leader_change().is_some() => Some(Reply::Busy),
         (Some(record), Some(_))
@@ -159,7 +159,7 @@ fn request_switchover(state: &mut State, out: &mut Output, request: RequestId, t
 }
 
 /// Writes a switchover request to the store, and replies to a switchover or failover once its outcome is known.
-pub(crate) fn advance_leader_change(state: &mut State, out: &mut Output) {
+pub(crate) fn advance_leader_change(state: &mut State, out: &mut Outputs) {
     if state.store.view().switchover.as_ref().is_none_or(|request| request.refused.is_some()) {
         state.role.clear_switchover();
     }
@@ -181,7 +181,7 @@ pub(crate) fn advance_leader_change(state: &mut State, out: &mut Output) {
     if state.store.view().switchover.as_ref().is_some_and(|stored| *stored.value == request) {
         state.requests.note_switchover_written();
     } else {
-        store::write(state, out, &[Key::Reign], vec![Record::Switchover(request)]);
+        store::write(state, out, &[Key::Lease], vec![Record::Switchover(request)]);
     }
 }
 
@@ -199,7 +199,7 @@ fn outcome(state: &State, now: Time, change: &LeaderChange) -> Option<Reply> {
     let is_failover = change.accepted_loss.is_some();
     if operator::has_leader_advanced(state, change) || (is_failover && now >= change.until) {
         let alive = !state.lease.is_held() && record.released.is_none() && now < lease::expiry(state, record);
-        return Some(if alive { Reply::HolderLives } else { Reply::Unknown });
+        return Some(if alive { Reply::LeaderAlive } else { Reply::Unknown });
     }
     // A failover writes no request, so a stored refusal belongs to a different command.
     let stored = state.store.view().switchover.as_ref();

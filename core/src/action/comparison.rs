@@ -5,7 +5,7 @@
 //! stop the cluster. Such a member [keeps](crate::query::rejoin::kept_wal) its WAL when it returns.
 
 use super::inquiry;
-use super::output::Output;
+use super::outputs::Outputs;
 use crate::protocol::inquiry::{Answer, Question};
 use crate::protocol::instance::Instance;
 use crate::protocol::timer::{Timer, Timers};
@@ -49,7 +49,7 @@ pub(crate) fn on_heartbeat(state: &mut State) {
 }
 
 /// Takes the next step of the comparison, and returns whether this member may become a primary now.
-pub(crate) fn is_complete(state: &mut State, out: &mut Output) -> bool {
+pub(crate) fn is_complete(state: &mut State, out: &mut Outputs) -> bool {
     if !state.comparison.is_required() || state.store.is_standby_cluster() {
         return true;
     }
@@ -86,7 +86,7 @@ pub(crate) fn on_answer(state: &mut State, question: &Question, answer: &Answer)
     let (Question::WalEnd(name), Answer::WalEnd(end)) = (question, answer) else { return };
     // That agent's next probe will tell. A standby that seems to stream from a crashed primary has not been probed since the crash.
     if end.is_none_or(|end| end.is_streaming && state.lease.is_held()) {
-        state.comparison.wait_for(state.config().handover_patience.times(2));
+        state.comparison.wait_for(state.config().handover_timeout.times(2));
     }
     let Some(end) = end else { return };
     let Some(data) = state.local.data() else { return };
@@ -101,7 +101,7 @@ pub(crate) fn on_answer(state: &mut State, question: &Question, answer: &Answer)
 
 pub(crate) fn timers(state: &State, timers: &mut Timers) {
     if let Some(query) = state.comparison.query().filter(|query| query.wait > Span::ZERO) {
-        timers.add(query.asked + timing::paced(state, INTERVAL), Timer::Again);
-        timers.add(query.began + query.wait, Timer::Again);
+        timers.add(query.asked + timing::paced(state, INTERVAL), Timer::Retry);
+        timers.add(query.began + query.wait, Timer::Retry);
     }
 }

@@ -1,9 +1,9 @@
 //! Examines a crashed primary, and begins the failover if that is better than crash recovery.
 
-use super::output::Output;
+use super::outputs::Outputs;
 use super::{demote, inquiry};
+use crate::protocol::event::Event;
 use crate::protocol::inquiry::{Answer, Question};
-use crate::protocol::notice::Notice;
 use crate::query::crash;
 use crate::rules::crash::{Crash, STANDBY_TIMEOUT};
 use crate::state::State;
@@ -14,7 +14,7 @@ use crate::types::{Span, Time};
 const READ_TIMEOUT: Span = Span::secs(3);
 
 /// Takes the next step towards the choice, and returns whether crash recovery may start.
-pub(crate) fn choose(state: &mut State, out: &mut Output) -> bool {
+pub(crate) fn choose(state: &mut State, out: &mut Outputs) -> bool {
     let Some(end) = crash::examinable_end(state, out.now) else { return true };
     let verdict = match state.crash.get() {
         None => {
@@ -29,12 +29,12 @@ pub(crate) fn choose(state: &mut State, out: &mut Output) -> bool {
     };
     match verdict {
         Ok(replay_bytes) => {
-            out.report(Notice::CrashFailover { replay_bytes });
+            out.emit(Event::CrashFailover { replay_bytes });
             demote::give_up(state, out);
             false
         }
         Err(reason) => {
-            out.report(Notice::CrashRecovery { reason });
+            out.emit(Event::CrashRecovery { reason });
             state.crash.choose_recovery();
             true
         }
@@ -42,7 +42,7 @@ pub(crate) fn choose(state: &mut State, out: &mut Output) -> bool {
 }
 
 /// Records an answer. The standbys are asked only if the recovery is long.
-pub(crate) fn on_answer(state: &mut State, out: &mut Output, question: Question, answer: Answer) {
+pub(crate) fn on_answer(state: &mut State, out: &mut Outputs, question: Question, answer: Answer) {
     let Some(quorum) = state.crash.get().and(state.store.quorum().cloned()) else { return };
     match (question, answer) {
         (Question::ReplayBytes(end), Answer::ReplayBytes(bytes)) => {

@@ -2,11 +2,10 @@
 //! that a standby writes. If no standby does, the lease expires.
 
 use super::inquiry::ask;
-use super::output::Output;
+use super::outputs::Outputs;
 use super::{demote, operation, store};
 use crate::protocol::event::Event;
 use crate::protocol::inquiry::{Answer, Inquiry, Question};
-use crate::protocol::notice::Notice;
 use crate::protocol::operation::Op;
 use crate::protocol::peer::Release;
 use crate::protocol::records::{Key, LeaseRecord, Member, Record, Refusal, Switchover};
@@ -22,7 +21,7 @@ use alloc::vec;
 use alloc::vec::Vec;
 
 /// Takes the next step of a serving primary. The target is chosen again after the checkpoint, which a full disk does not permit.
-pub(crate) fn hand_over_if_due(state: &mut State, out: &mut Output) {
+pub(crate) fn hand_over_if_due(state: &mut State, out: &mut Outputs) {
     if !state.operations.is_idle() {
         return;
     }
@@ -34,12 +33,12 @@ pub(crate) fn hand_over_if_due(state: &mut State, out: &mut Output) {
     state.cut_off.set_stage(Stage::Shutdown);
     state.cut_off.schedule(out.now);
     state.inquiries.cancel(Purpose::CutOff);
-    out.report(Notice::CutOff { to: to.clone() });
+    out.emit(Event::CutOff { to: to.clone() });
     demote::begin(state, out, DemotionReason::HandOver(Some(to)));
 }
 
 /// Sends the leader's requests and a standby's writes.
-pub(crate) fn send_due(state: &mut State, out: &mut Output) {
+pub(crate) fn send_due(state: &mut State, out: &mut Outputs) {
     write_release(state, out);
     let is_leaving = state.cut_off.stage() == Stage::Shutdown;
     let continues = if is_leaving {
@@ -76,10 +75,10 @@ pub(crate) fn send_due(state: &mut State, out: &mut Output) {
 fn due_release(state: &State) -> Option<Release> {
     let LeaseRecord { epoch, nonce, released, .. } =
         heartbeat::release(state, state.role.demotion_reason()?)?;
-    Some(Release { epoch, nonce, revision: state.store.revision(&Key::Reign), released: released? })
+    Some(Release { epoch, nonce, revision: state.store.revision(&Key::Lease), released: released? })
 }
 
-pub(crate) fn on_answer(state: &mut State, out: &mut Output, inquiry: Inquiry, answer: &Answer) {
+pub(crate) fn on_answer(state: &mut State, out: &mut Outputs, inquiry: Inquiry, answer: &Answer) {
     match (inquiry.question, answer) {
         (Question::StoreAccess(member), Answer::StoreAccess(access)) => {
             state.cut_off.note_answer(member, inquiry.asked, Some(*access));
@@ -94,7 +93,7 @@ pub(crate) fn on_answer(state: &mut State, out: &mut Output, inquiry: Inquiry, a
 }
 
 /// This also withdraws an abandoned switchover, which the leader cannot refuse and would perform whenever it reaches the store again.
-fn test_write(state: &mut State, out: &mut Output) {
+fn test_write(state: &mut State, out: &mut Outputs) {
     let is_ready =
         cut_off::is_granting(state, out.now) && !state.store.is_stale() && state.store.can_send(out.now);
     if let Some(member) = state.store.member(state.me()).filter(|_| is_ready).map(|it| Member::clone(it)) {
@@ -108,7 +107,7 @@ fn test_write(state: &mut State, out: &mut Output) {
 }
 
 /// The write has the conditions of the leader's own release, so it acts like a heartbeat that the network has delayed.
-fn write_release(state: &mut State, out: &mut Output) {
+fn write_release(state: &mut State, out: &mut Outputs) {
     let Some(release) = state.cut_off.release() else { return };
     let is_sound = state.role.halted().is_none() && state.store.reported_rollback().is_none();
     let record = state.store.lease_record().filter(|record| {
@@ -122,7 +121,7 @@ fn write_release(state: &mut State, out: &mut Output) {
     };
     let record = LeaseRecord { released: Some(release.released.clone()), ..LeaseRecord::clone(record) };
     if !state.store.is_stale() {
-        store::write(state, out, &[Key::Beat, Key::Rule], vec![Record::Reign(record)]);
+        store::write(state, out, &[Key::Heartbeat, Key::Quorum], vec![Record::Lease(record)]);
     }
 }
 
@@ -131,6 +130,6 @@ pub(crate) fn timers(state: &State, timers: &mut Timers) {
     if let Some(due) =
         cut_off::next_round(state).filter(|due| is_leaders || cut_off::is_granting(state, *due))
     {
-        timers.add(due, Timer::Again);
+        timers.add(due, Timer::Retry);
     }
 }

@@ -1,10 +1,9 @@
 //! Begins a demotion: stops the leader's PostgreSQL.
 
-use super::output::Output;
+use super::outputs::Outputs;
 use super::{operation, restart};
 use crate::protocol::event::Event;
 use crate::protocol::instance::Instance;
-use crate::protocol::notice::Notice;
 use crate::protocol::operation::{Failure, Op};
 use crate::query::{crash, health, lease, maintenance, replication};
 use crate::state::State;
@@ -12,7 +11,7 @@ use crate::state::operations::Escalation;
 use crate::state::role::{DemotionReason, Role};
 use crate::types::Name;
 
-pub(crate) fn begin(state: &mut State, out: &mut Output, reason: DemotionReason) {
+pub(crate) fn begin(state: &mut State, out: &mut Outputs, reason: DemotionReason) {
     if reason == DemotionReason::GivenUp && state.role.is_promoting() {
         state.election.note_promotion_failed(out.now, state.settings.config());
     }
@@ -34,13 +33,13 @@ pub(crate) fn on_stopped(state: &mut State) {
 }
 
 /// Demotes a leader whose PostgreSQL cannot run as the primary.
-pub(crate) fn give_up(state: &mut State, out: &mut Output) {
+pub(crate) fn give_up(state: &mut State, out: &mut Outputs) {
     out.emit(Event::PrimaryGivenUp);
     begin(state, out, DemotionReason::GivenUp);
 }
 
 /// Shuts PostgreSQL down cleanly if that is safe and there is time, and kills it otherwise.
-pub(crate) fn stop_postgres(state: &mut State, out: &mut Output) {
+pub(crate) fn stop_postgres(state: &mut State, out: &mut Outputs) {
     let Some(reason) = state.role.demotion_reason() else { return };
     if lease::hands_over_running(state) {
         return;
@@ -64,7 +63,7 @@ pub(crate) fn stop_postgres(state: &mut State, out: &mut Output) {
 }
 
 /// Drops the lease and kills PostgreSQL, unless maintenance mode lets it run unfenced. `to` is the new leader, if known.
-pub(crate) fn on_lease_lost(state: &mut State, out: &mut Output, to: Option<Name>) {
+pub(crate) fn on_lease_lost(state: &mut State, out: &mut Outputs, to: Option<Name>) {
     let was_standby = state.lease.is_standby();
     state.lease.end();
     if was_standby {
@@ -73,7 +72,7 @@ pub(crate) fn on_lease_lost(state: &mut State, out: &mut Output, to: Option<Name
         return state.role.enter(Role::Standby);
     }
     if maintenance::may_run_unfenced(state) {
-        out.emit(Event::LeftAlone);
+        out.emit(Event::LeaseLostInMaintenance);
         return state.role.enter(Role::Standby);
     }
     out.emit(Event::LostLease { to });
@@ -86,7 +85,7 @@ pub(crate) fn on_lease_lost(state: &mut State, out: &mut Output, to: Option<Name
 }
 
 /// Demotes a hung or unreachable primary if another member can replace it or the agent is exiting. Returns whether it did.
-pub(crate) fn if_hung(state: &mut State, out: &mut Output) -> bool {
+pub(crate) fn if_hung(state: &mut State, out: &mut Outputs) -> bool {
     // A promotion that hangs before activation has failed; it does not wait for a successor.
     let inactive = state.store.quorum_record().is_some_and(|record| record.leader != *state.me());
     let replaceable = inactive || health::has_live_successor(state, out.now);
@@ -95,9 +94,9 @@ pub(crate) fn if_hung(state: &mut State, out: &mut Output) -> bool {
         && !state.maintenance.is_requested();
     if hung {
         if health::is_unreachable(state) {
-            out.report(Notice::AddressLost);
+            out.emit(Event::AddressLost);
         } else if state.host.storage_fails() {
-            out.report(Notice::StorageFailed);
+            out.emit(Event::StorageFailed);
         } else {
             out.emit(Event::PrimaryHangs { unproved: out.now.since(state.health.last_healthy()) });
         }

@@ -1,20 +1,20 @@
 //! Shuts the agent down, and halts a node that needs an operator.
 
 use super::operation;
-use super::output::Output;
-use crate::protocol::effect::Effect;
+use super::outputs::Outputs;
 use crate::protocol::event::Event;
 use crate::protocol::instance::Instance;
 use crate::protocol::operation::Op;
+use crate::protocol::output::Output;
 use crate::query::maintenance;
 use crate::state::State;
 use crate::state::operations::Escalation;
 use crate::state::role::Role;
 
 /// The next role of a member without a lease that must halt or exit; `None` if it may continue.
-pub(crate) fn halt_or_exit(state: &mut State, out: &mut Output) -> Option<Role> {
+pub(crate) fn halt_or_exit(state: &mut State, out: &mut Outputs) -> Option<Role> {
     if let Some(reason) = state.role.halted() {
-        out.emit(Event::Froze { why: reason });
+        out.emit(Event::Halted { why: reason });
         return Some(Role::Frozen(reason));
     }
     if state.requests.is_exiting() && !maintenance::must_start_before_exit(state) {
@@ -24,7 +24,7 @@ pub(crate) fn halt_or_exit(state: &mut State, out: &mut Output) -> Option<Role> 
 }
 
 /// Stops the PostgreSQL of a member without a lease, then exits.
-pub(crate) fn stop_and_exit(state: &mut State, out: &mut Output) -> Option<Role> {
+pub(crate) fn stop_and_exit(state: &mut State, out: &mut Outputs) -> Option<Role> {
     if maintenance::may_detach(state) {
         return Some(detach(state, out));
     }
@@ -32,7 +32,7 @@ pub(crate) fn stop_and_exit(state: &mut State, out: &mut Output) -> Option<Role>
         Instance::Primary { .. } => operation::kill(state, out),
         Instance::Standby { .. } => operation::preempt(state, out, Op::Stop),
         Instance::Unknown => match state.operations.escalation() {
-            Escalation::Untried => operation::start(state, out, Op::Look),
+            Escalation::Untried => operation::start(state, out, Op::Probe),
             Escalation::Probed => operation::kill(state, out),
             Escalation::Killed => return exit_when_idle(state, out),
         },
@@ -44,20 +44,20 @@ pub(crate) fn stop_and_exit(state: &mut State, out: &mut Output) -> Option<Role>
 }
 
 /// Exits once no operation is running that could start a process.
-fn exit_when_idle(state: &mut State, out: &mut Output) -> Option<Role> {
+fn exit_when_idle(state: &mut State, out: &mut Outputs) -> Option<Role> {
     if !state.operations.is_idle() {
         operation::kill(state, out);
         return None;
     }
     out.emit(Event::Stopped);
-    out.push(Effect::Exit);
+    out.push(Output::Exit);
     Some(Role::Stopped)
 }
 
 /// Exits and leaves PostgreSQL as it is.
-pub(crate) fn detach(state: &mut State, out: &mut Output) -> Role {
+pub(crate) fn detach(state: &mut State, out: &mut Outputs) -> Role {
     state.lease.end();
-    out.emit(Event::Went);
-    out.push(Effect::Exit);
+    out.emit(Event::Detached);
+    out.push(Output::Exit);
     Role::Stopped
 }

@@ -1,14 +1,14 @@
 //! Gives and receives failsafe grants, and records the results of direct probes.
 
 use super::fencing;
-use super::output::Output;
+use super::outputs::Outputs;
 use crate::protocol::event::Event;
 use crate::protocol::peer::{FailsafeGrant, ProbeResult};
 use crate::query::{early_failover, failsafe, lease};
 use crate::state::State;
 use crate::types::{Span, Time};
 
-pub(crate) fn on_grant(state: &mut State, out: &mut Output, grant: FailsafeGrant) {
+pub(crate) fn on_grant(state: &mut State, out: &mut Outputs, grant: FailsafeGrant) {
     // Ignore a grant that was requested before the TTL changed. If the old TTL was shorter, the grant would
     // end earlier than this leader assumes.
     if state.lease.epoch() == Some(grant.epoch) && state.settings.had_current_ttl(grant.asked) {
@@ -21,7 +21,7 @@ pub(crate) fn on_grant(state: &mut State, out: &mut Output, grant: FailsafeGrant
 }
 
 /// Extends the lease as far as the grants allow. A demotion that has begun is not reversed.
-pub(crate) fn extend_lease(state: &mut State, out: &mut Output) {
+pub(crate) fn extend_lease(state: &mut State, out: &mut Outputs) {
     let was_active = failsafe::is_active(state);
     // After the kill deadline another member may already lead. Only grants rule that out, not the lack of electable standbys.
     let valid = lease::kill_deadline(state).is_some_and(|deadline| out.now < deadline)
@@ -31,7 +31,7 @@ pub(crate) fn extend_lease(state: &mut State, out: &mut Output) {
     if state.lease.extend_by_grants(since, state.settings.config().lease_duration()) {
         if !was_active {
             state.lease.set_failsafe_began(state.options().retry_timeout.map(|_| out.now));
-            out.emit(Event::LivesOnPromises);
+            out.emit(Event::EnteredFailsafe);
         }
         fencing::arm(state, out);
     }

@@ -1,18 +1,18 @@
 //! Sets the guard's kill deadline, and removes and restores it around maintenance mode.
 
 use super::operation;
-use super::output::Output;
-use crate::protocol::effect::Effect;
+use super::outputs::Outputs;
 use crate::protocol::event::Event;
 use crate::protocol::input::Guard;
 use crate::protocol::operation::Op;
+use crate::protocol::output::Output;
 use crate::query::{lease, maintenance};
 use crate::state::State;
 use crate::state::lease::FencingMode;
 use crate::types::NEVER;
 
 /// Sends the current kill deadline to the guard. A standby leader's guard stays idle, and so allows only recovery.
-pub(crate) fn arm(state: &mut State, out: &mut Output) {
+pub(crate) fn arm(state: &mut State, out: &mut Outputs) {
     if state.lease.is_standby() {
         // The start in recovery disarms the guard. A remembered deadline may belong to an epoch of another cluster.
         return state.fencing.note_idle();
@@ -21,12 +21,12 @@ pub(crate) fn arm(state: &mut State, out: &mut Output) {
         if state.lease.is_suspended() && until <= out.now {
             return;
         }
-        out.push(Effect::Arm { epoch, until });
+        out.push(Output::Arm { epoch, until });
         state.fencing.note_request(out.now + state.config().retry_after);
     }
 }
 
-pub(crate) fn on_guard_report(state: &mut State, out: &mut Output, report: Guard) {
+pub(crate) fn on_guard_report(state: &mut State, out: &mut Outputs, report: Guard) {
     match report {
         Guard::Idle => state.fencing.note_idle(),
         Guard::Armed { epoch, until } => state.fencing.note_armed(epoch, until),
@@ -39,7 +39,7 @@ pub(crate) fn on_guard_report(state: &mut State, out: &mut Output, report: Guard
 }
 
 /// Starts an operation that makes PostgreSQL writable, once the guard is armed for this lease.
-pub(crate) fn start_writable(state: &mut State, out: &mut Output, op: Op) {
+pub(crate) fn start_writable(state: &mut State, out: &mut Outputs, op: Op) {
     if !state.lease.is_fenced() || lease::is_kill_deadline_near(state, out.now) {
         // A manual failover may have replaced this leader, so the store must confirm the lease first.
         return;
@@ -52,7 +52,7 @@ pub(crate) fn start_writable(state: &mut State, out: &mut Output, op: Op) {
 }
 
 /// Disables fencing once the lease no longer expires, and restores it before the lease may expire again.
-pub(crate) fn update_mode(state: &mut State, out: &mut Output) {
+pub(crate) fn update_mode(state: &mut State, out: &mut Outputs) {
     let (Some(mode), Some(deadline)) = (state.lease.mode(), state.lease.deadline()) else { return };
     if state.lease.is_suspended() {
         return;
@@ -63,7 +63,7 @@ pub(crate) fn update_mode(state: &mut State, out: &mut Output) {
         (FencingMode::Enabled, true, true) => {
             state.lease.set_mode(FencingMode::Disabled);
             state.lease.reset_deadline(NEVER);
-            out.emit(Event::LetGoOfFence);
+            out.emit(Event::FencingDisabled);
         }
         (FencingMode::Enabled, true, false) => state.lease.set_mode(FencingMode::Enabling(deadline - budget)),
         (FencingMode::Disabled, true, true) => return,
@@ -81,7 +81,7 @@ pub(crate) fn update_mode(state: &mut State, out: &mut Output) {
             // A member that has restarted under a lease without a TTL could not know how long its grants last.
             state.lease.forget_grants();
             state.settings.void_grant_requests(out.now);
-            out.emit(Event::FencedAgain);
+            out.emit(Event::FencingEnabled);
         }
         (FencingMode::Enabled, false, _) | (FencingMode::Enabling(_), true, _) => return,
     }

@@ -1,17 +1,17 @@
 //! Opens inquiries.
 
-use super::output::Output;
+use super::outputs::Outputs;
 use crate::protocol::inquiry::{Inquiry, Question};
-use crate::protocol::message::Action;
+use crate::protocol::output::Output;
 use crate::state::State;
 use crate::state::inquiries::Purpose;
 use crate::types::{Span, Time};
 
-pub(crate) fn ask(state: &mut State, out: &mut Output, purpose: Purpose, question: Question, timeout: Span) {
-    let timeout = timeout.min(state.config().instance_patience);
+pub(crate) fn ask(state: &mut State, out: &mut Outputs, purpose: Purpose, question: Question, timeout: Span) {
+    let timeout = timeout.min(state.config().instance_timeout);
     let inquiry = Inquiry { id: state.ids.next_op(), question, asked: out.now, timeout };
     state.inquiries.open(purpose, inquiry.clone());
-    out.act(Action::Ask(inquiry));
+    out.push(Output::Ask(inquiry));
 }
 
 /// Makes a new probe of the leader due at once. An open one may have been sent while this member was itself cut off.

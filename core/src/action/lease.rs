@@ -1,9 +1,9 @@
 //! Begins the lease, renews it with heartbeats, and detects its loss.
 
-use super::output::Output;
+use super::outputs::Outputs;
 use super::{demote, failsafe, fencing, observe, reconfigure, store, suspension};
-use crate::protocol::effect::Effect;
 use crate::protocol::event::{Eligibility, Event, NeedsOperator};
+use crate::protocol::output::Output;
 use crate::protocol::records::{Heartbeat, Key, Record};
 use crate::protocol::transaction::{Request, Txn, TxnResult};
 use crate::protocol::view::View;
@@ -15,7 +15,7 @@ use crate::types::{Epoch, NEVER, Name, Nonce, Revision, Span, Time};
 use alloc::vec;
 
 /// Begins a lease whose claim is known to have committed. It counts from the first attempt.
-pub(crate) fn begin(state: &mut State, out: &mut Output, claim: &Claim) {
+pub(crate) fn begin(state: &mut State, out: &mut Outputs, claim: &Claim) {
     let Claim { epoch, nonce, sent, .. } = *claim;
     let paused = state.store.lease_never_expires() && maintenance::is_passive(state);
     let deadline = if paused { NEVER } else { sent + state.config().lease_duration() };
@@ -43,7 +43,7 @@ fn inherit_kill_deadline(state: &mut State, epoch: Epoch, deadline: Time) {
 }
 
 /// Demotes the leader if its lease is lost or about to end.
-pub(crate) fn check(state: &mut State, out: &mut Output) {
+pub(crate) fn check(state: &mut State, out: &mut Outputs) {
     if query::failsafe::entry_without_grants(state).is_some_and(|due| out.now >= due)
         && lease::owns_record(state)
     {
@@ -79,7 +79,7 @@ pub(crate) fn check(state: &mut State, out: &mut Output) {
 }
 
 /// Sends a heartbeat if one is due or there are records to write.
-pub(crate) fn send_heartbeat(state: &mut State, out: &mut Output) {
+pub(crate) fn send_heartbeat(state: &mut State, out: &mut Outputs) {
     let Some(lease) = state.lease.get().filter(|_| state.lease.in_flight().is_none()) else { return };
     let due = lease.is_heartbeat_due(out.now);
     // A heartbeat after the release would only delay the next leader.
@@ -90,47 +90,47 @@ pub(crate) fn send_heartbeat(state: &mut State, out: &mut Output) {
     if records.is_empty() && (!due || heartbeat::is_suspended(state)) {
         return;
     }
-    let written = records.iter().map(Record::key).filter(|key| *key != Key::Reign);
+    let written = records.iter().map(Record::key).filter(|key| *key != Key::Lease);
     let relied_on = records.iter().flat_map(synchronous_members).map(|name| Key::Member(name.clone()));
     // A member that reports a store rollback rewrites the quorum record. Comparing it fails the release or renewal of a lease that the
     // rollback has brought back.
     let quorum = (records.iter().any(is_release) || heartbeat::may_have_successor(state, out.now))
-        .then_some(Key::Rule);
+        .then_some(Key::Quorum);
     let others = written.chain(relied_on).chain(quorum).map(|key| (key.clone(), state.store.revision(&key)));
     let compare = lease.expected_revisions().into_iter().chain(others).collect();
     let (epoch, active) = (lease.epoch, state.store.active_epoch());
     let activating =
-        records.iter().any(|record| matches!(record, Record::Rule(record) if record.epoch > active));
+        records.iter().any(|record| matches!(record, Record::Quorum(record) if record.epoch > active));
     let end = lease::wal_end_to_publish(state, epoch, activating);
     let mark = Nonce(state.ids.random());
     state.rollback.note_heartbeat(mark, out.now, state.settings.config().ttl);
     let replicated = lost_wal::replicated_end(state, &records);
     let strict = strict::is_due(state, &records);
-    let mut put = vec![Record::Beat(Heartbeat { epoch, end, replicated, strict, mark })];
+    let mut put = vec![Record::Heartbeat(Heartbeat { epoch, end, replicated, strict, mark })];
     let rewrite = rollback::due_rewrite(state, out.now, &records, end);
     put.extend(records.into_iter().chain(rewrite));
     let id = state.ids.next_op();
     state.lease.send(SentHeartbeat { id, sent: out.now, floor: state.store.view().as_of, put: put.clone() });
     let until = out.now + timing::response_timeout(state);
-    out.push(Effect::Store { id, until, request: Request::Transact(Txn { compare, put }) });
+    out.push(Output::Store { id, until, request: Request::Transact(Txn { compare, put }) });
 }
 
 /// The members of a synchronous quorum record. The write must fail if one was re-cloned, which loses its acknowledged commits.
 fn synchronous_members(record: &Record) -> impl Iterator<Item = &Name> {
     let quorum = match record {
-        Record::Rule(record) if record.quorum.acks > 0 => Some(&record.quorum),
+        Record::Quorum(record) if record.quorum.acks > 0 => Some(&record.quorum),
         _ => None,
     };
     quorum.into_iter().flat_map(|quorum| quorum.members.keys())
 }
 
 fn is_release(record: &Record) -> bool {
-    matches!(record, Record::Reign(record) if record.released.is_some())
+    matches!(record, Record::Lease(record) if record.released.is_some())
 }
 
 pub(crate) fn on_heartbeat_result(
     state: &mut State,
-    out: &mut Output,
+    out: &mut Outputs,
     heartbeat: SentHeartbeat,
     result: TxnResult,
 ) {
@@ -141,24 +141,24 @@ pub(crate) fn on_heartbeat_result(
     }
 }
 
-fn on_committed(state: &mut State, out: &mut Output, heartbeat: SentHeartbeat, revision: Revision) {
+fn on_committed(state: &mut State, out: &mut Outputs, heartbeat: SentHeartbeat, revision: Revision) {
     if revision <= heartbeat.floor {
         // The revision is reused, so the watch has delivered records that a restore has removed.
         let found = state.store.epoch();
         return state.role.halt(NeedsOperator::StoreWentBack { seen: found, found });
     }
-    if let [Record::Beat(beat), .., Record::Epoch(_)] = &heartbeat.put[..] {
+    if let [Record::Heartbeat(beat), .., Record::Epoch(_)] = &heartbeat.put[..] {
         state.rollback.note_rewritten(heartbeat.sent, beat.end);
     }
     store::apply_records(state, out.now, heartbeat.put, revision);
     let deadline = heartbeat.sent + state.config().lease_duration();
-    state.lease.confirm(deadline, state.store.revision(&Key::Reign), revision);
+    state.lease.confirm(deadline, state.store.revision(&Key::Lease), revision);
     reconfigure::on_heartbeat_committed(state, out.now, heartbeat.sent);
     state.lease.schedule_heartbeat(heartbeat.sent + early_failover::heartbeat_interval(state));
     fencing::arm(state, out);
 }
 
-fn on_refused(state: &mut State, out: &mut Output, floor: Revision, view: View) {
+fn on_refused(state: &mut State, out: &mut Outputs, floor: Revision, view: View) {
     store::apply_view(state, out.now, view, floor);
     if !lease::owns_record(state) {
         return;
@@ -172,13 +172,13 @@ fn on_refused(state: &mut State, out: &mut Output, floor: Revision, view: View) 
     fencing::arm(state, out);
 }
 
-fn on_timeout(state: &mut State, out: &mut Output, heartbeat: &SentHeartbeat) {
+fn on_timeout(state: &mut State, out: &mut Outputs, heartbeat: &SentHeartbeat) {
     let retry_at = out.now + state.config().retry_after;
     state.store.back_off(retry_at);
     state.lease.note_timeout(heartbeat);
     state.lease.schedule_heartbeat(retry_at);
     if !query::failsafe::is_active(state) && !state.lease.is_unfenced() && !state.lease.is_suspended() {
-        out.emit(Event::BeatMissed {
+        out.emit(Event::HeartbeatMissed {
             authority_left: state.lease.deadline().unwrap_or_default().since(out.now),
         });
     }

@@ -1,6 +1,6 @@
 //! Deals with a lease that never expires after maintenance mode has ended.
 
-use super::output::Output;
+use super::outputs::Outputs;
 use super::store;
 use crate::protocol::event::{Eligibility, Event};
 use crate::protocol::instance::Instance;
@@ -12,7 +12,7 @@ use alloc::vec;
 
 /// Releases this member's own unexpiring lease if it cannot lead again, so that others can be elected. The caller has checked
 /// that PostgreSQL is not writable. Returns whether the release is due.
-pub(crate) fn release_abandoned_lease(state: &mut State, out: &mut Output) -> bool {
+pub(crate) fn release_abandoned_lease(state: &mut State, out: &mut Outputs) -> bool {
     // The name alone does not prove that the lease is this member's. If it has never seen the lease's epoch,
     // it only shares the leader's name or uses another data directory.
     let own =
@@ -37,12 +37,12 @@ pub(crate) fn release_abandoned_lease(state: &mut State, out: &mut Output) -> bo
     }
     let released =
         LeaseRecord { released: Some(Released { end: None, to: None }), ..LeaseRecord::clone(record) };
-    store::write(state, out, &[Key::Beat], vec![Record::Reign(released)]);
+    store::write(state, out, &[Key::Heartbeat], vec![Record::Lease(released)]);
     true
 }
 
 /// Reports an unfenced leader that sends no heartbeats after maintenance mode. Only a manual failover can replace it.
-pub(crate) fn detect_missing_leader(state: &mut State, out: &mut Output) {
+pub(crate) fn detect_missing_leader(state: &mut State, out: &mut Outputs) {
     let record = state.store.lease_record().filter(|_| !state.store.is_stale());
     let record = record.filter(|record| maintenance::awaits_unfenced_leader(state, record));
     let missing =
@@ -50,6 +50,6 @@ pub(crate) fn detect_missing_leader(state: &mut State, out: &mut Output) {
     if state.maintenance.set_leader_missing(missing.is_some())
         && let Some(holder) = missing
     {
-        out.emit(Event::Deserted { holder });
+        out.emit(Event::LeaderMissing { holder });
     }
 }

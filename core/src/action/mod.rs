@@ -16,7 +16,7 @@ pub(crate) mod lease;
 pub(crate) mod maintenance;
 pub(crate) mod observe;
 pub(crate) mod operation;
-pub(crate) mod output;
+pub(crate) mod outputs;
 pub(crate) mod overdue;
 pub(crate) mod peers;
 pub(crate) mod reconfigure;

@@ -1,10 +1,9 @@
 //! Applies probe results and the results of PostgreSQL operations.
 
-use super::output::Output;
+use super::outputs::Outputs;
 use super::{comparison, demote, remote_standbys, restart, reverted, switchover};
 use crate::protocol::event::Event;
 use crate::protocol::instance::{Data, Instance, Observation};
-use crate::protocol::notice::Notice;
 use crate::protocol::operation::{Failure, Op, OperationResult};
 use crate::protocol::quorum::SyncStandbys;
 use crate::query::health;
@@ -97,10 +96,10 @@ pub(crate) fn track_synchronous_end(state: &mut State) {
 }
 
 /// Handles the result of an operation. Results of cancelled operations are ignored.
-pub(crate) fn on_result(state: &mut State, out: &mut Output, id: OpId, result: OperationResult) {
+pub(crate) fn on_result(state: &mut State, out: &mut Outputs, id: OpId, result: OperationResult) {
     let Some(op) = state.operations.finish(id) else { return };
     let succeeded = result.failure.is_none();
-    if succeeded && op != Op::Look {
+    if succeeded && op != Op::Probe {
         state.health.note_healthy(out.now, state.settings.config());
     }
     let is_restart = op == Op::StartInPlace;
@@ -134,13 +133,13 @@ pub(crate) fn on_result(state: &mut State, out: &mut Output, id: OpId, result: O
     }
 }
 
-fn on_success(state: &mut State, out: &mut Output, op: &Op) {
+fn on_success(state: &mut State, out: &mut Outputs, op: &Op) {
     state.operations.note_success(op);
     match op {
         Op::Kill => state.fencing.note_postgres_killed(),
         Op::CloseSources => state.role.note_wal_closed(),
         Op::Checkpoint if state.role.is_primary() => switchover::on_checkpoint(state, out),
-        Op::Settle => state.role.set_promotion_finished(true),
+        Op::FinishPromotion => state.role.set_promotion_finished(true),
         Op::Promote | Op::StartInPlace => {
             restart::on_start_result(state, out, None);
             state.maintenance.end_recovery();
@@ -165,18 +164,18 @@ fn on_success(state: &mut State, out: &mut Output, op: &Op) {
             }
         }
         Op::Stop => demote::on_stopped(state),
-        Op::Look | Op::Initdb | Op::Clone(_) | Op::SetAside | Op::Checkpoint => {}
+        Op::Probe | Op::Initdb | Op::Clone(_) | Op::Quarantine | Op::Checkpoint => {}
     }
 }
 
 /// Reports that a new setting lets this primary commit alone, or ends that.
-fn report_standbys(state: &mut State, out: &mut Output, standbys: &SyncStandbys) {
+fn report_standbys(state: &mut State, out: &mut Outputs, standbys: &SyncStandbys) {
     if strict::commits_alone(state) {
         if state.replication.note_commits_alone(true) {
-            out.report(Notice::CommitsAlone);
+            out.emit(Event::CommitsAlone);
         }
     } else if !standbys.members.is_empty() && state.replication.note_commits_alone(false) {
-        out.report(Notice::CommitsReplicated);
+        out.emit(Event::CommitsReplicated);
     }
 }
 
@@ -190,7 +189,7 @@ fn finish_sync_change(state: &mut State) {
     state.replication.finish_change(applied);
 }
 
-fn on_failure(state: &mut State, out: &mut Output, op: &Op, failure: &Failure) {
+fn on_failure(state: &mut State, out: &mut Outputs, op: &Op, failure: &Failure) {
     // The first primary's start backs off too, because no other member can replace it. Other operations that start or stop a
     // leader's server are always retried promptly.
     if op.is_deferrable() || (*op == Op::StartInPlace && state.role.is_promoting()) {

@@ -1,9 +1,9 @@
 //! Starts PostgreSQL operations, one at a time.
 
-use super::output::Output;
-use crate::protocol::effect::Effect;
+use super::outputs::Outputs;
 use crate::protocol::instance::PersistentState;
 use crate::protocol::operation::{Op, Operation};
+use crate::protocol::output::Output;
 use crate::protocol::quorum::SyncStandbys;
 use crate::query::{health, lease, maintenance, procedure, rejoin, replication};
 use crate::rules::restore::RESTORED;
@@ -16,25 +16,25 @@ pub(crate) fn can_start(state: &State, now: Time, op: &Op) -> bool {
 }
 
 /// Starts an operation, unless another one is running or this one is backing off.
-pub(crate) fn start(state: &mut State, out: &mut Output, op: Op) {
+pub(crate) fn start(state: &mut State, out: &mut Outputs, op: Op) {
     if can_start(state, out.now, &op) {
         dispatch(state, out, op);
     }
 }
 
 /// Starts an operation, cancelling the running one.
-pub(crate) fn preempt(state: &mut State, out: &mut Output, op: Op) {
+pub(crate) fn preempt(state: &mut State, out: &mut Outputs, op: Op) {
     if state.operations.can_preempt(&op, out.now) {
         dispatch(state, out, op);
     }
 }
 
-pub(crate) fn kill(state: &mut State, out: &mut Output) {
+pub(crate) fn kill(state: &mut State, out: &mut Outputs) {
     preempt(state, out, Op::Kill);
 }
 
 /// Kills PostgreSQL after the loss of its guard. In maintenance mode, a server that was already down stays down.
-pub(crate) fn kill_unguarded(state: &mut State, out: &mut Output) {
+pub(crate) fn kill_unguarded(state: &mut State, out: &mut Outputs) {
     let stays_down = maintenance::is_stopped_and_idle(state) && !state.maintenance.must_recover();
     kill(state, out);
     if stays_down {
@@ -42,7 +42,7 @@ pub(crate) fn kill_unguarded(state: &mut State, out: &mut Output) {
     }
 }
 
-fn dispatch(state: &mut State, out: &mut Output, op: Op) {
+fn dispatch(state: &mut State, out: &mut Outputs, op: Op) {
     let until = out.now + timeout(state, &op);
     let start_by = if op.enables_writes() { lease::kill_deadline(state).unwrap_or(out.now) } else { until };
     let saved = state_to_persist(state, &op);
@@ -54,7 +54,7 @@ fn dispatch(state: &mut State, out: &mut Output, op: Op) {
     }
     let id = state.ids.next_op();
     state.operations.start(id, op.clone());
-    out.push(Effect::Postgres(id, Operation { op, epoch, start_by, until, saved, left }));
+    out.push(Output::Postgres(id, Operation { op, epoch, start_by, until, saved, left }));
 }
 
 fn timeout(state: &State, op: &Op) -> Span {
@@ -68,17 +68,17 @@ fn timeout(state: &State, op: &Op) -> Span {
         | Op::StartStandby
         | Op::CloseSources
         | Op::Promote
-        | Op::Settle
+        | Op::FinishPromotion
         | Op::Require(_)
-        | Op::Checkpoint => config.clone_patience,
+        | Op::Checkpoint => config.clone_timeout,
         Op::Kill => config.stop_budget.times(2),
         // Without a successor, a timeout would only restart crash recovery from the beginning.
-        Op::StartInPlace if !health::has_listed_successor(state) => config.clone_patience,
+        Op::StartInPlace if !health::has_listed_successor(state) => config.clone_timeout,
         // The health check applies the start timeout, once it has found a live successor.
-        Op::StartInPlace if config.health_age > Span::ZERO => config.clone_patience,
-        Op::StartInPlace => config.start_patience,
-        Op::Stop => config.stop_patience,
-        Op::Look | Op::SetAside | Op::Follow(_) => config.instance_patience,
+        Op::StartInPlace if config.health_age > Span::ZERO => config.clone_timeout,
+        Op::StartInPlace => config.start_timeout,
+        Op::Stop => config.stop_timeout,
+        Op::Probe | Op::Quarantine | Op::Follow(_) => config.instance_timeout,
     }
 }
 
@@ -101,7 +101,7 @@ fn state_to_persist(state: &mut State, op: &Op) -> PersistentState {
         }
         Op::Clone(_) => return replacement_state(state, false),
         Op::Rewind(_) => return replacement_state(state, true),
-        Op::SetAside => return PersistentState { highest, ..PersistentState::default() },
+        Op::Quarantine => return PersistentState { highest, ..PersistentState::default() },
         Op::Follow(_) => state.local.prepare_to_follow(state.store.view()),
         Op::Promote | Op::StartInPlace => {
             if let Some(lease) = state.lease.get() {
@@ -109,7 +109,13 @@ fn state_to_persist(state: &mut State, op: &Op) -> PersistentState {
             }
         }
         Op::CloseSources => state.local.prepare_to_seal(epoch),
-        Op::Look | Op::StartStandby | Op::Require(_) | Op::Settle | Op::Checkpoint | Op::Stop | Op::Kill => {}
+        Op::Probe
+        | Op::StartStandby
+        | Op::Require(_)
+        | Op::FinishPromotion
+        | Op::Checkpoint
+        | Op::Stop
+        | Op::Kill => {}
     }
     state.local.persistent().clone()
 }
@@ -126,8 +132,8 @@ fn replacement_state(state: &mut State, rewinding: bool) -> PersistentState {
         lineage: lineage::path(state.store.view(), epoch).unwrap_or_default(),
         highest: state.local.highest_epoch(),
         led: Epoch(0),
-        pledged: if rewinding { state.local.persistent().pledged } else { possible_seal },
-        mending: rewinding,
+        sealed: if rewinding { state.local.persistent().sealed } else { possible_seal },
+        rewinding,
     }
 }
 

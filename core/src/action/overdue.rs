@@ -3,7 +3,7 @@
 //! A request can be overdue because a server of the store has failed, or because the store or this host is slow. Repeating it soon
 //! covers the first case, and waiting for it nevertheless covers the second.
 
-use super::output::Output;
+use super::outputs::Outputs;
 use super::{lease, store};
 use crate::protocol::records::Key;
 use crate::protocol::timer::{Timer, Timers};
@@ -13,11 +13,11 @@ use crate::state::lease::SentHeartbeat;
 use crate::types::{OpId, Time};
 
 fn overdue_at(state: &State, sent: Time) -> Time {
-    sent + state.config().store_patience
+    sent + state.config().store_timeout
 }
 
 /// Treats overdue requests as timed out, but keeps them for [`on_response`].
-pub(crate) fn expire(state: &mut State, out: &mut Output) {
+pub(crate) fn expire(state: &mut State, out: &mut Outputs) {
     let now = out.now;
     let is_overdue = |state: &State, sent| now >= overdue_at(state, sent);
     let id = state
@@ -38,7 +38,7 @@ pub(crate) fn expire(state: &mut State, out: &mut Output) {
 /// Applies the response if it belongs to an overdue request, and returns it otherwise.
 pub(crate) fn on_response(
     state: &mut State,
-    out: &mut Output,
+    out: &mut Outputs,
     id: OpId,
     response: Response,
 ) -> Option<Response> {
@@ -57,11 +57,11 @@ pub(crate) fn on_response(
 }
 
 /// A response that shows that one of the open heartbeats has committed settles all of them. Any other settles nothing.
-fn on_heartbeat_result(state: &mut State, out: &mut Output, heartbeat: SentHeartbeat, result: TxnResult) {
+fn on_heartbeat_result(state: &mut State, out: &mut Outputs, heartbeat: SentHeartbeat, result: TxnResult) {
     let expected = state.lease.get().map(|lease| lease.heartbeat_revision());
     match result {
         TxnResult::Unknown => {}
-        TxnResult::Refused(view) if Some(view.revision(&Key::Beat)) <= expected => {
+        TxnResult::Refused(view) if Some(view.revision(&Key::Heartbeat)) <= expected => {
             store::apply_view(state, out.now, view, heartbeat.floor)
         }
         TxnResult::Committed(_) | TxnResult::Refused(_) => {
@@ -74,6 +74,6 @@ fn on_heartbeat_result(state: &mut State, out: &mut Output, heartbeat: SentHeart
 pub(crate) fn timers(state: &State, timers: &mut Timers) {
     let heartbeat = state.lease.in_flight().map(|heartbeat| heartbeat.sent);
     for sent in heartbeat.into_iter().chain(state.store.reading_since()) {
-        timers.add(overdue_at(state, sent), Timer::Again);
+        timers.add(overdue_at(state, sent), Timer::Retry);
     }
 }

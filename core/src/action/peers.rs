@@ -2,9 +2,9 @@
 
 use super::failsafe;
 use super::inquiry::ask;
-use super::output::Output;
+use super::outputs::Outputs;
+use crate::protocol::event::Event;
 use crate::protocol::inquiry::{Answer, Inquiry, Question};
-use crate::protocol::notice::Notice;
 use crate::protocol::peer::{FailsafeGrant, FailsafeRequest, ProbeResult};
 use crate::protocol::timer::{Timer, Timers};
 use crate::query::{self, early_failover, health, successor, timing};
@@ -13,14 +13,14 @@ use crate::state::State;
 use crate::state::inquiries::Purpose;
 use crate::types::{Name, Span, Time};
 
-pub(crate) fn send_due(state: &mut State, out: &mut Output) {
+pub(crate) fn send_due(state: &mut State, out: &mut Outputs) {
     probe_leader(state, out);
     request_grants(state, out);
     query_successors(state, out);
     state.peers.limit_pauses(out.now + timing::longest_pause(state));
 }
 
-fn probe_leader(state: &mut State, out: &mut Output) {
+fn probe_leader(state: &mut State, out: &mut Outputs) {
     if state.peers.may_probe(out.now)
         && !state.inquiries.awaits(Purpose::EarlyFailover)
         && let Some(leader) = early_failover::probe_target(state, out.now - timing::paced(state, PROBE_DELAY))
@@ -34,7 +34,7 @@ fn grant_delay(state: &State) -> Span {
     if query::failsafe::is_active(state) { Span::ZERO } else { timing::paced(state, FAILSAFE_DELAY) }
 }
 
-fn request_grants(state: &mut State, out: &mut Output) {
+fn request_grants(state: &mut State, out: &mut Outputs) {
     let Some(request) = early_failover::failsafe_request(state, out.now - grant_delay(state)) else { return };
     let FailsafeRequest { epoch, nonce, end, members } = request;
     let ttl = early_failover::grant_duration(state, out.now);
@@ -47,7 +47,13 @@ fn request_grants(state: &mut State, out: &mut Output) {
     }
 }
 
-fn on_grant_answer(state: &mut State, out: &mut Output, grant: FailsafeGrant, duration: Span, granted: bool) {
+fn on_grant_answer(
+    state: &mut State,
+    out: &mut Outputs,
+    grant: FailsafeGrant,
+    duration: Span,
+    granted: bool,
+) {
     // A member that restarts assumes a grant of the TTL in the lease record, which may have been lowered since the request.
     let is_current = state.lease.epoch() == Some(grant.epoch) && state.settings.had_current_ttl(grant.asked);
     if granted && is_current {
@@ -67,7 +73,7 @@ fn on_grant_answer(state: &mut State, out: &mut Output, grant: FailsafeGrant, du
     }
 }
 
-fn query_successors(state: &mut State, out: &mut Output) {
+fn query_successors(state: &mut State, out: &mut Outputs) {
     let members = successor::peers_to_query(state, out.now, state.peers.backlog());
     if members.is_empty() {
         state.peers.end_queries();
@@ -80,7 +86,7 @@ fn query_successors(state: &mut State, out: &mut Output) {
     }
 }
 
-pub(crate) fn on_answer(state: &mut State, out: &mut Output, inquiry: Inquiry, answer: Answer) {
+pub(crate) fn on_answer(state: &mut State, out: &mut Outputs, inquiry: Inquiry, answer: Answer) {
     let asked = inquiry.asked;
     match inquiry.question {
         Question::Liveness(_, epoch) => {
@@ -107,7 +113,7 @@ pub(crate) fn on_answer(state: &mut State, out: &mut Output, inquiry: Inquiry, a
 }
 
 /// Ends the query as soon as the answers suffice, so that a dead member causes no delay.
-fn on_candidacy(state: &mut State, out: &mut Output, member: Name, asked: Time, answer: Answer) {
+fn on_candidacy(state: &mut State, out: &mut Outputs, member: Name, asked: Time, answer: Answer) {
     let ttl = state.config().ttl;
     let candidacy = match answer {
         // In failsafe mode the store is unreachable, so a cached registration proves nothing.
@@ -125,9 +131,7 @@ fn on_candidacy(state: &mut State, out: &mut Output, member: Name, asked: Time, 
         state.election.note_successor(Some(asked));
         state.inquiries.cancel(Purpose::Successor);
     } else if state.lease.is_held() && !state.inquiries.awaits(Purpose::Successor) {
-        out.report(Notice::NoSuccessor {
-            live_standbys: state.peers.candidacies().keys().cloned().collect(),
-        });
+        out.emit(Event::NoSuccessor { live_standbys: state.peers.candidacies().keys().cloned().collect() });
     }
 }
 
@@ -135,7 +139,7 @@ fn on_candidacy(state: &mut State, out: &mut Output, member: Name, asked: Time, 
 pub(crate) fn timers(state: &State, timers: &mut Timers) {
     state.peers.timers(timers);
     if let Some(missing) = early_failover::probe_time(state) {
-        timers.add(missing + timing::paced(state, PROBE_DELAY), Timer::Again);
+        timers.add(missing + timing::paced(state, PROBE_DELAY), Timer::Retry);
     }
     let Some(lease) = state.lease.get() else { return };
     if let Some(hung) = health::hang_deadline(state) {
@@ -143,7 +147,7 @@ pub(crate) fn timers(state: &State, timers: &mut Timers) {
     }
     if let Some((overdue, interval)) = early_failover::grant_timing(state) {
         for due in lease.grants().values().map(|asked| *asked + interval).chain([overdue]) {
-            timers.add(due + grant_delay(state), Timer::Again);
+            timers.add(due + grant_delay(state), Timer::Retry);
         }
     }
 }

@@ -1,7 +1,7 @@
 //! Applies a new configuration to a running node. The safe order for lease timings is explained in [`crate::query::timing`].
 
-use super::output::Output;
-use crate::protocol::notice::Notice;
+use super::outputs::Outputs;
+use crate::protocol::event::Event;
 use crate::query::{lease, timing};
 use crate::state::State;
 use crate::state::settings::Adjustments;
@@ -67,8 +67,8 @@ pub(crate) fn apply_pending_without_lease(state: &mut State, now: Time) {
 }
 
 /// Reports a TTL that waits for the end of maintenance mode, unless it already did so `before` this input.
-pub(crate) fn report_frozen_ttl(state: &State, out: &mut Output, before: Option<Span>) {
+pub(crate) fn report_frozen_ttl(state: &State, out: &mut Outputs, before: Option<Span>) {
     if let Some(pending) = timing::frozen_ttl(state).filter(|ttl| Some(*ttl) != before) {
-        out.report(Notice::TtlPending { current: state.config().ttl, pending });
+        out.emit(Event::TtlPending { current: state.config().ttl, pending });
     }
 }

@@ -1,7 +1,7 @@
 //! Probes the hosts of the [remote standbys](crate::query::remote_standbys) that a leader waits for.
 
 use super::inquiry;
-use super::output::Output;
+use super::outputs::Outputs;
 use crate::protocol::inquiry::{Answer, Question};
 use crate::protocol::instance::Instance;
 use crate::protocol::timer::{Timer, Timers};
@@ -15,7 +15,7 @@ use alloc::vec::Vec;
 const PROBE_INTERVAL: Span = Span::millis(300);
 
 /// Begins, continues or ends the wait. This precedes the role's step, which chooses the synchronous standbys.
-pub(crate) fn update(state: &mut State, out: &mut Output) {
+pub(crate) fn update(state: &mut State, out: &mut Outputs) {
     if state.options().sites.is_none() {
         return state.remote_standbys.end_wait();
     }
@@ -52,7 +52,7 @@ pub(crate) fn on_answer(state: &mut State, question: Question, answer: &Answer) 
 
 pub(crate) fn timers(state: &State, timers: &mut Timers) {
     if let Some(wait) = state.remote_standbys.wait() {
-        timers.add(wait.next_probe.min(wait.until), Timer::Again);
-        timers.add(wait.until, Timer::Again);
+        timers.add(wait.next_probe.min(wait.until), Timer::Retry);
+        timers.add(wait.until, Timer::Retry);
     }
 }

@@ -4,12 +4,11 @@
 //! a manual failover may have replaced it.
 
 use super::operation;
-use super::output::Output;
-use crate::protocol::effect::Reply;
+use super::outputs::Outputs;
 use crate::protocol::event::Event;
 use crate::protocol::instance::Instance;
-use crate::protocol::notice::Notice;
 use crate::protocol::operation::{Failure, Op};
+use crate::protocol::output::Reply;
 use crate::protocol::records::Refusal;
 use crate::query::{early_failover, maintenance, rejoin, replication, switchover};
 use crate::state::State;
@@ -24,7 +23,7 @@ const STEP_TIMEOUT: Span = Span::secs(20);
 const LEAVE_SYNC_TIMEOUT: Span = Span::secs(5);
 
 /// Accepts or refuses a restart. A stopped server is started, even in maintenance mode or after failed starts.
-pub(crate) fn on_request(state: &mut State, out: &mut Output, request: RequestId) {
+pub(crate) fn on_request(state: &mut State, out: &mut Outputs, request: RequestId) {
     let step = match (state.role.get(), state.instance()) {
         (_, _) if would_stay_down(state, out.now) => {
             return out.reply(request, Reply::Refused(Refusal::NotEligible));
@@ -58,7 +57,7 @@ pub(crate) fn on_request(state: &mut State, out: &mut Output, request: RequestId
 }
 
 /// Begins a restart that loads the copies of logical slots, unless an election or an operator may need the running server.
-pub(crate) fn on_slot_copy(state: &mut State, out: &mut Output) {
+pub(crate) fn on_slot_copy(state: &mut State, out: &mut Outputs) {
     let streams =
         state.role.is_standby() && matches!(state.instance(), Instance::Standby { streaming: true, .. });
     let is_undisturbed = !state.requests.is_restarting() && !maintenance::is_paused(state);
@@ -69,30 +68,30 @@ pub(crate) fn on_slot_copy(state: &mut State, out: &mut Output) {
 }
 
 /// Begins a restart with the primary's limits, unless the operator is in charge.
-pub(crate) fn on_limits_too_low(state: &mut State, out: &mut Output) {
+pub(crate) fn on_limits_too_low(state: &mut State, out: &mut Outputs) {
     let is_undisturbed = !state.requests.is_restarting() && !state.maintenance.is_requested();
     if matches!(state.instance(), Instance::Standby { .. }) && is_undisturbed {
         on_request(state, out, RequestId(0));
         if state.requests.is_restarting() {
-            out.report(Notice::LimitsRestart);
+            out.emit(Event::LimitsRestart);
         }
     }
 }
 
 /// Stops a standby for its restart, once the leader has replaced it as a synchronous standby or has had time to.
-pub(crate) fn stop_standby(state: &mut State, out: &mut Output) {
+pub(crate) fn stop_standby(state: &mut State, out: &mut Outputs) {
     if state.requests.restart_step() == Some(RestartStep::Requested)
         && operation::can_start(state, out.now, &Op::Stop)
     {
         let is_listed = state.store.view().sync_role(state.me()).is_some();
         match state.requests.leaves_sync() {
             Some(until) if is_listed && out.now < until => return,
-            Some(_) if !is_listed => out.report(Notice::LeftSync),
+            Some(_) if !is_listed => out.emit(Event::LeftSync),
             _ => {}
         }
         if state.requests.is_restart_optional() {
             let postponed = replication::commits_need_me(state);
-            out.report(Notice::SlotRestart { postponed });
+            out.emit(Event::SlotRestart { postponed });
             if postponed {
                 return finish(state, out, Reply::Busy);
             }
@@ -110,17 +109,17 @@ fn would_stay_down(state: &State, now: Time) -> bool {
 }
 
 /// Stops PostgreSQL for the restart. From here on the node must start it again.
-pub(crate) fn stop_server(state: &mut State, out: &mut Output) {
+pub(crate) fn stop_server(state: &mut State, out: &mut Outputs) {
     operation::start(state, out, Op::Stop);
     if state.operations.running() == Some(&Op::Stop) {
         // The request does not expire while a longer stop is still running.
-        let stop = state.config().stop_patience.min(state.config().instance_patience);
+        let stop = state.config().stop_timeout.min(state.config().instance_timeout);
         state.requests.advance_restart(RestartStep::Stopped, out.now + stop + STEP_TIMEOUT);
     }
 }
 
 /// Continues a restart after its checkpoint. A failed checkpoint only makes the shutdown slower.
-pub(crate) fn on_checkpoint(state: &mut State, out: &mut Output) {
+pub(crate) fn on_checkpoint(state: &mut State, out: &mut Outputs) {
     let step = state.requests.restart_step();
     if maintenance::restart_needs_store(state, step) {
         finish(state, out, Reply::NoStore);
@@ -130,7 +129,7 @@ pub(crate) fn on_checkpoint(state: &mut State, out: &mut Output) {
 }
 
 /// Replies with the result of starting PostgreSQL. A start that was skipped as too late is retried instead.
-pub(crate) fn on_start_result(state: &mut State, out: &mut Output, failure: Option<&Failure>) {
+pub(crate) fn on_start_result(state: &mut State, out: &mut Outputs, failure: Option<&Failure>) {
     if !state.requests.is_restarting() || failure == Some(&Failure::TooLate) {
         return;
     }
@@ -142,7 +141,7 @@ pub(crate) fn on_start_result(state: &mut State, out: &mut Output, failure: Opti
 }
 
 /// Drops a restart that has timed out or was overtaken by a role change.
-pub(crate) fn expire(state: &mut State, out: &mut Output) {
+pub(crate) fn expire(state: &mut State, out: &mut Outputs) {
     let overdue = state.operations.is_idle() && state.requests.is_restart_overdue(out.now);
     if overdue || !(state.role.is_standby() || state.role.is_primary()) {
         finish(state, out, Reply::Unknown);
@@ -150,14 +149,14 @@ pub(crate) fn expire(state: &mut State, out: &mut Output) {
 }
 
 /// Drops a restart at shutdown, unless the node has already stopped the server or is starting it.
-pub(crate) fn cancel_for_exit(state: &mut State, out: &mut Output) {
+pub(crate) fn cancel_for_exit(state: &mut State, out: &mut Outputs) {
     let starting = state.operations.running().is_some_and(Op::starts_server);
     if !starting && state.requests.restart_step() != Some(RestartStep::Stopped) {
         finish(state, out, Reply::Unknown);
     }
 }
 
-fn finish(state: &mut State, out: &mut Output, reply: Reply) {
+fn finish(state: &mut State, out: &mut Outputs, reply: Reply) {
     if let Some(request) = state.requests.end_restart() {
         out.reply(request, reply);
     }

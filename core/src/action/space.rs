@@ -1,8 +1,8 @@
 //! Acts on the free space of the members. See [`policy::disk_space`](crate::policy::disk_space).
 
-use super::output::Output;
+use super::outputs::Outputs;
 use super::{operation, restart};
-use crate::protocol::notice::Notice;
+use crate::protocol::event::Event;
 use crate::protocol::operation::{Failure, Op};
 use crate::query::{early_failover, maintenance};
 use crate::rules::disk_space::{Restriction, restriction};
@@ -27,7 +27,7 @@ pub(crate) fn is_unfit(state: &mut State, now: Time) -> bool {
 
 /// Stops a standby that has used up its part of the reserve, or keeps it stopped. Returns whether it does. An election may need the
 /// standby, and in maintenance mode the operator decides.
-pub(crate) fn keep_standby_stopped(state: &mut State, out: &mut Output) -> bool {
+pub(crate) fn keep_standby_stopped(state: &mut State, out: &mut Outputs) -> bool {
     let conditions = state.host.conditions();
     let is_exhausted =
         conditions.has_reserve && restriction(conditions.space, false, &[]) == Restriction::Stopped;
@@ -40,9 +40,9 @@ pub(crate) fn keep_standby_stopped(state: &mut State, out: &mut Output) -> bool 
         restart::on_start_result(state, out, Some(&failure));
     } else if operation::can_start(state, out.now, &Op::Stop)
         // These may hang, and the standby keeps using space meanwhile.
-        || matches!(state.operations.running(), Some(Op::Look | Op::Follow(_) | Op::CloseSources))
+        || matches!(state.operations.running(), Some(Op::Probe | Op::Follow(_) | Op::CloseSources))
     {
-        out.report(Notice::StoppedForSpace);
+        out.emit(Event::StoppedForSpace);
         operation::preempt(state, out, Op::Stop);
     }
     true

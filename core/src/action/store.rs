@@ -1,10 +1,10 @@
 //! Sends requests to the store, and applies its responses and watch events.
 
 use super::inquiry::restart_probe;
-use super::output::Output;
-use crate::protocol::effect::Effect;
+use super::outputs::Outputs;
 use crate::protocol::event::NeedsOperator;
 use crate::protocol::instance::Instance;
+use crate::protocol::output::Output;
 use crate::protocol::records::{Key, LeaseRecord, Member, Record};
 use crate::protocol::transaction::{Request, Response, Txn, TxnResult};
 use crate::protocol::view::View;
@@ -19,36 +19,36 @@ use alloc::vec;
 use alloc::vec::Vec;
 
 /// Sends a request, unless one is in flight or the last one has just failed.
-pub(crate) fn send(state: &mut State, out: &mut Output, request: Request) {
+pub(crate) fn send(state: &mut State, out: &mut Outputs, request: Request) {
     if !state.store.can_send(out.now) {
         return;
     }
     let id = state.ids.next_op();
     let (put, timeout) = match &request {
         Request::Read => (Vec::new(), timing::response_timeout(state)),
-        Request::Transact(txn) => (txn.put.clone(), state.config().store_patience),
+        Request::Transact(txn) => (txn.put.clone(), state.config().store_timeout),
     };
     let unknown_timeline = state.local.unknown_timeline().filter(|_| request == Request::Read);
     state.store.begin_request(id, out.now, put, unknown_timeline);
-    out.push(Effect::Store { id, until: out.now + timeout, request });
+    out.push(Output::Store { id, until: out.now + timeout, request });
 }
 
 /// Writes records on the condition that they and the keys in `also` still have their cached revisions.
-pub(crate) fn write(state: &mut State, out: &mut Output, also: &[Key], put: Vec<Record>) {
+pub(crate) fn write(state: &mut State, out: &mut Outputs, also: &[Key], put: Vec<Record>) {
     let keys = put.iter().map(Record::key).chain(also.iter().cloned());
     let compare = keys.map(|key| (key.clone(), state.store.revision(&key))).collect();
     send(state, out, Request::Transact(Txn { compare, put }));
 }
 
 /// Reads all records if the view may be stale.
-pub(crate) fn refresh(state: &mut State, out: &mut Output) {
+pub(crate) fn refresh(state: &mut State, out: &mut Outputs) {
     if state.store.is_stale() {
         send(state, out, Request::Read);
     }
 }
 
 /// Publishes this member's data directory and priorities, so that the leader can list it in the quorum.
-pub(crate) fn publish_member(state: &mut State, out: &mut Output) {
+pub(crate) fn publish_member(state: &mut State, out: &mut Outputs) {
     let steady = (state.role.is_standby() || state.role.is_primary()) && !state.store.is_stale();
     if !steady
         || state.local.data_dir() == DataDirId(0)
@@ -72,7 +72,7 @@ pub(crate) fn on_response(state: &mut State, now: Time, id: OpId, response: Resp
     match response {
         Response::Read(Some(view)) => on_read(state, now, &request, view),
         Response::Transact(TxnResult::Committed(revision)) => {
-            let withdraws = |record: &Record| matches!(record, Record::Pledge(seal) if !seal.held);
+            let withdraws = |record: &Record| matches!(record, Record::WalSeal(seal) if !seal.held);
             // A member that has become a candidate again is about to publish a new seal.
             if !state.role.is_candidate() && request.put.iter().any(withdraws) {
                 state.local.note_seal_withdrawn();

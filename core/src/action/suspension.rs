@@ -4,18 +4,18 @@
 //! failsafe requests. A heartbeat commits only if the lease record is unchanged, and a member gives a grant only if it has taken
 //! part in no election. Either therefore shows that there is no successor, and renews the lease as it does before the deadline.
 
-use super::output::Output;
+use super::outputs::Outputs;
+use crate::protocol::event::Event;
 use crate::protocol::instance::Instance;
-use crate::protocol::message::Action;
-use crate::protocol::notice::Notice;
 use crate::protocol::operation::Op;
+use crate::protocol::output::Output;
 use crate::query::{lease, procedure, replication};
 use crate::state::State;
 use crate::state::disturbance::Disturbance;
 use crate::types::Time;
 
 /// Follows the kill deadline. Returns whether the leader keeps a lease that is about to end or has ended.
-pub(crate) fn update(state: &mut State, out: &mut Output, kill_deadline: Time) -> bool {
+pub(crate) fn update(state: &mut State, out: &mut Outputs, kill_deadline: Time) -> bool {
     if out.now < kill_deadline {
         return before_deadline(state, out);
     }
@@ -28,15 +28,15 @@ pub(crate) fn update(state: &mut State, out: &mut Output, kill_deadline: Time) -
     }
     if !state.lease.is_suspended() {
         state.lease.set_disturbance(Some(Disturbance::Suspended { until }));
-        out.report(Notice::PrimarySuspended { timeout: until.since(out.now) });
-        out.act(Action::Suspend { epoch, until });
+        out.emit(Event::PrimarySuspended { timeout: until.since(out.now) });
+        out.push(Output::Suspend { epoch, until });
     }
     true
 }
 
-fn before_deadline(state: &mut State, out: &mut Output) -> bool {
+fn before_deadline(state: &mut State, out: &mut Outputs) -> bool {
     if let Some(until) = state.lease.suspended_until() {
-        out.report(Notice::PrimaryResumed);
+        out.emit(Event::PrimaryResumed);
         let since = until - state.options().suspend_timeout.unwrap_or_default();
         state.health.skip_suspension(since, out.now, state.settings.config());
         state.lease.set_disturbance(Some(Disturbance::LeaseEnds));
@@ -44,7 +44,7 @@ fn before_deadline(state: &mut State, out: &mut Output) -> bool {
     let is_decided = state.lease.disturbance() == Some(Disturbance::LeaseEnds);
     if !lease::is_kill_deadline_near(state, out.now) {
         if is_decided {
-            let reconnected_by = out.now + state.config().handover_patience.times(3);
+            let reconnected_by = out.now + state.config().handover_timeout.times(3);
             state.lease.set_disturbance(Some(Disturbance::Over { reconnected_by }));
             state.replication.restart_grace_period(out.now);
         }
@@ -67,7 +67,7 @@ fn may_suspend(state: &State) -> bool {
     let may_run = matches!(state.instance(), Instance::Primary { .. } | Instance::Unknown);
     let keeps_running = matches!(
         state.operations.running(),
-        None | Some(Op::Look | Op::Require(_) | Op::Settle | Op::Checkpoint)
+        None | Some(Op::Probe | Op::Require(_) | Op::FinishPromotion | Op::Checkpoint)
     );
     let is_wanted = !state.requests.is_exiting() && !procedure::is_held(state);
     state.options().suspend_timeout.is_some()
@@ -81,7 +81,7 @@ fn may_suspend(state: &State) -> bool {
 /// Whether a standby has received asynchronous commits since the first missed heartbeat, so that a clean shutdown would send it the
 /// last ones.
 fn shutdown_saves_commits(state: &State) -> bool {
-    let missed = lease::confirmed_at(state).unwrap_or_default() + state.config().beat_every;
+    let missed = lease::confirmed_at(state).unwrap_or_default() + state.config().heartbeat_interval;
     !replication::is_synchronous(state) && state.replication.has_flushed_after(missed)
 }
 

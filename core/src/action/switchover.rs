@@ -1,9 +1,8 @@
 //! The leader's part of a switchover: check the target, write a checkpoint, then demote.
 
-use super::output::Output;
+use super::outputs::Outputs;
 use super::{demote, operation, restart};
 use crate::protocol::event::Event;
-use crate::protocol::notice::Notice;
 use crate::protocol::operation::Op;
 use crate::protocol::records::{Record, Refusal, Switchover};
 use crate::query::{heartbeat, maintenance, procedure, replication, switchover};
@@ -22,7 +21,7 @@ const RECONNECT_TIMEOUT: Span = Span::secs(10);
 const ONLY_SUCCESSOR_TIMEOUT: Span = Span::secs(36);
 
 /// Takes the next step of a requested switchover, or refuses it.
-pub(crate) fn advance(state: &mut State, out: &mut Output, request: &Switchover) {
+pub(crate) fn advance(state: &mut State, out: &mut Outputs, request: &Switchover) {
     if state.role.switching_to().is_some() {
         return checkpoint_before_stop(state, out);
     }
@@ -70,38 +69,38 @@ fn wait_for_catch_up(state: &mut State, now: Time, request: &Switchover) -> bool
 
 /// Begins or continues the wait of an exiting primary for its successor. A shutdown sends the remaining WAL only to connected
 /// standbys. The limit exceeds PostgreSQL's default `wal_retrieve_retry_interval`.
-pub(crate) fn wait_for_successor(state: &mut State, out: &mut Output) -> bool {
+pub(crate) fn wait_for_successor(state: &mut State, out: &mut Outputs) -> bool {
     let Some((standby, is_only)) = switchover::awaited_successor(state) else { return false };
     let standby = standby.clone();
     if state.role.exit_wait().is_none() {
         let is_last_chance = is_only && state.requests.is_running(&standby);
         let timeout =
-            if is_last_chance { ONLY_SUCCESSOR_TIMEOUT } else { state.config().handover_patience.times(6) };
+            if is_last_chance { ONLY_SUCCESSOR_TIMEOUT } else { state.config().handover_timeout.times(6) };
         state.role.begin_exit_wait(out.now + timeout);
-        out.report(Notice::AwaitsStandby { standby, timeout });
+        out.emit(Event::AwaitsStandby { standby, timeout });
     }
     state.role.exit_wait().is_some_and(|until| out.now < until)
 }
 
-fn refuse(state: &mut State, out: &mut Output, request: &Switchover, reason: Refusal) {
+fn refuse(state: &mut State, out: &mut Outputs, request: &Switchover, reason: Refusal) {
     out.emit(Event::SwitchoverRefused { why: reason });
     state.role.refuse_switchover(Switchover { refused: Some(reason), ..request.clone() });
 }
 
-/// Handles [`Message::PostponeSwitchover`](crate::Message::PostponeSwitchover). No older agent could read a new reason in the store.
-pub(crate) fn postpone(state: &mut State, out: &mut Output) {
+/// Handles [`Input::PostponeSwitchover`](crate::Input::PostponeSwitchover). No older agent could read a new reason in the store.
+pub(crate) fn postpone(state: &mut State, out: &mut Outputs) {
     if state.role.switching_to().is_none() || procedure::must_step_down(state) {
         return;
     }
     let Some(request) = switchover::request(state) else { return };
     state.role.set_switching_to(None);
     state.role.refuse_switchover(Switchover { refused: Some(Refusal::NotEligible), ..request });
-    out.report(Notice::SwitchoverPostponed);
+    out.emit(Event::SwitchoverPostponed);
 }
 
 /// Writes a checkpoint to shorten the shutdown. On a full disk it is skipped, because it would crash the server before the
 /// standbys have all WAL.
-pub(crate) fn checkpoint_before_stop(state: &mut State, out: &mut Output) {
+pub(crate) fn checkpoint_before_stop(state: &mut State, out: &mut Outputs) {
     if state.local.is_disk_full() {
         on_checkpoint(state, out);
     } else if state.operations.is_setting_sync_standbys() {
@@ -114,7 +113,7 @@ pub(crate) fn checkpoint_before_stop(state: &mut State, out: &mut Output) {
 }
 
 /// Continues a switchover, restart or shutdown after its checkpoint. A failed checkpoint only makes the shutdown slower.
-pub(crate) fn on_checkpoint(state: &mut State, out: &mut Output) {
+pub(crate) fn on_checkpoint(state: &mut State, out: &mut Outputs) {
     let target = state.role.switching_to().cloned();
     state.role.set_switching_to(None);
     restart::on_checkpoint(state, out);
@@ -150,12 +149,12 @@ pub(crate) fn on_checkpoint(state: &mut State, out: &mut Output) {
 /// write, so an exiting leader repeats its checkpoint first. It does not wait for the outcome.
 fn lists_new_standby(state: &State, now: Time) -> bool {
     let is_new = |name: &Name| state.store.quorum().is_some_and(|stored| !stored.members.contains_key(name));
-    let adds = |record: &Record| matches!(record, Record::Rule(record) if record.quorum.acks == 0 && record.quorum.members.keys().any(is_new));
+    let adds = |record: &Record| matches!(record, Record::Quorum(record) if record.quorum.acks == 0 && record.quorum.members.keys().any(is_new));
     let can_send = state.lease.in_flight().is_none() && !state.store.is_backing_off(now);
     can_send && heartbeat::due_records(state, now).iter().any(adds)
 }
 
-pub(crate) fn hand_over(state: &mut State, out: &mut Output, target: Name) {
+pub(crate) fn hand_over(state: &mut State, out: &mut Outputs, target: Name) {
     out.emit(Event::HandsOver { to: Some(target.clone()) });
     demote::begin(state, out, DemotionReason::HandOver(Some(target)));
 }

@@ -40,7 +40,7 @@ fn lease_invariants(state: &State, lease: &Lease, now: Time) {
         state.store.heartbeat().filter(|heartbeat| heartbeat.revision == lease.heartbeat_revision());
     let published = published.filter(|_| state.store.active_epoch() == lease.epoch);
     let least = published.map_or(Lsn(0), |heartbeat| heartbeat.end);
-    let decreases = |record: &Record| matches!(record, Record::Beat(heartbeat) if heartbeat.end < least);
+    let decreases = |record: &Record| matches!(record, Record::Heartbeat(heartbeat) if heartbeat.end < least);
     let in_flight = state.lease.in_flight().map_or(&[][..], |heartbeat| &heartbeat.put);
     assert!(!in_flight.iter().any(decreases), "the published end of the WAL decreases");
 }

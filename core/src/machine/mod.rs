@@ -1,18 +1,18 @@
-//! Runs one message through the state machine: apply it, step the role until it is stable, send what is due, check invariants.
+//! Runs one input through the state machine: apply it, step the role until it is stable, send what is due, check invariants.
 
 mod check;
 mod visit;
 
 pub(crate) use visit::visit;
 
-use crate::action::output::Output;
+use crate::action::outputs::Outputs;
 use crate::action::{
     self, command, comparison, crash, cut_off, failsafe, fencing, observe, operation, overdue, peers,
     reconfigure, remote_standbys, restart, store, suspension, switchover,
 };
 use crate::protocol::input::Input;
 use crate::protocol::inquiry::Answer;
-use crate::protocol::message::{Action, Message};
+use crate::protocol::output::Output;
 use crate::protocol::timer::{Timer, Timers};
 use crate::protocol::transaction::{Response, WatchEvent};
 use crate::query::{lease, maintenance, rollback, timing};
@@ -28,8 +28,8 @@ const STEPS_MAX: usize = 16;
 /// A wake-up that is later than this shows that the agent or its host was suspended.
 const SUSPEND_THRESHOLD: Span = Span::millis(500);
 
-pub(crate) fn step(state: &mut State, now: Time, message: Message) -> Vec<Action> {
-    let mut out = Output::new(now);
+pub(crate) fn step(state: &mut State, now: Time, input: Input) -> Vec<Output> {
+    let mut out = Outputs::new(now);
     let frozen_ttl = timing::frozen_ttl(state);
     allow_for_suspension(state, now);
     failsafe::extend_standby_grace(state, now);
@@ -38,35 +38,12 @@ pub(crate) fn step(state: &mut State, now: Time, message: Message) -> Vec<Action
     while let Some(id) = state.inquiries.first_expired(now) {
         on_answer(state, &mut out, id, Answer::Unknown);
     }
-    match message {
-        Message::Answer(id, answer) => on_answer(state, &mut out, id, answer),
-        Message::ReplayBacklog(bytes) => state.peers.set_backlog(bytes),
-        Message::Absence(duration) => reconfigure::on_absence(state, now, duration),
-        Message::SlotCopyAwaitsRestart => restart::on_slot_copy(state, &mut out),
-        Message::LimitsTooLow => restart::on_limits_too_low(state, &mut out),
-        Message::Conditions(conditions) => state.host.set_conditions(conditions),
-        Message::Address(address, standbys) => state.host.observe_address(now, address, standbys),
-        Message::Reverted(data_dir) => state.rollback.set_reverted(Some(data_dir)),
-        Message::StorageFails(fails) => state.host.set_storage_fails(fails),
-        Message::HostUnreachable(name) => state.remote_standbys.note_probe(name, false),
-        Message::Hold(held) => state.requests.set_held(held),
-        Message::PostponeSwitchover => switchover::postpone(state, &mut out),
-        Message::Found(finding) => state.host.note_finding(finding),
-        Message::Release(release) => state.cut_off.set_release(Some(release)),
-        Message::RunningMembers(names) => state.requests.set_running_members(names),
-        Message::Input(input) => apply(state, &mut out, input),
-        Message::Configure(config, options) => {
-            if let Some(options) = options {
-                state.settings.set_options(options);
-            }
-            reconfigure::apply(state, now, &config);
-        }
-    }
+    apply(state, &mut out, input);
     observe::keep_successors(state, now);
     advance(state, &mut out);
     reconfigure::report_frozen_ttl(state, &mut out, frozen_ttl);
     check::invariants(state, now);
-    out.into_actions()
+    out.into_vec()
 }
 
 /// Allows one more probe after the agent was suspended, because PostgreSQL may have been working all the time. This happens once
@@ -83,22 +60,43 @@ fn allow_for_suspension(state: &mut State, now: Time) {
     }
 }
 
-fn apply(state: &mut State, out: &mut Output, input: Input) {
+fn apply(state: &mut State, out: &mut Outputs, input: Input) {
     match input {
         Input::Wake => {}
-        Input::News(WatchEvent::Changed(revision, records)) => {
+        Input::Watch(WatchEvent::Changed(revision, records)) => {
             store::apply_records(state, out.now, records, revision)
         }
-        Input::News(WatchEvent::Interrupted) => state.store.mark_stale(Epoch(u32::MAX)),
-        Input::Answered(id, response) => on_store_response(state, out, id, response),
+        Input::Watch(WatchEvent::Interrupted) => state.store.mark_stale(Epoch(u32::MAX)),
+        Input::Response(id, response) => on_store_response(state, out, id, response),
         Input::Performed(id, result) => observe::on_result(state, out, id, result),
         Input::Instance(observation) => observe::on_probe(state, out.now, observation),
         Input::Guard(report) => fencing::on_guard_report(state, out, report),
-        Input::Operator(request, command) => command::on_command(state, out, request, command),
+        Input::Command(request, command) => command::on_command(state, out, request, command),
+        Input::Answer(id, answer) => on_answer(state, out, id, answer),
+        Input::ReplayBacklog(bytes) => state.peers.set_backlog(bytes),
+        Input::Absence(duration) => reconfigure::on_absence(state, out.now, duration),
+        Input::SlotCopyAwaitsRestart => restart::on_slot_copy(state, out),
+        Input::LimitsTooLow => restart::on_limits_too_low(state, out),
+        Input::Conditions(conditions) => state.host.set_conditions(conditions),
+        Input::Address(address, standbys) => state.host.observe_address(out.now, address, standbys),
+        Input::Reverted(data_dir) => state.rollback.set_reverted(Some(data_dir)),
+        Input::StorageFails(fails) => state.host.set_storage_fails(fails),
+        Input::HostUnreachable(name) => state.remote_standbys.note_probe(name, false),
+        Input::Hold(held) => state.requests.set_held(held),
+        Input::PostponeSwitchover => switchover::postpone(state, out),
+        Input::Found(finding) => state.host.note_finding(finding),
+        Input::Release(release) => state.cut_off.set_release(Some(release)),
+        Input::RunningMembers(names) => state.requests.set_running_members(names),
+        Input::Configure(config, options) => {
+            if let Some(options) = options {
+                state.settings.set_options(options);
+            }
+            reconfigure::apply(state, out.now, &config);
+        }
     }
 }
 
-fn on_answer(state: &mut State, out: &mut Output, id: OpId, answer: Answer) {
+fn on_answer(state: &mut State, out: &mut Outputs, id: OpId, answer: Answer) {
     let Some((purpose, inquiry)) = state.inquiries.close(id) else { return };
     match purpose {
         Purpose::Comparison => comparison::on_answer(state, &inquiry.question, &answer),
@@ -111,7 +109,7 @@ fn on_answer(state: &mut State, out: &mut Output, id: OpId, answer: Answer) {
     }
 }
 
-fn on_store_response(state: &mut State, out: &mut Output, id: OpId, response: Response) {
+fn on_store_response(state: &mut State, out: &mut Outputs, id: OpId, response: Response) {
     let Some(response) = overdue::on_response(state, out, id, response) else { return };
     match response {
         Response::Transact(result) => match state.lease.take_in_flight(id) {
@@ -122,7 +120,7 @@ fn on_store_response(state: &mut State, out: &mut Output, id: OpId, response: Re
     }
 }
 
-fn advance(state: &mut State, out: &mut Output) {
+fn advance(state: &mut State, out: &mut Outputs) {
     overdue::expire(state, out);
     action::reverted::check(state, out);
     action::lease::check(state, out);
@@ -157,7 +155,7 @@ fn advance(state: &mut State, out: &mut Output) {
 pub(crate) fn deadline(state: &State, now: Time) -> Option<(Time, Timer)> {
     let mut timers = Timers::after(now);
     if state.store.last_read().is_none() && state.store.can_send(now) && state.operations.is_idle() {
-        timers.add(now + Span(1), Timer::Begin);
+        timers.add(now + Span(1), Timer::Start);
     }
     state.store.timers(&mut timers);
     state.operations.timers(&mut timers);

@@ -41,6 +41,6 @@ fn election_turns(state: &State) -> Vec<Span> {
             let early = Some(record.suspect_after).filter(|after| *after > Span::ZERO);
             [Span::ZERO].into_iter().chain(early).chain([lease::leader_timeout(state, record)]).collect()
         }
-        Some(_) => (0..4).map(|turn| state.config().handover_patience.times(turn)).collect(),
+        Some(_) => (0..4).map(|turn| state.config().handover_timeout.times(turn)).collect(),
     }
 }

@@ -35,7 +35,7 @@ pub struct History {
 impl History {
     /// The history of the last activated leader. A promotion that is not activated yet may still be abandoned.
     pub fn elected(view: &View) -> Option<History> {
-        History::of(view, view.rule.as_ref()?.epoch)
+        History::of(view, view.quorum_record.as_ref()?.epoch)
     }
 
     /// The history of `timeline`; `None` unless the store has all its switch points.

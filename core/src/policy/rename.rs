@@ -26,25 +26,25 @@ pub fn records(view: &View, old: &Name, new: &Name, id: DataDirId) -> Result<Vec
         return Ok(Vec::new());
     };
     let is_known = view.members.get(new).is_some_and(|member| member.copy == id);
-    let is_listed = view.rule.as_ref().is_some_and(|record| {
+    let is_listed = view.quorum_record.as_ref().is_some_and(|record| {
         let mut listed = record.quorum.members.iter().chain([(&record.leader, &record.leader_copy)]);
         listed.any(|(name, copy)| name == new && *copy != id)
     });
-    if is_listed || !is_known && view.reign.as_ref().is_some_and(|lease| lease.holder == *new) {
+    if is_listed || !is_known && view.lease.as_ref().is_some_and(|lease| lease.holder == *new) {
         return Err(NameInUse);
     }
     let mut records = Vec::new();
     if !is_known {
         records.push(Record::Member(Member { name: new.clone(), ..Member::clone(member) }));
     }
-    if let Some(lease) = view.reign.as_ref().filter(|lease| lease.holder == *old) {
-        records.push(Record::Reign(LeaseRecord { holder: new.clone(), ..LeaseRecord::clone(lease) }));
+    if let Some(lease) = view.lease.as_ref().filter(|lease| lease.holder == *old) {
+        records.push(Record::Lease(LeaseRecord { holder: new.clone(), ..LeaseRecord::clone(lease) }));
         let epoch = view.epochs.get(&lease.epoch).filter(|record| record.holder == *old);
         records.extend(
             epoch.map(|it| Record::Epoch(EpochRecord { holder: new.clone(), ..EpochRecord::clone(it) })),
         );
     }
-    if let Some(stored) = &view.rule {
+    if let Some(stored) = &view.quorum_record {
         let mut record = QuorumRecord::clone(stored);
         if record.leader == *old && record.leader_copy == id {
             record.leader = new.clone();
@@ -54,7 +54,7 @@ pub fn records(view: &View, old: &Name, new: &Name, id: DataDirId) -> Result<Vec
             record.quorum.members.remove(old);
             record.quorum.members.insert(new.clone(), id);
         }
-        records.extend((record != *stored.value).then_some(Record::Rule(record)));
+        records.extend((record != *stored.value).then_some(Record::Quorum(record)));
     }
     Ok(records)
 }
@@ -75,10 +75,10 @@ mod tests {
         let (epoch, nonce, boot, machine) = (Epoch(1), Nonce(5), Incarnation(6), MachineId(7));
         let (holder, ttl, suspect_after) = (Name::from("a"), FOREVER, Span::ZERO);
         let lease = LeaseRecord { epoch, holder, boot, machine, nonce, ttl, suspect_after, released: None };
-        view.put(Record::Reign(lease), Revision(1));
+        view.put(Record::Lease(lease), Revision(1));
         let quorum = Quorum { members: [("b".into(), DataDirId(2))].into(), acks: 1 };
         view.put(
-            Record::Rule(QuorumRecord { epoch, leader: "a".into(), leader_copy: DataDirId(1), quorum }),
+            Record::Quorum(QuorumRecord { epoch, leader: "a".into(), leader_copy: DataDirId(1), quorum }),
             Revision(1),
         );
         view
@@ -96,14 +96,14 @@ mod tests {
     fn only_the_name_changes() {
         let before = cluster();
         let leader = renamed(before.clone(), "a", "x", 1).unwrap();
-        assert_eq!(leader.reign.as_ref().unwrap().holder.as_str(), "x");
-        assert_eq!(leader.rule.as_ref().unwrap().leader.as_str(), "x");
+        assert_eq!(leader.lease.as_ref().unwrap().holder.as_str(), "x");
+        assert_eq!(leader.quorum_record.as_ref().unwrap().leader.as_str(), "x");
         let standby = renamed(before.clone(), "b", "x", 2).unwrap();
         assert!(standby.sync_role(&"x".into()).is_some() && standby.sync_role(&"b".into()).is_none());
-        assert_eq!(standby.reign, before.reign);
+        assert_eq!(standby.lease, before.lease);
         for (view, old, id) in [(leader, "a", 1), (standby, "b", 2)] {
             let back = renamed(view, "x", old, id).unwrap();
-            assert_eq!((&back.reign, &back.rule), (&before.reign, &before.rule));
+            assert_eq!((&back.lease, &back.quorum_record), (&before.lease, &before.quorum_record));
         }
     }
 
@@ -116,6 +116,6 @@ mod tests {
         );
         assert_eq!(renamed(cluster(), "c", "a", 3), Err(NameInUse));
         assert_eq!(renamed(cluster(), "a", "b", 1), Err(NameInUse));
-        assert_eq!(renamed(cluster(), "c", "x", 3).unwrap().rule, cluster().rule);
+        assert_eq!(renamed(cluster(), "c", "x", 3).unwrap().quorum_record, cluster().quorum_record);
     }
 }

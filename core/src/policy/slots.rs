@@ -57,7 +57,7 @@ impl SlotRetention {
                 continue;
             }
             let is_electable = view
-                .rule
+                .quorum_record
                 .as_ref()
                 .is_some_and(|it| it.leader == *name || it.quorum.members.contains_key(name));
             let set =
@@ -105,7 +105,7 @@ mod tests {
         }
         let quorum = Quorum { members: [("b".into(), DataDirId(1))].into(), acks: 0 };
         let record = QuorumRecord { epoch: Epoch(1), leader: "a".into(), leader_copy: DataDirId(1), quorum };
-        view.put(Record::Rule(record), Revision(2));
+        view.put(Record::Quorum(record), Revision(2));
         let mut retention = SlotRetention::default();
         let plan = retention.plan(Time(0), &view, &names("d"), &names("d"), TTL);
         assert_eq!((plan.create, plan.keep_existing), (names("a b d"), names("c")));

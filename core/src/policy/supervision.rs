@@ -213,7 +213,7 @@ impl CrashRecovery {
         if activity != RecoveryActivity::Idle {
             self.last_active = now;
         }
-        let overdue = config.restarts_max == 0 || now.since(self.began) >= config.start_patience;
+        let overdue = config.restarts_max == 0 || now.since(self.began) >= config.start_timeout;
         Signals {
             recovering: overdue || now.since(self.last_active) >= self.stall_timeout,
             recovery_advanced: activity == RecoveryActivity::Advanced && !overdue,
@@ -392,7 +392,7 @@ mod tests {
     #[test]
     fn crash_recovery_works_until_it_stalls_or_is_overdue() {
         use RecoveryActivity::{Advanced, Idle, WaitsForDisk};
-        let mut config = Config { start_patience: Span::secs(100), ..Config::new("a".into(), Span::secs(5)) };
+        let mut config = Config { start_timeout: Span::secs(100), ..Config::new("a".into(), Span::secs(5)) };
         let mut recovery = CrashRecovery::new(at(0), Span::secs(10));
         let mut works = |second, activity, config: &Config| {
             Signals { server_replied: true, ..recovery.observe(at(second), activity, config) }.is_working()

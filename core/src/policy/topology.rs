@@ -168,11 +168,11 @@ impl Topology {
     ///
     /// A synchronous standby stays with the leader until the leader has replaced it, so that no commit waits in vain.
     pub fn route(&self, me: &Name, view: &View, avoided: Option<&Name>) -> Upstream {
-        let quorum = view.rule.as_ref().map(|record| &record.quorum);
+        let quorum = view.quorum_record.as_ref().map(|record| &record.quorum);
         if quorum.is_some_and(|quorum| quorum.acks > 0 && quorum.members.contains_key(me)) {
             return Upstream::Leader;
         }
-        let is_released = view.reign.as_ref().is_some_and(|lease| lease.released.is_some());
+        let is_released = view.lease.as_ref().is_some_and(|lease| lease.released.is_some());
         match self.configured(me) {
             Upstream::Member(named) if avoided == Some(&named) => Upstream::Leader,
             // While the leader is writing, `me` may never catch up with its upstream.

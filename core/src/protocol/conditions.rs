@@ -58,7 +58,7 @@ pub enum Standbys {
     Disconnected,
 }
 
-/// The subject of a [`Message::Found`](crate::Message::Found). It holds until the next one of its kind.
+/// The subject of a [`Input::Found`](crate::Input::Found). It holds until the next one of its kind.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(rename_all = "snake_case"))]
 pub enum Finding {

@@ -3,7 +3,9 @@
 use super::instance::Foreign;
 use super::operation::{Failure, Op};
 use super::records::Refusal;
-use crate::types::{Epoch, Name, Position, Span, SystemId};
+use crate::types::{Epoch, Lsn, Name, Position, Span, SystemId};
+use alloc::string::String;
+use alloc::vec::Vec;
 
 /// A decision or observation worth reporting. `Display` gives the log message.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -15,35 +17,44 @@ pub enum Event {
     /// An operator forced a failover to this member, accepting the loss of WAL between `ours` and `published`.
     Consented { ours: Position, published: Position },
     /// The lease of the leader `holder` expired; its last heartbeat was seen `after` ago.
-    Lapsed { holder: Name, after: Span },
+    #[cfg_attr(feature = "serde", serde(rename = "lapsed"))]
+    LeaseExpired { holder: Name, after: Span },
     /// The leader `holder` released its lease.
     SawRelease { holder: Name },
     /// The leader `holder` sends no heartbeats and fails a direct probe, so an early failover begins.
-    HolderIsSilent { holder: Name },
+    #[cfg_attr(feature = "serde", serde(rename = "holder_is_silent"))]
+    LeaderUnresponsive { holder: Name },
     /// This member, whose WAL ends at `position`, claims the lease for `epoch` on the grounds of `right`.
-    Stands { epoch: Epoch, right: Eligibility, position: Position },
+    #[cfg_attr(feature = "serde", serde(rename = "stands"))]
+    ClaimsLease { epoch: Epoch, right: Eligibility, position: Position },
     /// This member waits for the better candidate `best`, whose WAL ends at `theirs`.
     NotBest { best: Name, theirs: Position, ours: Position },
     /// This member is not elected because it lags by `behind` bytes, more than the limit `bound`.
     TooFarBehind { behind: u64, bound: u64 },
     /// A lossless election needs WAL seals from `needed` members, and only `have` have published one.
-    LacksPledges { have: usize, needed: usize },
+    #[cfg_attr(feature = "serde", serde(rename = "lacks_pledges"))]
+    LacksWalSeals { have: usize, needed: usize },
     /// The election is cancelled because the leader `holder` is alive.
-    HolderIsBack { holder: Name },
+    #[cfg_attr(feature = "serde", serde(rename = "holder_is_back"))]
+    LeaderAlive { holder: Name },
     /// This member acquired the lease for `epoch`. Without a renewal, PostgreSQL is killed in `fence_in`.
-    Took { epoch: Epoch, fence_in: Span },
+    #[cfg_attr(feature = "serde", serde(rename = "took"))]
+    Elected { epoch: Epoch, fence_in: Span },
     /// The member `to` won the election.
     LostElection { to: Name },
     /// A restarted agent resumed its lease for `epoch`.
     Resumed { epoch: Epoch },
     /// This member is the active primary of `epoch`, whose timeline branched at `fork`.
-    Leads { epoch: Epoch, fork: Position },
+    #[cfg_attr(feature = "serde", serde(rename = "leads"))]
+    BecamePrimary { epoch: Epoch, fork: Position },
     /// This member starts streaming from `source`, the leader of `epoch`.
     Follows { source: Name, epoch: Epoch },
     /// A heartbeat timed out. The lease is valid for another `authority_left`.
-    BeatMissed { authority_left: Span },
+    #[cfg_attr(feature = "serde", serde(rename = "beat_missed"))]
+    HeartbeatMissed { authority_left: Span },
     /// The leader entered failsafe mode.
-    LivesOnPromises,
+    #[cfg_attr(feature = "serde", serde(rename = "lives_on_promises"))]
+    EnteredFailsafe,
     /// The lease could not be renewed, so the primary stops. The kill deadline is in `fence_in`.
     LeaseEnds { fence_in: Span },
     /// This member lost the lease, to the member `to` if that is known.
@@ -53,7 +64,8 @@ pub enum Event {
     /// The leader releases the lease because PostgreSQL cannot run as the primary.
     PrimaryGivenUp,
     /// The primary's disk is full, so it switches over to the member `to`.
-    LacksRoom { to: Name },
+    #[cfg_attr(feature = "serde", serde(rename = "lacks_room"))]
+    DiskFull { to: Name },
     /// The primary has shown no sign of working for `unproved`, so the leader kills it and releases the lease.
     PrimaryHangs { unproved: Span },
     /// The guard process is gone, so PostgreSQL is killed.
@@ -69,13 +81,15 @@ pub enum Event {
     /// This member released the lease; `clean` tells whether PostgreSQL shut down cleanly.
     Released { clean: bool },
     /// The local WAL, which ends at `position`, diverged from `epoch` at `left` and cannot be rewound. A re-clone follows.
-    NotContained { epoch: Epoch, position: Position, left: Option<Position> },
+    #[cfg_attr(feature = "serde", serde(rename = "not_contained"))]
+    CannotRewind { epoch: Epoch, position: Position, left: Option<Position> },
     /// The local WAL, which ends at `position`, diverged at `left` and is rewound to the member `to`.
     Rewinds { to: Name, left: Position, position: Position },
     /// The rewind finished, and the data directory can follow `epoch`.
     Rewound { epoch: Epoch },
     /// The WAL after `position` is missing on `source` and in the archive. A re-clone follows.
-    Starved { source: Name, position: Position },
+    #[cfg_attr(feature = "serde", serde(rename = "starved"))]
+    WalMissing { source: Name, position: Position },
     /// An operator requested a re-clone from `source`.
     Reinitializes { source: Name, position: Position },
     /// An operator requested a restart of PostgreSQL.
@@ -83,19 +97,89 @@ pub enum Event {
     /// A PostgreSQL operation failed.
     Failed { op: Op, why: Failure },
     /// This member takes no further action until an operator intervenes.
-    Froze { why: NeedsOperator },
+    #[cfg_attr(feature = "serde", serde(rename = "froze"))]
+    Halted { why: NeedsOperator },
     /// Maintenance mode is in effect on the leader, and the guard has no kill deadline.
-    LetGoOfFence,
+    #[cfg_attr(feature = "serde", serde(rename = "let_go_of_fence"))]
+    FencingDisabled,
     /// Maintenance mode has ended on the leader, and fencing is active again.
-    FencedAgain,
+    #[cfg_attr(feature = "serde", serde(rename = "fenced_again"))]
+    FencingEnabled,
     /// The store lost the lease record during maintenance mode. PostgreSQL keeps running.
-    LeftAlone,
+    #[cfg_attr(feature = "serde", serde(rename = "left_alone"))]
+    LeaseLostInMaintenance,
     /// The leader `holder` did not return after maintenance mode, and its PostgreSQL may be running unfenced.
-    Deserted { holder: Name },
+    #[cfg_attr(feature = "serde", serde(rename = "deserted"))]
+    LeaderMissing { holder: Name },
     /// The agent exits and leaves PostgreSQL as it is.
-    Went,
+    #[cfg_attr(feature = "serde", serde(rename = "went"))]
+    Detached,
     /// The agent exits after PostgreSQL has stopped.
     Stopped,
+    /// The primary has crashed, and a failover replaces the recovery, which would replay `replay_bytes` of WAL.
+    CrashFailover { replay_bytes: u64 },
+    /// The primary has crashed, and recovers in place although that may take long.
+    CrashRecovery { reason: RecoveryReason },
+    /// The primary hangs, and is kept because the `live_standbys` cannot elect a successor.
+    NoSuccessor { live_standbys: Vec<Name> },
+    /// The leader has chosen another synchronous standby, so that this one can restart.
+    LeftSync,
+    /// The standby restarts to load the copies of logical slots, or does not, because commits depend on it.
+    SlotRestart { postponed: bool },
+    /// The standby restarts with the primary's limits.
+    LimitsRestart,
+    /// The standby is stopped, because it has used up its part of the disk reserve.
+    StoppedForSpace,
+    /// The exiting primary waits up to `timeout` for `standby` to stream.
+    AwaitsStandby { standby: Name, timeout: Span },
+    /// The leader gives up its lease, because its host has lost the address at which PostgreSQL is reached.
+    AddressLost,
+    /// The primary is stopped, because it was started manually on an older copy of its data directory.
+    RevertedPrimary,
+    /// The leader gives up its lease, because a volume is read-only or returns I/O errors.
+    StorageFailed,
+    /// The primary hands over `to` a standby, because it cannot reach the store while the standbys can.
+    CutOff { to: Name },
+    /// The `pending` TTL replaces the `current` one only when maintenance mode ends.
+    TtlPending { current: Span, pending: Span },
+    /// The lease was not renewed in time. PostgreSQL is suspended, and is killed after `timeout`.
+    PrimarySuspended { timeout: Span },
+    /// The lease was renewed while PostgreSQL was suspended.
+    PrimaryResumed,
+    /// The leader keeps its role, because the switchover would abort transactions through a pooler.
+    SwitchoverPostponed,
+    /// Commits no longer wait for a standby outside the primary's `site`, although `synchronous_cross_site` asks for that.
+    CommitsStayInSite { site: String },
+    /// Each commit reaches another site again.
+    CommitsReachOtherSite,
+    /// Commits no longer wait for any standby, although a synchronous mode is configured.
+    CommitsAlone,
+    /// Commits wait for a standby again.
+    CommitsReplicated,
+    /// The local WAL has this `end`, but a member had `flushed` more. Storage has lost or damaged the rest.
+    LacksWal { end: Position, flushed: Lsn },
+}
+
+/// The reason why a failover cannot replace crash recovery.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+#[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(rename_all = "snake_case"))]
+pub enum RecoveryReason {
+    /// The primary's WAL, its slots or the standbys' positions could not be examined.
+    Unknown,
+    /// Too few standbys answer, or one has much WAL to replay.
+    Standbys,
+    /// The election may follow another quorum than the one that was examined.
+    QuorumChanges,
+    /// The winner may lack a commit. The WAL does not tell whether it was acknowledged, because any session can lower
+    /// `synchronous_commit`.
+    Commit,
+    /// An electable standby is not known to have a ready copy of a slot.
+    Slot {
+        /// The slot's name.
+        slot: String,
+        /// The standby.
+        standby: Name,
+    },
 }
 
 /// The grounds on which a member may be elected.
@@ -109,7 +193,8 @@ pub enum Eligibility {
     /// It has WAL of a later epoch whose leader held all acknowledged commits.
     Complete,
     /// In synchronous mode, it has the most WAL among enough members that have sealed their WAL.
-    Pledged,
+    #[cfg_attr(feature = "serde", serde(rename = "pledged"))]
+    Sealed,
     /// The leader shut down cleanly, and this member has received all of its WAL.
     HandedOver,
     /// An operator chose this member and accepted the possible data loss.
@@ -154,5 +239,5 @@ pub enum FieldValue {
     /// A yes-or-no value.
     Flag(bool),
     /// A name or an LSN.
-    Text(alloc::string::String),
+    Text(String),
 }

@@ -1,7 +1,7 @@
 //! The stable names of events, and their structured log fields.
 
 use super::event::{Eligibility, Event, FieldValue};
-use crate::types::{Epoch, Span};
+use crate::types::{Epoch, Name, Span};
 use alloc::string::ToString;
 use alloc::vec;
 use alloc::vec::Vec;
@@ -15,26 +15,26 @@ impl Event {
         match self {
             Event::ClaimedBootstrap => "claimed_bootstrap",
             Event::Consented { .. } => "consented",
-            Event::Lapsed { .. } => "lapsed",
+            Event::LeaseExpired { .. } => "lapsed",
             Event::SawRelease { .. } => "saw_release",
-            Event::HolderIsSilent { .. } => "holder_is_silent",
-            Event::Stands { .. } => "stands",
+            Event::LeaderUnresponsive { .. } => "holder_is_silent",
+            Event::ClaimsLease { .. } => "stands",
             Event::NotBest { .. } => "not_best",
             Event::TooFarBehind { .. } => "too_far_behind",
-            Event::LacksPledges { .. } => "lacks_pledges",
-            Event::HolderIsBack { .. } => "holder_is_back",
-            Event::Took { .. } => "took",
+            Event::LacksWalSeals { .. } => "lacks_pledges",
+            Event::LeaderAlive { .. } => "holder_is_back",
+            Event::Elected { .. } => "took",
             Event::LostElection { .. } => "lost_election",
             Event::Resumed { .. } => "resumed",
-            Event::Leads { .. } => "leads",
+            Event::BecamePrimary { .. } => "leads",
             Event::Follows { .. } => "follows",
-            Event::BeatMissed { .. } => "beat_missed",
-            Event::LivesOnPromises => "lives_on_promises",
+            Event::HeartbeatMissed { .. } => "beat_missed",
+            Event::EnteredFailsafe => "lives_on_promises",
             Event::LeaseEnds { .. } => "lease_ends",
             Event::LostLease { .. } => "lost_lease",
             Event::PrimaryDied { .. } => "primary_died",
             Event::PrimaryGivenUp => "primary_given_up",
-            Event::LacksRoom { .. } => "lacks_room",
+            Event::DiskFull { .. } => "lacks_room",
             Event::PrimaryHangs { .. } => "primary_hangs",
             Event::GuardLost => "guard_lost",
             Event::UnorderedPromotion { .. } => "unordered_promotion",
@@ -42,20 +42,41 @@ impl Event {
             Event::HandsOver { .. } => "hands_over",
             Event::SwitchoverRefused { .. } => "switchover_refused",
             Event::Released { .. } => "released",
-            Event::NotContained { .. } => "not_contained",
+            Event::CannotRewind { .. } => "not_contained",
             Event::Rewinds { .. } => "rewinds",
             Event::Rewound { .. } => "rewound",
-            Event::Starved { .. } => "starved",
+            Event::WalMissing { .. } => "starved",
             Event::Reinitializes { .. } => "reinitializes",
             Event::Restarts => "restarts",
             Event::Failed { .. } => "failed",
-            Event::Froze { .. } => "froze",
-            Event::LetGoOfFence => "let_go_of_fence",
-            Event::FencedAgain => "fenced_again",
-            Event::LeftAlone => "left_alone",
-            Event::Deserted { .. } => "deserted",
-            Event::Went => "went",
+            Event::Halted { .. } => "froze",
+            Event::FencingDisabled => "let_go_of_fence",
+            Event::FencingEnabled => "fenced_again",
+            Event::LeaseLostInMaintenance => "left_alone",
+            Event::LeaderMissing { .. } => "deserted",
+            Event::Detached => "went",
             Event::Stopped => "stopped",
+            Event::CrashFailover { .. } => "crash_failover",
+            Event::CrashRecovery { .. } => "crash_recovery",
+            Event::NoSuccessor { .. } => "no_successor",
+            Event::LeftSync => "left_sync",
+            Event::SlotRestart { .. } => "slot_restart",
+            Event::LimitsRestart => "limits_restart",
+            Event::StoppedForSpace => "stopped_for_space",
+            Event::AwaitsStandby { .. } => "awaits_standby",
+            Event::AddressLost => "address_lost",
+            Event::RevertedPrimary => "reverted_primary",
+            Event::StorageFailed => "storage_failed",
+            Event::CutOff { .. } => "cut_off",
+            Event::TtlPending { .. } => "ttl_pending",
+            Event::PrimarySuspended { .. } => "primary_suspended",
+            Event::PrimaryResumed => "primary_resumed",
+            Event::SwitchoverPostponed => "switchover_postponed",
+            Event::CommitsStayInSite { .. } => "commits_stay_in_site",
+            Event::CommitsReachOtherSite => "commits_reach_other_site",
+            Event::CommitsAlone => "commits_alone",
+            Event::CommitsReplicated => "commits_replicated",
+            Event::LacksWal { .. } => "lacks_wal",
         }
     }
 
@@ -65,14 +86,14 @@ impl Event {
             Event::Consented { ours, published } => {
                 vec![text("lsn", ours.lsn), text("leader_lsn", published.lsn)]
             }
-            Event::Lapsed { holder, after } => {
+            Event::LeaseExpired { holder, after } => {
                 vec![text("leader", holder), millis("heartbeat_age_ms", *after)]
             }
             Event::SawRelease { holder }
-            | Event::HolderIsSilent { holder }
-            | Event::HolderIsBack { holder }
-            | Event::Deserted { holder } => vec![text("leader", holder)],
-            Event::Stands { epoch, right, position } => {
+            | Event::LeaderUnresponsive { holder }
+            | Event::LeaderAlive { holder }
+            | Event::LeaderMissing { holder } => vec![text("leader", holder)],
+            Event::ClaimsLease { epoch, right, position } => {
                 vec![timeline(*epoch), text("eligibility", eligibility(*right)), text("lsn", position.lsn)]
             }
             Event::NotBest { best, theirs, ours } => {
@@ -81,18 +102,20 @@ impl Event {
             Event::TooFarBehind { behind, bound } => {
                 vec![number("lag_bytes", *behind), number("max_lag_bytes", *bound)]
             }
-            Event::LacksPledges { have, needed } => {
+            Event::LacksWalSeals { have, needed } => {
                 vec![number("members", *have as u64), number("members_needed", *needed as u64)]
             }
-            Event::Took { epoch, fence_in } => vec![timeline(*epoch), millis("kill_deadline_ms", *fence_in)],
+            Event::Elected { epoch, fence_in } => {
+                vec![timeline(*epoch), millis("kill_deadline_ms", *fence_in)]
+            }
             Event::LostElection { to } | Event::LostLease { to: Some(to) } => vec![text("leader", to)],
             Event::Resumed { epoch } | Event::Rewound { epoch } => vec![timeline(*epoch)],
-            Event::Leads { epoch, fork } => vec![timeline(*epoch), text("switch_lsn", fork.lsn)],
+            Event::BecamePrimary { epoch, fork } => vec![timeline(*epoch), text("switch_lsn", fork.lsn)],
             Event::Follows { source, epoch } => vec![text("leader", source), timeline(*epoch)],
-            Event::BeatMissed { authority_left } => vec![millis("lease_left_ms", *authority_left)],
+            Event::HeartbeatMissed { authority_left } => vec![millis("lease_left_ms", *authority_left)],
             Event::LeaseEnds { fence_in } => vec![millis("kill_deadline_ms", *fence_in)],
             Event::PrimaryDied { restart } => vec![number("attempt", u64::from(*restart))],
-            Event::LacksRoom { to } | Event::HandsOver { to: Some(to) } => vec![text("candidate", to)],
+            Event::DiskFull { to } | Event::HandsOver { to: Some(to) } => vec![text("candidate", to)],
             Event::PrimaryHangs { unproved } => vec![millis("unresponsive_ms", *unproved)],
             Event::UnorderedPromotion { position } => {
                 vec![timeline(position.epoch), text("lsn", position.lsn)]
@@ -101,18 +124,22 @@ impl Event {
                 vec![timeline(*found), number("expected_timeline", wanted.0.into())]
             }
             Event::Released { clean } => vec![("clean", FieldValue::Flag(*clean))],
-            Event::NotContained { position, left, .. } => {
+            Event::CannotRewind { position, left, .. } => {
                 let diverged = left.map(|left| text("diverged_lsn", left.lsn));
                 [text("lsn", position.lsn)].into_iter().chain(diverged).collect()
             }
             Event::Rewinds { to, left, position } => {
                 vec![text("leader", to), text("lsn", position.lsn), text("diverged_lsn", left.lsn)]
             }
-            Event::Starved { source, position } | Event::Reinitializes { source, position } => {
+            Event::WalMissing { source, position } | Event::Reinitializes { source, position } => {
                 vec![text("leader", source), text("lsn", position.lsn)]
             }
+            Event::NoSuccessor { live_standbys } => {
+                let names: Vec<&str> = live_standbys.iter().map(Name::as_str).collect();
+                vec![text("live_standbys", names.join(","))]
+            }
             Event::ClaimedBootstrap
-            | Event::LivesOnPromises
+            | Event::EnteredFailsafe
             | Event::LostLease { to: None }
             | Event::PrimaryGivenUp
             | Event::GuardLost
@@ -120,12 +147,32 @@ impl Event {
             | Event::SwitchoverRefused { .. }
             | Event::Restarts
             | Event::Failed { .. }
-            | Event::Froze { .. }
-            | Event::LetGoOfFence
-            | Event::FencedAgain
-            | Event::LeftAlone
-            | Event::Went
-            | Event::Stopped => Vec::new(),
+            | Event::Halted { .. }
+            | Event::FencingDisabled
+            | Event::FencingEnabled
+            | Event::LeaseLostInMaintenance
+            | Event::Detached
+            | Event::Stopped
+            | Event::CrashFailover { .. }
+            | Event::CrashRecovery { .. }
+            | Event::LeftSync
+            | Event::SlotRestart { .. }
+            | Event::LimitsRestart
+            | Event::StoppedForSpace
+            | Event::AwaitsStandby { .. }
+            | Event::AddressLost
+            | Event::RevertedPrimary
+            | Event::StorageFailed
+            | Event::CutOff { .. }
+            | Event::TtlPending { .. }
+            | Event::PrimarySuspended { .. }
+            | Event::PrimaryResumed
+            | Event::SwitchoverPostponed
+            | Event::CommitsStayInSite { .. }
+            | Event::CommitsReachOtherSite
+            | Event::CommitsAlone
+            | Event::CommitsReplicated
+            | Event::LacksWal { .. } => Vec::new(),
         }
     }
 }
@@ -135,7 +182,7 @@ fn eligibility(eligibility: Eligibility) -> &'static str {
         Eligibility::Leader => "previous_leader",
         Eligibility::Listed => "listed",
         Eligibility::Complete => "complete",
-        Eligibility::Pledged => "synchronous",
+        Eligibility::Sealed => "synchronous",
         Eligibility::HandedOver => "switchover",
         Eligibility::Consented => "manual",
     }

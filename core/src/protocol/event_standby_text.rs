@@ -10,16 +10,16 @@ impl Event {
     pub fn standby_cluster_message(&self) -> Option<String> {
         Some(match self {
             Event::ClaimedBootstrap => "the standby cluster is new; this node will copy its upstream".into(),
-            Event::Stands { position, .. } => {
+            Event::ClaimsLease { position, .. } => {
                 format!("requesting the lease as standby leader; local WAL ends at {position}")
             }
-            Event::Took { .. } => "acquired the leader lease; this node is now the standby leader".into(),
+            Event::Elected { .. } => "acquired the leader lease; this node is now the standby leader".into(),
             Event::Resumed { .. } => "resumed the lease as standby leader".into(),
             Event::Follows { source, .. } if source.as_str() == REMOTE => {
                 "following the upstream of the standby cluster".into()
             }
             Event::Follows { source, .. } => format!("following the standby leader {source}"),
-            Event::LivesOnPromises => "etcd unreachable; staying standby leader in failsafe mode".into(),
+            Event::EnteredFailsafe => "etcd unreachable; staying standby leader in failsafe mode".into(),
             Event::LostLease { .. } => {
                 "lost the lease as standby leader; PostgreSQL keeps running as a standby".into()
             }

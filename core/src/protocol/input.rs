@@ -1,21 +1,28 @@
 //! The inputs of a node.
 
+use super::conditions::{Conditions, Finding, LocalAddress, Standbys};
+use super::inquiry::Answer;
 use super::instance::Observation;
 use super::operation::OperationResult;
+use super::peer::Release;
 use super::transaction::{Response, WatchEvent};
-use crate::types::{Epoch, Lsn, Name, Nonce, OpId, RequestId, Span, Time};
+use crate::types::{Config, DataDirId, Epoch, Lsn, Name, Nonce, OpId, Options, RequestId, Span, Time};
+use alloc::sync::Arc;
+use alloc::vec::Vec;
 
-/// Information from the outside world, passed to a node as a [`Message`](crate::Message).
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+/// Anything that can change a node: the argument of [`Node::step`](crate::Node::step).
+#[derive(Clone, Debug, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(rename_all = "snake_case"))]
 pub enum Input {
     /// The time returned by [`Node::deadline`](crate::Node::deadline) has come. Late and spurious wake-ups
     /// are harmless.
     Wake,
     /// An event from the watch on the store.
-    News(WatchEvent),
+    #[cfg_attr(feature = "serde", serde(rename = "news"))]
+    Watch(WatchEvent),
     /// A store request was answered or timed out.
-    Answered(OpId, Response),
+    #[cfg_attr(feature = "serde", serde(rename = "answered"))]
+    Response(OpId, Response),
     /// A PostgreSQL operation finished or failed.
     Performed(OpId, OperationResult),
     /// The result of a periodic probe, or a report that PostgreSQL exited.
@@ -23,7 +30,52 @@ pub enum Input {
     /// The guard's state.
     Guard(Guard),
     /// A command from an operator or from another member.
-    Operator(RequestId, Command),
+    #[cfg_attr(feature = "serde", serde(rename = "operator"))]
+    Command(RequestId, Command),
+    /// New settings. Without options, the node keeps those that it has.
+    ///
+    /// The configuration must be [valid](Config::validate). Its `me`, `machine` and `paused` fields are ignored. All other settings
+    /// apply at once, except that a leader defers the lease timings (`ttl`, `drift`, `stop_budget`, `heartbeat_interval`, `store_timeout`,
+    /// `demote_lead` and `suspect_after`) until a heartbeat has published a lease that covers them.
+    Configure(Arc<Config>, Option<Options>),
+    /// The result of an [`Output::Ask`](crate::Output::Ask). It is ignored if the inquiry is no longer open.
+    Answer(OpId, Answer),
+    /// The bytes of WAL that the standby has received but not replayed. Changes below
+    /// [`BACKLOG_MARGIN`](crate::successor::BACKLOG_MARGIN) need not be reported.
+    ReplayBacklog(u64),
+    /// For how long no agent will renew the lease, as during a live upgrade; `None` once that is over. The node extends the lease.
+    Absence(Option<Span>),
+    /// The standby must restart to load the copy of a logical slot. The node does that unless commits depend on this member. It
+    /// replies to request 0.
+    SlotCopyAwaitsRestart,
+    /// The standby has paused replay, because a limit such as `max_connections` is lower than on the primary. The node restarts it,
+    /// and replies to request 0.
+    LimitsTooLow,
+    /// New measurements of the host. From the next observation on, they decide whether its disk counts as full.
+    Conditions(Conditions),
+    /// The members whose PostgreSQL is running or starting. An exiting primary gives them time to connect.
+    RunningMembers(Vec<Name>),
+    /// What has become of the address at which PostgreSQL is reached. It is reported about once a second while the address is missing,
+    /// and once when it is back. [`Node::address_verdict`](crate::Node::address_verdict) gives the result.
+    Address(LocalAddress, Standbys),
+    /// PostgreSQL runs on an older copy of this data directory. The caller reports that before the result of every probe, and refuses
+    /// to start such a copy itself. A primary is killed. A standby takes no part in elections, and is stopped when maintenance mode ends.
+    Reverted(DataDirId),
+    /// Whether a volume of PostgreSQL is read-only or returns I/O errors. A primary then shows no sign of working, and a standby is
+    /// not promoted.
+    StorageFails(bool),
+    /// The host of this remote standby has answered no connection request, so the primary need not wait for it.
+    HostUnreachable(Name),
+    /// A leader that cannot reach the store asks this standby to release its lease.
+    Release(Release),
+    /// Something that the caller has found out on its own.
+    Found(Finding),
+    /// Whether a [procedure](crate::policy::procedure) needs the cluster without a primary. A leader then shuts down and releases its
+    /// lease, no member is elected or gives a failsafe grant, and a stopped server stays down. Fencing stays in effect.
+    Hold(bool),
+    /// The shutdown for a requested switchover would abort transactions that its requester wants to keep. If the leader is writing
+    /// the checkpoint for it, it refuses the request as [`NotEligible`](crate::store::Refusal::NotEligible). An exit is not postponed.
+    PostponeSwitchover,
 }
 
 /// The state that the guard has acknowledged.
@@ -68,7 +120,8 @@ pub enum Command {
     /// Restart this member's PostgreSQL in the same role.
     Restart,
     /// A leader that cannot reach the store asks this member not to take part in an election (failsafe mode).
-    Promise {
+    #[cfg_attr(feature = "serde", serde(rename = "promise"))]
+    FailsafeRequest {
         /// The leader's epoch.
         epoch: Epoch,
         /// The nonce of that epoch.

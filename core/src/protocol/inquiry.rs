@@ -6,7 +6,7 @@ use crate::types::{Epoch, Lsn, Name, Nonce, OpId, Position, Span, Time};
 use alloc::collections::{BTreeMap, BTreeSet};
 use alloc::string::String;
 
-/// A question that the caller answers with a [`Message::Answer`](crate::Message::Answer). Several can be open at once, also
+/// A question that the caller answers with a [`Input::Answer`](crate::Input::Answer). Several can be open at once, also
 /// during an operation.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
@@ -33,12 +33,12 @@ pub enum Question {
     Candidacy(Name),
     /// Does this member accept a connection to its agent or its PostgreSQL? The epoch is the current one.
     Liveness(Name, Epoch),
-    /// Does `member` give a failsafe grant? The other fields are those of [`Command::Promise`](crate::Command::Promise).
+    /// Does `member` give a failsafe grant? The other fields are those of [`Command::FailsafeRequest`](crate::Command::FailsafeRequest).
     #[allow(missing_docs, reason = "the variant describes its fields")]
     Grant { member: Name, epoch: Epoch, nonce: Nonce, ttl: Span, end: Lsn },
     /// Can this member write to the store?
     StoreAccess(Name),
-    /// Has this member received the release, as a [`Message::Release`](crate::Message::Release)?
+    /// Has this member received the release, as a [`Input::Release`](crate::Input::Release)?
     Release(Name, Release),
     /// Where does this member's WAL end?
     WalEnd(Name),

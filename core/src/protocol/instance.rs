@@ -119,10 +119,12 @@ pub struct PersistentState {
     /// The epoch for which this member may have published a [WAL seal](crate::store::WalSeal); 0 once the
     /// seal is withdrawn.
     #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "is_none"))]
-    pub pledged: Epoch,
+    #[cfg_attr(feature = "serde", serde(rename = "pledged"))]
+    pub sealed: Epoch,
     /// A rewind is in progress. If it is interrupted, the data directory mixes two histories and is unusable.
     #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "core::ops::Not::not"))]
-    pub mending: bool,
+    #[cfg_attr(feature = "serde", serde(rename = "mending"))]
+    pub rewinding: bool,
 }
 
 #[cfg(feature = "serde")]

@@ -1,7 +1,6 @@
 //! The values that cross the core's boundary: inputs, effects, events, store records and status.
 
 pub(crate) mod conditions;
-pub(crate) mod effect;
 pub(crate) mod event;
 mod event_fields;
 mod event_standby_text;
@@ -9,10 +8,9 @@ mod event_text;
 pub(crate) mod input;
 pub(crate) mod inquiry;
 pub(crate) mod instance;
-pub(crate) mod message;
-pub(crate) mod notice;
 pub(crate) mod obstacle;
 pub(crate) mod operation;
+pub(crate) mod output;
 pub(crate) mod peer;
 pub(crate) mod quorum;
 pub(crate) mod records;

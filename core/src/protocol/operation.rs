@@ -17,7 +17,8 @@ pub const RESTORED: &str = "@restore";
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(rename_all = "snake_case"))]
 pub enum Op {
     /// Probe the data directory and the processes, and read the WAL position.
-    Look,
+    #[cfg_attr(feature = "serde", serde(rename = "look"))]
+    Probe,
     /// Create the first data directory of a cluster.
     Initdb,
     /// Clone the data directory from this member. An empty name asks for a restore from a backup, without a leader.
@@ -25,7 +26,8 @@ pub enum Op {
     /// Run `pg_rewind` against this member, after crash recovery if the last shutdown was not clean.
     Rewind(Name),
     /// Stop all processes and quarantine the data directory by renaming it. Nothing is deleted.
-    SetAside,
+    #[cfg_attr(feature = "serde", serde(rename = "set_aside"))]
+    Quarantine,
     /// Start in recovery, without a source of WAL.
     StartStandby,
     /// Start as primary on the current timeline: after initdb, or to restart the leader's server.
@@ -38,7 +40,8 @@ pub enum Op {
     Promote,
     /// Finish a promotion once the new timeline is published: enable WAL archiving and start a checkpoint
     /// without waiting for it.
-    Settle,
+    #[cfg_attr(feature = "serde", serde(rename = "settle"))]
+    FinishPromotion,
     /// Set the synchronous standbys, verify that no session uses the old setting, then read the WAL position.
     Require(SyncStandbys),
     /// Write a checkpoint to shorten the following shutdown.
@@ -52,7 +55,7 @@ pub enum Op {
 impl Op {
     /// Whether the operation replaces or removes the data directory.
     pub fn replaces_data(&self) -> bool {
-        matches!(self, Op::Initdb | Op::Clone(_) | Op::Rewind(_) | Op::SetAside)
+        matches!(self, Op::Initdb | Op::Clone(_) | Op::Rewind(_) | Op::Quarantine)
     }
 
     /// Whether retries of the operation can back off without delaying a failover or fencing.
@@ -61,12 +64,12 @@ impl Op {
             Op::Initdb
             | Op::Clone(_)
             | Op::Rewind(_)
-            | Op::SetAside
+            | Op::Quarantine
             | Op::StartStandby
             | Op::Follow(_)
-            | Op::Settle
+            | Op::FinishPromotion
             | Op::Require(_) => true,
-            Op::Look
+            Op::Probe
             | Op::StartInPlace
             | Op::CloseSources
             | Op::Promote
@@ -82,15 +85,15 @@ impl Op {
             Op::Follow(_)
             | Op::CloseSources
             | Op::Promote
-            | Op::Settle
+            | Op::FinishPromotion
             | Op::Require(_)
             | Op::Checkpoint
             | Op::Stop => true,
-            Op::Look
+            Op::Probe
             | Op::Initdb
             | Op::Clone(_)
             | Op::Rewind(_)
-            | Op::SetAside
+            | Op::Quarantine
             | Op::StartStandby
             | Op::StartInPlace
             | Op::Kill => false,
@@ -179,19 +182,19 @@ impl fmt::Display for Failure {
 impl fmt::Display for Op {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
-            Op::Look => f.write_str("probe PostgreSQL"),
+            Op::Probe => f.write_str("probe PostgreSQL"),
             Op::Initdb => f.write_str("initialize the data directory"),
             Op::Clone(from) if from.as_str().is_empty() => f.write_str("create a replica without a leader"),
             Op::Clone(from) if from.as_str() == RESTORED => f.write_str("install the restored copy"),
             Op::Clone(from) => write!(f, "clone the data directory from {from}"),
             Op::Rewind(from) => write!(f, "rewind the data directory to {from}"),
-            Op::SetAside => f.write_str("quarantine the data directory"),
+            Op::Quarantine => f.write_str("quarantine the data directory"),
             Op::StartStandby => f.write_str("start PostgreSQL as a standby"),
             Op::StartInPlace => f.write_str("start PostgreSQL as the primary"),
             Op::Follow(source) => write!(f, "start streaming from {source}"),
             Op::CloseSources => f.write_str("stop streaming and archive restore"),
             Op::Promote => f.write_str("promote PostgreSQL"),
-            Op::Settle => f.write_str("enable WAL archiving and start a checkpoint"),
+            Op::FinishPromotion => f.write_str("enable WAL archiving and start a checkpoint"),
             Op::Require(standbys) => write!(f, "set the synchronous standbys to {standbys}"),
             Op::Checkpoint => f.write_str("write a checkpoint"),
             Op::Stop => f.write_str("stop PostgreSQL"),

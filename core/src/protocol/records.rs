@@ -216,11 +216,14 @@ pub enum Key {
     /// [`Initialize`]
     Initialize,
     /// [`LeaseRecord`]
-    Reign,
+    #[cfg_attr(feature = "serde", serde(rename = "reign"))]
+    Lease,
     /// [`Heartbeat`]
-    Beat,
+    #[cfg_attr(feature = "serde", serde(rename = "beat"))]
+    Heartbeat,
     /// [`QuorumRecord`]
-    Rule,
+    #[cfg_attr(feature = "serde", serde(rename = "rule"))]
+    Quorum,
     /// [`Switchover`]
     Switchover,
     /// [`Leader`]
@@ -228,7 +231,8 @@ pub enum Key {
     /// [`EpochRecord`]
     Epoch(Epoch),
     /// [`WalSeal`]
-    Pledge(Name),
+    #[cfg_attr(feature = "serde", serde(rename = "pledge"))]
+    WalSeal(Name),
     /// [`Member`]
     Member(Name),
 }
@@ -239,13 +243,17 @@ pub enum Key {
 #[allow(missing_docs, reason = "each variant is its type")]
 pub enum Record {
     Initialize(Initialize),
-    Reign(LeaseRecord),
-    Beat(Heartbeat),
-    Rule(QuorumRecord),
+    #[cfg_attr(feature = "serde", serde(rename = "reign"))]
+    Lease(LeaseRecord),
+    #[cfg_attr(feature = "serde", serde(rename = "beat"))]
+    Heartbeat(Heartbeat),
+    #[cfg_attr(feature = "serde", serde(rename = "rule"))]
+    Quorum(QuorumRecord),
     Switchover(Switchover),
     Leader(Leader),
     Epoch(EpochRecord),
-    Pledge(WalSeal),
+    #[cfg_attr(feature = "serde", serde(rename = "pledge"))]
+    WalSeal(WalSeal),
     Member(Member),
 }
 
@@ -254,13 +262,13 @@ impl Record {
     pub fn key(&self) -> Key {
         match self {
             Record::Initialize(_) => Key::Initialize,
-            Record::Reign(_) => Key::Reign,
-            Record::Beat(_) => Key::Beat,
-            Record::Rule(_) => Key::Rule,
+            Record::Lease(_) => Key::Lease,
+            Record::Heartbeat(_) => Key::Heartbeat,
+            Record::Quorum(_) => Key::Quorum,
             Record::Switchover(_) => Key::Switchover,
             Record::Leader(_) => Key::Leader,
             Record::Epoch(e) => Key::Epoch(e.epoch),
-            Record::Pledge(p) => Key::Pledge(p.member.clone()),
+            Record::WalSeal(p) => Key::WalSeal(p.member.clone()),
             Record::Member(m) => Key::Member(m.name.clone()),
         }
     }

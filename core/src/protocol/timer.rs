@@ -6,13 +6,13 @@ use crate::types::Time;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Timer {
     /// The node has not taken its first step yet.
-    Begin,
+    Start,
     /// A heartbeat is due.
-    Beat,
+    Heartbeat,
     /// The kill deadline is near or has been reached.
     Fence,
     /// A retry delay or a grace period ends.
-    Again,
+    Retry,
     /// The primary's health timeout expires.
     Health,
     /// The leader's lease expires, or a candidate's turn comes.

@@ -35,11 +35,14 @@ pub struct View {
     /// See [`Initialize`].
     pub initialize: Option<Versioned<Initialize>>,
     /// See [`LeaseRecord`].
-    pub reign: Option<Versioned<LeaseRecord>>,
+    #[cfg_attr(feature = "serde", serde(rename = "reign"))]
+    pub lease: Option<Versioned<LeaseRecord>>,
     /// See [`Heartbeat`].
-    pub beat: Option<Versioned<Heartbeat>>,
+    #[cfg_attr(feature = "serde", serde(rename = "beat"))]
+    pub heartbeat: Option<Versioned<Heartbeat>>,
     /// See [`QuorumRecord`].
-    pub rule: Option<Versioned<QuorumRecord>>,
+    #[cfg_attr(feature = "serde", serde(rename = "rule"))]
+    pub quorum_record: Option<Versioned<QuorumRecord>>,
     /// See [`Switchover`].
     pub switchover: Option<Versioned<Switchover>>,
     /// See [`Leader`].
@@ -48,7 +51,8 @@ pub struct View {
     #[cfg_attr(feature = "serde", serde(deserialize_with = "crate::types::epoch_map"))]
     pub epochs: BTreeMap<Epoch, Versioned<EpochRecord>>,
     /// See [`WalSeal`].
-    pub pledges: BTreeMap<Name, Versioned<WalSeal>>,
+    #[cfg_attr(feature = "serde", serde(rename = "pledges"))]
+    pub wal_seals: BTreeMap<Name, Versioned<WalSeal>>,
     /// See [`Member`].
     pub members: BTreeMap<Name, Versioned<Member>>,
 }
@@ -57,7 +61,7 @@ impl View {
     /// The epoch of the lease record; 0 if there is none.
     #[inline]
     pub fn epoch(&self) -> Epoch {
-        self.reign.as_ref().map_or(Epoch(0), |reign| reign.epoch)
+        self.lease.as_ref().map_or(Epoch(0), |reign| reign.epoch)
     }
 
     /// The highest epoch in any record.
@@ -68,7 +72,7 @@ impl View {
 
     /// A member's part in synchronous replication according to the quorum record.
     pub fn sync_role(&self, name: &Name) -> Option<SyncRole> {
-        let quorum = &self.rule.as_ref().filter(|record| record.quorum.acks > 0)?.quorum;
+        let quorum = &self.quorum_record.as_ref().filter(|record| record.quorum.acks > 0)?.quorum;
         let listed = quorum.members.get(name) == Some(&self.members.get(name)?.copy);
         listed.then_some(if quorum.acks >= quorum.members.len() { SyncRole::Sync } else { SyncRole::Quorum })
     }
@@ -80,13 +84,13 @@ impl View {
         }
         match key {
             Key::Initialize => of(self.initialize.as_ref()),
-            Key::Reign => of(self.reign.as_ref()),
-            Key::Beat => of(self.beat.as_ref()),
-            Key::Rule => of(self.rule.as_ref()),
+            Key::Lease => of(self.lease.as_ref()),
+            Key::Heartbeat => of(self.heartbeat.as_ref()),
+            Key::Quorum => of(self.quorum_record.as_ref()),
             Key::Switchover => of(self.switchover.as_ref()),
             Key::Leader => of(self.leader.as_ref()),
             Key::Epoch(epoch) => of(self.epochs.get(epoch)),
-            Key::Pledge(name) => of(self.pledges.get(name)),
+            Key::WalSeal(name) => of(self.wal_seals.get(name)),
             Key::Member(name) => of(self.members.get(name)),
         }
     }
@@ -101,13 +105,13 @@ impl View {
         }
         match record {
             Record::Initialize(v) => self.initialize = Some(at(revision, v)),
-            Record::Reign(v) => self.reign = Some(at(revision, v)),
-            Record::Beat(v) => self.beat = Some(at(revision, v)),
-            Record::Rule(v) => self.rule = Some(at(revision, v)),
+            Record::Lease(v) => self.lease = Some(at(revision, v)),
+            Record::Heartbeat(v) => self.heartbeat = Some(at(revision, v)),
+            Record::Quorum(v) => self.quorum_record = Some(at(revision, v)),
             Record::Switchover(v) => self.switchover = Some(at(revision, v)),
             Record::Leader(v) => self.leader = Some(at(revision, v)),
             Record::Epoch(v) => drop(self.epochs.insert(v.epoch, at(revision, v))),
-            Record::Pledge(v) => drop(self.pledges.insert(v.member.clone(), at(revision, v))),
+            Record::WalSeal(v) => drop(self.wal_seals.insert(v.member.clone(), at(revision, v))),
             Record::Member(v) => drop(self.members.insert(v.name.clone(), at(revision, v))),
         }
         self.as_of = self.as_of.max(revision);
@@ -118,7 +122,7 @@ impl View {
         match config.strict {
             Strict::Off => false,
             Strict::On => true,
-            Strict::Automatic => self.beat.as_ref().is_some_and(|heartbeat| heartbeat.strict),
+            Strict::Automatic => self.heartbeat.as_ref().is_some_and(|heartbeat| heartbeat.strict),
         }
     }
 
@@ -139,13 +143,13 @@ impl View {
             }
         }
         newer(&mut self.initialize, other.initialize);
-        newer(&mut self.reign, other.reign);
-        newer(&mut self.beat, other.beat);
-        newer(&mut self.rule, other.rule);
+        newer(&mut self.lease, other.lease);
+        newer(&mut self.heartbeat, other.heartbeat);
+        newer(&mut self.quorum_record, other.quorum_record);
         newer(&mut self.switchover, other.switchover);
         newer(&mut self.leader, other.leader);
         newer_each(&mut self.epochs, other.epochs);
-        newer_each(&mut self.pledges, other.pledges);
+        newer_each(&mut self.wal_seals, other.wal_seals);
         newer_each(&mut self.members, other.members);
         self.as_of = self.as_of.max(other.as_of);
     }

@@ -79,16 +79,16 @@ pub fn visit_view(view: &mut View, visitor: &mut dyn StateVisitor) {
     visit_versioned(&Key::Initialize, view.initialize.as_mut(), visitor, |v, visitor| {
         visitor.boot(&mut v.boot)
     });
-    visit_versioned(&Key::Reign, view.reign.as_mut(), visitor, visit_lease_record);
-    visit_versioned(&Key::Beat, view.beat.as_mut(), visitor, visit_heartbeat);
-    visit_versioned(&Key::Rule, view.rule.as_mut(), visitor, visit_quorum_record);
+    visit_versioned(&Key::Lease, view.lease.as_mut(), visitor, visit_lease_record);
+    visit_versioned(&Key::Heartbeat, view.heartbeat.as_mut(), visitor, visit_heartbeat);
+    visit_versioned(&Key::Quorum, view.quorum_record.as_mut(), visitor, visit_quorum_record);
     visit_revision(&Key::Switchover, view.switchover.as_mut(), visitor);
     visit_revision(&Key::Leader, view.leader.as_mut(), visitor);
     for (epoch, at) in &mut view.epochs {
         visit_versioned(&Key::Epoch(*epoch), Some(at), visitor, |v, visitor| visitor.nonce(&mut v.nonce));
     }
-    for (name, at) in &mut view.pledges {
-        visit_versioned(&Key::Pledge(name.clone()), Some(at), visitor, |v, visitor| {
+    for (name, at) in &mut view.wal_seals {
+        visit_versioned(&Key::WalSeal(name.clone()), Some(at), visitor, |v, visitor| {
             visitor.copy(&mut v.copy)
         });
     }
@@ -142,12 +142,12 @@ pub(crate) fn visit_versioned<T: Clone + PartialEq>(
 pub fn visit_record(record: &mut Record, visitor: &mut dyn StateVisitor) {
     match record {
         Record::Initialize(v) => visitor.boot(&mut v.boot),
-        Record::Reign(v) => visit_lease_record(v, visitor),
-        Record::Beat(v) => visit_heartbeat(v, visitor),
+        Record::Lease(v) => visit_lease_record(v, visitor),
+        Record::Heartbeat(v) => visit_heartbeat(v, visitor),
         Record::Switchover(_) | Record::Leader(_) => {}
-        Record::Rule(v) => visit_quorum_record(v, visitor),
+        Record::Quorum(v) => visit_quorum_record(v, visitor),
         Record::Epoch(v) => visitor.nonce(&mut v.nonce),
-        Record::Pledge(v) => visitor.copy(&mut v.copy),
+        Record::WalSeal(v) => visitor.copy(&mut v.copy),
         Record::Member(v) => visitor.copy(&mut v.copy),
     }
 }

@@ -1,8 +1,8 @@
 //! Decides whether a failover replaces crash recovery. See [`crate::policy::crash`].
 
 use super::{failsafe, health, lease, successor};
+use crate::protocol::event::RecoveryReason;
 use crate::protocol::instance::Instance;
-use crate::protocol::notice::RecoveryReason;
 use crate::protocol::peer::Candidacy;
 use crate::protocol::quorum::Quorum;
 use crate::rules::crash::Crash;

@@ -19,7 +19,7 @@ pub(crate) const INTERVAL: Span = Span::secs(1);
 
 /// For how long a test write or an answer counts.
 pub(crate) fn lifetime(state: &State) -> Span {
-    INTERVAL.times(2) + state.config().store_patience
+    INTERVAL.times(2) + state.config().store_timeout
 }
 
 /// When the next test write or query is due.

@@ -109,7 +109,7 @@ pub(crate) fn grant_duration(state: &State, now: Time) -> Span {
 pub(crate) fn heartbeat_interval(state: &State) -> Span {
     let config = state.config();
     let early = config.suspect_after > Span::ZERO && replication::is_synchronous(state);
-    let longest = timing::beat_every(state);
+    let longest = timing::longest_heartbeat_interval(state);
     if early { longest.min(Span(config.suspect_after.0 / 2)) } else { longest }
 }
 

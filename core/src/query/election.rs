@@ -26,7 +26,7 @@ pub(crate) fn eligibility(state: &State) -> Option<(Eligibility, Time)> {
         return None;
     }
     // The backoff delays neither a manual failover nor a WAL seal that other candidates may need.
-    let backoff = state.election.backoff_until().filter(|_| !manual && grounds != Eligibility::Pledged);
+    let backoff = state.election.backoff_until().filter(|_| !manual && grounds != Eligibility::Sealed);
     let waits = state.election.wait_for_leader().filter(|_| !manual).map(|wait| wait.until);
     let from = from.max(backoff.unwrap_or_default()).max(waits.unwrap_or_default());
     Some((grounds, from.max(lease::granted_until(state))))
@@ -34,7 +34,7 @@ pub(crate) fn eligibility(state: &State) -> Option<(Eligibility, Time)> {
 
 /// The time that a living leader gets to renew its lease after a shared disturbance.
 pub(crate) fn leader_wait(state: &State) -> Span {
-    state.config().handover_patience.times(2)
+    state.config().handover_timeout.times(2)
 }
 
 /// Whether a read that has just succeeded ends a long time in which this member could not have seen heartbeats. The leader may have
@@ -48,9 +48,9 @@ pub(crate) fn has_shared_disturbance(state: &State, now: Time, sent: Time, was_s
     let config = state.config();
     let changed_at = state.store.changed_at();
     let expiry = changed_at + record.ttl;
-    let was_paused = sent > lease::expiry(state, record) + config.store_patience;
+    let was_paused = sent > lease::expiry(state, record) + config.store_timeout;
     let is_long =
-        now.since(changed_at) >= config.handover_patience.times(3) || now + leader_wait(state) > expiry;
+        now.since(changed_at) >= config.handover_timeout.times(3) || now + leader_wait(state) > expiry;
     // A store that keeps failing must not postpone the election again and again.
     let is_first = state.election.wait_for_leader().is_none_or(|wait| wait.since < expiry);
     (was_stale || was_paused) && is_long && is_first
@@ -79,7 +79,7 @@ pub(crate) fn base_eligibility(state: &State) -> Option<(Eligibility, Time)> {
     if state.config().priority == 0 || disk_full {
         // This member will not be promoted, but other candidates may need its WAL seal.
         let seals = synchronous && listed && is_in_active_history(state, data);
-        return seals.then(|| (Eligibility::Pledged, seal_time(state, record)));
+        return seals.then(|| (Eligibility::Sealed, seal_time(state, record)));
     }
     // A leader names an unlisted successor only if it has left that member out because of its site.
     let is_named = record.released.as_ref().is_some_and(|released| released.to.as_ref() == Some(state.me()));
@@ -106,7 +106,7 @@ pub(crate) fn base_eligibility(state: &State) -> Option<(Eligibility, Time)> {
     }
     if synchronous {
         return ((listed || led) && is_in_active_history(state, data))
-            .then(|| (Eligibility::Pledged, seal_time(state, record)));
+            .then(|| (Eligibility::Sealed, seal_time(state, record)));
     }
     ((listed || led || newer) && is_in_active_history(state, data))
         .then(|| (Eligibility::Listed, failover_time(state, record)))
@@ -250,7 +250,7 @@ fn seal_time(state: &State, record: &LeaseRecord) -> Time {
 
 /// The time at which `turns` preferred members have had their chance to claim a released lease.
 fn after_turns(state: &State, turns: u64) -> Time {
-    state.store.changed_at() + state.config().handover_patience.times(turns)
+    state.store.changed_at() + state.config().handover_timeout.times(turns)
 }
 
 /// Whether the lease was released by a member that failed before activation. The last active leader then goes first, because it

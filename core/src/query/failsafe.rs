@@ -75,7 +75,7 @@ pub(crate) fn needs_grants(state: &State) -> bool {
 /// this is earlier than the heartbeat's timeout, and about when other leaders ask for grants.
 pub(crate) fn entry_without_grants(state: &State) -> Option<Time> {
     let overdue = state.lease.in_flight()?.sent + HEARTBEAT_OVERDUE;
-    let applies = state.config().failsafe && state.config().store_patience > HEARTBEAT_OVERDUE;
+    let applies = state.config().failsafe && state.config().store_timeout > HEARTBEAT_OVERDUE;
     (applies && !is_active(state) && !needs_grants(state)).then_some(overdue)
 }
 
@@ -92,7 +92,7 @@ pub(crate) fn retry_deadline(state: &State) -> Option<Time> {
     let timeout =
         state.options().retry_timeout.filter(|_| is_active(state) && state.lease.has_unconfirmed())?;
     let since = lease::confirmed_at(state).filter(|_| needs_grants(state))?;
-    let due = since + request_interval(state, state.config().beat_every);
+    let due = since + request_interval(state, state.config().heartbeat_interval);
     // Before failsafe mode, grants are renewed less often, so the renewal of an older one is requested only when that mode begins.
     Some(state.lease.get()?.failsafe_began().map_or(due, |began| due.max(began)) + timeout)
 }
@@ -118,6 +118,6 @@ pub(crate) fn may_grant(state: &State, epoch: Epoch, nonce: Nonce, ttl: Span) ->
 pub(crate) fn may_have_sealed(state: &State, epoch: Epoch) -> bool {
     let forgotten = state.local.data_dir() == DataDirId(0) && replication::is_synchronous(state);
     forgotten
-        || state.local.persistent().pledged >= epoch
+        || state.local.persistent().sealed >= epoch
         || state.store.seal(state.me()).is_some_and(|seal| seal.held && seal.epoch >= epoch)
 }

@@ -17,9 +17,9 @@ pub(crate) fn hang_deadline(state: &State) -> Option<Time> {
         _ => false,
     };
     let timeout = match state.operations.running() {
-        None | Some(Op::Look) if may_run => config.health_age,
+        None | Some(Op::Probe) if may_run => config.health_age,
         // Crash recovery is not a hang: only the start timeout limits it.
-        Some(Op::StartInPlace) => config.start_patience,
+        Some(Op::StartInPlace) => config.start_timeout,
         None | Some(_) => return None,
     };
     (config.health_age > Span::ZERO && !state.lease.is_suspended())

@@ -16,10 +16,10 @@ pub(crate) fn due_records(state: &State, now: Time) -> Vec<Record> {
     let mut records = Vec::new();
     let Some(epoch) = state.lease.epoch().filter(|_| !state.lease.is_suspended()) else { return records };
     if let Some(reason) = state.role.demotion_reason() {
-        records.extend(release(state, reason).or_else(|| maintenance::due_record(state)).map(Record::Reign));
+        records.extend(release(state, reason).or_else(|| maintenance::due_record(state)).map(Record::Lease));
         return records;
     }
-    records.extend(maintenance::due_record(state).or_else(|| timing::due_record(state)).map(Record::Reign));
+    records.extend(maintenance::due_record(state).or_else(|| timing::due_record(state)).map(Record::Lease));
     if state.lease.is_standby() {
         records
             .extend(standby_cluster::due_epoch_records(state).into_iter().chain(refused_switchover(state)));
@@ -32,7 +32,7 @@ pub(crate) fn due_records(state: &State, now: Time) -> Vec<Record> {
     }
     // The quorum is frozen during a switchover, so that the target stays electable.
     if state.role.switching_to().is_none() {
-        records.extend(replication::due_quorum_record(state, epoch, now).map(Record::Rule));
+        records.extend(replication::due_quorum_record(state, epoch, now).map(Record::Quorum));
     }
     records.extend(due_ancestor_records(state));
     records.extend(due_epoch_records(state, now));

@@ -132,7 +132,7 @@ fn has_had_followers(view: &View, epoch: Epoch) -> bool {
 /// The value of [`Heartbeat::replicated`](crate::store::Heartbeat::replicated) for a heartbeat that also writes `records`.
 pub(crate) fn replicated_end(state: &State, records: &[Record]) -> Lsn {
     let written = records.iter().find_map(|record| match record {
-        Record::Rule(record) => Some(&record.quorum),
+        Record::Quorum(record) => Some(&record.quorum),
         _ => None,
     });
     if let Some(quorum) = written {

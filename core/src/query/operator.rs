@@ -56,7 +56,7 @@ pub(crate) fn has_leader_advanced(state: &State, change: &LeaderChange) -> bool 
     let killed = released.is_some_and(|released| released.end.is_none());
     let end = (state.store.epoch() == change.epoch && !killed).then(|| lease::published_wal_end(state));
     let is_alive = |accepted: &AcceptedLoss| {
-        state.store.lease_never_expires() && state.store.revision(&Key::Beat) > accepted.heartbeat
+        state.store.lease_never_expires() && state.store.revision(&Key::Heartbeat) > accepted.heartbeat
     };
     change.accepted_loss.as_ref().is_some_and(|accepted| end > Some(accepted.published) || is_alive(accepted))
 }

@@ -62,9 +62,9 @@ pub(crate) fn electors(state: &State) -> Option<Vec<(Key, Revision)>> {
     let ours = own_seal(state)?.position;
     let not_ahead = valid_seals(state).filter(|seal| seal.position <= ours);
     let electors: Vec<_> = not_ahead.map(|seal| seal.member.clone()).collect();
-    let keys = electors.iter().flat_map(|name| [Key::Pledge(name.clone()), Key::Member(name.clone())]);
+    let keys = electors.iter().flat_map(|name| [Key::WalSeal(name.clone()), Key::Member(name.clone())]);
     let is_unlisted = !electors.contains(state.me());
-    let keys = keys.chain(is_unlisted.then(|| Key::Pledge(state.me().clone())));
+    let keys = keys.chain(is_unlisted.then(|| Key::WalSeal(state.me().clone())));
     let revisions = keys.map(|key| (key.clone(), state.store.revision(&key))).collect();
     (electors.len() >= quorum.seals_needed()).then_some(revisions)
 }
@@ -114,7 +114,7 @@ pub(crate) fn better_rival<'a>(state: &'a State, ours: &WalSeal) -> Option<&'a V
 pub(crate) fn turn(state: &State, candidate: &Candidate) -> Time {
     let own = state.store.seal(state.me()).map(|seal| rank(state, seal));
     let better = rivals(state).filter(|rival| Some(rank(state, rival)) > own).count() as u64;
-    let delay = state.config().handover_patience.times(better) + backlog_delay(state, candidate);
+    let delay = state.config().handover_timeout.times(better) + backlog_delay(state, candidate);
     // A member whose promotion has just failed is down or backing off, so it is not worth waiting for.
     let failed = state.store.lease_record().map(|record| &record.holder);
     let is_awaited = |(name, data_dir): (&Name, &DataDirId)| {
@@ -137,7 +137,7 @@ pub(crate) fn turn(state: &State, candidate: &Candidate) -> Time {
 /// How long after a clean release a standby that has all WAL waits before it claims the lease. The named `successor` goes first,
 /// and the other members follow in order of site and priority. The wait ends before any member that lacks WAL may start an election.
 pub(crate) fn handover_delay(state: &State, successor: Option<&Name>) -> Span {
-    let turn = state.config().handover_patience;
+    let turn = state.config().handover_timeout;
     let own = Preference::new(state, state.me(), state.config().priority);
     let others = other_electable(state)
         .filter(|(name, data_dir)| Some(*name) != successor && !state.store.was_recloned(name, **data_dir));
@@ -162,7 +162,7 @@ fn backlog_delay(state: &State, candidate: &Candidate) -> Span {
     match ranks.filter(|rank| (rank.0, rank.1) == (position, priority)).count() as u64 {
         0 if rivals(state).next().is_none() => state.config().election_window,
         0 => Span::ZERO,
-        equals => state.config().handover_patience.times(equals + 1),
+        equals => state.config().handover_timeout.times(equals + 1),
     }
 }
 
@@ -170,7 +170,7 @@ fn backlog_delay(state: &State, candidate: &Candidate) -> Span {
 /// promotion failed.
 pub(crate) fn defers_until(state: &State, candidate: &Candidate) -> Time {
     let backoff = state.election.backoff_until().unwrap_or(candidate.since());
-    let disk_full = candidate.since() + state.config().handover_patience.times(4);
+    let disk_full = candidate.since() + state.config().handover_timeout.times(4);
     if state.local.is_disk_full() { backoff.max(disk_full) } else { backoff }
 }
 

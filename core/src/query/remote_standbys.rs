@@ -11,7 +11,7 @@ use alloc::vec::Vec;
 
 /// How long commits wait for a remote standby whose host is alive. TCP sends its fourth connection request after 7 s.
 pub(crate) fn limit(state: &State) -> Span {
-    state.config().handover_patience.times(10)
+    state.config().handover_timeout.times(10)
 }
 
 /// The remote members of the quorum record that could stream but do not, if too few others stream.

@@ -85,7 +85,7 @@ fn has_caught_up(state: &State, name: &Name) -> bool {
 
 /// The end of the time that standbys get to connect after a start or promotion.
 pub(crate) fn grace_period_end(state: &State) -> Time {
-    state.replication.grace_start() + state.config().handover_patience
+    state.replication.grace_start() + state.config().handover_timeout
 }
 
 /// The setting with which a primary starts, before its epoch is activated.

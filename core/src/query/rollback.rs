@@ -15,7 +15,7 @@ pub(crate) fn due_rewrite(state: &State, now: Time, records: &[Record], end: Lsn
     let writes = |key: Key| records.iter().any(|record| record.key() == key);
     let has_new_wal =
         state.rollback.rewritten().is_none_or(|(at, known)| known != end && now >= at + REWRITE_INTERVAL);
-    let is_due = writes(Key::Rule) || writes(Key::Reign) || has_new_wal;
+    let is_due = writes(Key::Quorum) || writes(Key::Lease) || has_new_wal;
     // After a restore, a rewrite could reach the revision that the other members remember.
     if !is_due || writes(Key::Epoch(epoch)) || state.role.halted().is_some() {
         return None;

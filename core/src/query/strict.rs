@@ -18,7 +18,7 @@ pub(crate) fn is_due(state: &State, records: &[Record]) -> bool {
         return false;
     }
     let written = records.iter().find_map(|record| match record {
-        Record::Rule(record) => Some(&record.quorum),
+        Record::Quorum(record) => Some(&record.quorum),
         _ => None,
     });
     let has_standbys = written.or(state.store.quorum()).is_some_and(|quorum| quorum.acks >= config.acks);

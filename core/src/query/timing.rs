@@ -21,7 +21,7 @@ pub(crate) fn suspect_after(config: &Config, ttl: Span) -> Span {
 
 /// The limit on the pauses and timeouts of requests to other members. They must be over before the next candidate's turn.
 pub(crate) fn longest_pause(state: &State) -> Span {
-    state.config().handover_patience
+    state.config().handover_timeout
 }
 
 /// A fixed duration of the requests to other members, within [`longest_pause`].
@@ -29,9 +29,9 @@ pub(crate) fn paced(state: &State, duration: Span) -> Span {
     duration.min(longest_pause(state))
 }
 
-/// How long the response to a heartbeat or a read is awaited. The request is repeated after `store_patience` in any case.
+/// How long the response to a heartbeat or a read is awaited. The request is repeated after `store_timeout` in any case.
 pub(crate) fn response_timeout(state: &State) -> Span {
-    answer_timeout(state, state.config().store_patience)
+    answer_timeout(state, state.config().store_timeout)
 }
 
 /// How long the answer to a request is awaited, if the request is repeated after `patience`.
@@ -70,7 +70,7 @@ pub(crate) fn may_switch(state: &State, sent: Time, now: Time) -> bool {
     let covered = widened(record, pending) == (record.ttl, record.suspect_after);
     // The new lease counts from when the heartbeat was sent. After a slow heartbeat, a shorter TTL could
     // leave too little time for the next renewal.
-    let recent = now.since(sent) <= pending.store_patience;
+    let recent = now.since(sent) <= pending.store_timeout;
     let steady = record.ttl != FOREVER && state.lease.is_fenced();
     covered && recent && steady && !state.role.is_demoting()
 }
@@ -87,9 +87,11 @@ pub(crate) fn frozen_ttl(state: &State) -> Option<Span> {
 
 /// The longest heartbeat interval. In maintenance mode it also suits a pending TTL, which restarted standbys
 /// already use as the leader's timeout.
-pub(crate) fn beat_every(state: &State) -> Span {
-    let (current, pending) = (state.config().beat_every, state.settings.pending());
-    pending.filter(|_| state.store.lease_never_expires()).map_or(current, |it| it.beat_every.min(current))
+pub(crate) fn longest_heartbeat_interval(state: &State) -> Span {
+    let (current, pending) = (state.config().heartbeat_interval, state.settings.pending());
+    pending
+        .filter(|_| state.store.lease_never_expires())
+        .map_or(current, |it| it.heartbeat_interval.min(current))
 }
 
 /// Whether every deadline that the guard was given is at or before the current kill deadline.

@@ -35,7 +35,7 @@ pub struct FreshIds {
 
 /// Whether the store already holds a history, so that a data directory joins the cluster instead of starting it.
 pub fn cluster_exists(view: &View) -> bool {
-    !view.epochs.is_empty() || view.reign.is_some()
+    !view.epochs.is_empty() || view.lease.is_some()
 }
 
 /// Checks that a data directory with the persistent state `saved` may be adopted. Repeating an adoption is allowed.
@@ -65,7 +65,7 @@ pub fn adopted_state(
     fresh: FreshIds,
 ) -> PersistentState {
     let joins = cluster_exists(view);
-    let started_cluster = view.rule.as_ref().is_some_and(|quorum| quorum.leader_copy == saved.copy);
+    let started_cluster = view.quorum_record.as_ref().is_some_and(|quorum| quorum.leader_copy == saved.copy);
     if is_initialized(saved) && (!joins || started_cluster) {
         return saved.clone();
     }
@@ -85,12 +85,12 @@ pub fn adopted_state(
 pub fn loss_start(view: &View, saved: &PersistentState, data: &Data) -> Option<Position> {
     // Until the newest epoch's switch point is recorded, the history ends on the timeline of the last leader.
     let is_recorded = lineage::path(view, view.epoch()).is_some();
-    let epoch = if is_recorded { view.epoch() } else { view.rule.as_ref()?.epoch };
+    let epoch = if is_recorded { view.epoch() } else { view.quorum_record.as_ref()?.epoch };
     let mut shared = lineage::divergence_point(view, epoch, saved, data).unwrap_or_default();
     // Without a running leader that timeline has a fixed end, as it does right after the first adoption.
-    let released = view.reign.as_ref().and_then(|lease| lease.released.as_ref());
+    let released = view.lease.as_ref().and_then(|lease| lease.released.as_ref());
     if shared.epoch == epoch && (!is_recorded || released.is_some()) {
-        let heartbeat = view.beat.as_ref().map(|heartbeat| heartbeat.end);
+        let heartbeat = view.heartbeat.as_ref().map(|heartbeat| heartbeat.end);
         let end = released.and_then(|released| released.end).filter(|_| is_recorded).or(heartbeat);
         shared.lsn = shared.lsn.min(end.unwrap_or(Lsn(0)));
     }

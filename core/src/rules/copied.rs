@@ -47,9 +47,10 @@ impl fmt::Display for Mismatch {
 /// The agent reports ID 0 for a base backup that it has not seen before, whatever the state file inside says.
 pub fn lacks_identity(view: &View, me: &Name, saved: &PersistentState) -> bool {
     let has_it = |name: &Name| view.members.get(name).is_some_and(|member| member.copy == saved.copy);
-    let leads = view.rule.as_ref().is_some_and(|it| it.leader == *me && it.leader_copy == saved.copy);
+    let leads =
+        view.quorum_record.as_ref().is_some_and(|it| it.leader == *me && it.leader_copy == saved.copy);
     // The quorum record may still list an ID that its member has replaced.
-    let is_listed = view.rule.as_ref().is_some_and(|record| {
+    let is_listed = view.quorum_record.as_ref().is_some_and(|record| {
         let mut listed = record.quorum.members.iter().chain([(&record.leader, &record.leader_copy)]);
         listed.any(|(name, id)| name != me && *id == saved.copy)
     });
@@ -105,7 +106,7 @@ pub fn verify(
 /// The state of a copy that is part of the newest published history, extended by that history because its WAL may arrive
 /// from the archive. `None` for any other copy.
 fn joined(view: &View, state: &PersistentState, data: &Data) -> Option<PersistentState> {
-    let mut epochs = [view.epoch(), view.rule.as_ref()?.epoch].into_iter();
+    let mut epochs = [view.epoch(), view.quorum_record.as_ref()?.epoch].into_iter();
     let (epoch, path) = epochs.find_map(|epoch| Some((epoch, lineage::path(view, epoch)?)))?;
     if state.is_manually_promoted() || lineage::contains(view, epoch, state, data) != Some(true) {
         return None;

@@ -5,8 +5,8 @@
 //! keep everything that recovery would keep ([`Inventory::loss`]). The election then decides as after any other release of
 //! the lease.
 
+use crate::protocol::event::RecoveryReason;
 pub use crate::protocol::inquiry::Inventory;
-use crate::protocol::notice::RecoveryReason;
 use crate::protocol::peer::Candidacy;
 use crate::protocol::quorum::Quorum;
 use crate::types::{Lsn, Name, Span};

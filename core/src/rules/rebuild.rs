@@ -34,7 +34,7 @@ pub fn is_restored(view: &View, saved: &PersistentState, seen: &LastSeen) -> boo
     // A record without a switch point can be another member's report of the restore.
     let is_kept = (view.epochs.get(&seen.epoch))
         .is_some_and(|it| it.nonce == seen.nonce && it.revision >= seen.revision && it.fork.is_some());
-    let is_standby_cluster = view.rule.as_ref().is_some_and(|record| record.epoch == Epoch(0));
+    let is_standby_cluster = view.quorum_record.as_ref().is_some_and(|record| record.epoch == Epoch(0));
     !is_kept && seen.data_dir == saved.copy && last_epoch(view) < seen.epoch && !is_standby_cluster
 }
 
@@ -53,12 +53,12 @@ pub fn records(
     let epoch = Epoch(highest.0.checked_add(MARGIN)?);
     let mut records = released_at(epoch, me, saved, data, ttl, nonce)?;
     let (member, position) = (MARK.into(), data.position);
-    records.push(Record::Pledge(WalSeal { member, epoch, held: false, position, copy: DataDirId(0) }));
+    records.push(Record::WalSeal(WalSeal { member, epoch, held: false, position, copy: DataDirId(0) }));
     Some(records)
 }
 
 pub(crate) fn last_rebuild(view: &View) -> Option<&WalSeal> {
-    view.pledges.values().map(|seal| &*seal.value).find(|seal| seal.member.as_str() == MARK)
+    view.wal_seals.values().map(|seal| &*seal.value).find(|seal| seal.member.as_str() == MARK)
 }
 
 /// The epoch that the last rebuild has skipped to; 0 if there was none. Repeated rebuilds skip as many numbers as the promotion of a
@@ -142,9 +142,9 @@ fn released_at(
     let (machine, suspect_after) = (MachineId(0), Span::ZERO);
     records.extend(vec![
         Record::Initialize(Initialize { by, boot, system: Some(data.system), foreign: false }),
-        Record::Reign(LeaseRecord { epoch, holder, boot, machine, nonce, ttl, suspect_after, released }),
-        Record::Beat(Heartbeat::new(epoch, position.lsn, nonce)),
-        Record::Rule(QuorumRecord {
+        Record::Lease(LeaseRecord { epoch, holder, boot, machine, nonce, ttl, suspect_after, released }),
+        Record::Heartbeat(Heartbeat::new(epoch, position.lsn, nonce)),
+        Record::Quorum(QuorumRecord {
             epoch: position.epoch,
             leader: me.clone(),
             leader_copy: saved.copy,

@@ -95,7 +95,7 @@ mod tests {
         let (epoch, holder, ttl, suspect_after) = (Epoch(3), "a".into(), Span::secs(5), Span::ZERO);
         let (boot, machine, nonce) = (Incarnation(1), MachineId(0), Nonce(1));
         let lease = LeaseRecord { epoch, holder, boot, machine, nonce, ttl, suspect_after, released: None };
-        view.put(Record::Reign(lease), Revision(2));
+        view.put(Record::Lease(lease), Revision(2));
         let redundant =
             [at(1, 80), at(3, 500), at(1, 81), at(2, 100)].map(|end| is_redundant(&view, &saved(1), end));
         assert_eq!(redundant, [true, true, false, false]);

@@ -20,6 +20,6 @@ pub fn reservation(used: Epoch) -> WalSeal {
 
 /// The highest timeline number that a [`reservation`] excludes from elections; 0 without one.
 pub fn reserved(view: &View) -> Epoch {
-    let used = view.pledges.get(&Name::from(RESERVATION)).map(|record| record.epoch);
+    let used = view.wal_seals.get(&Name::from(RESERVATION)).map(|record| record.epoch);
     used.filter(|used| used.0.saturating_sub(view.epoch().0) <= RESERVED_MAX).unwrap_or_default()
 }

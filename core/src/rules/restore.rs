@@ -18,7 +18,7 @@ pub use crate::protocol::operation::RESTORED;
 /// The mark of the last restore, unless the cluster has got another history since. It has the form of a withdrawn WAL seal of the
 /// member [`RESTORED`], which agents of every version can read and no election counts.
 pub(crate) fn mark(view: &View) -> Option<&WalSeal> {
-    let mark = view.pledges.values().find(|seal| seal.member.as_str() == RESTORED)?;
+    let mark = view.wal_seals.values().find(|seal| seal.member.as_str() == RESTORED)?;
     let is_outdated = rebuild::last_epoch(view) > mark.epoch
         || standby_cluster::is_standby_cluster(view)
         || standby_cluster::is_promoted_since(view, mark.epoch);
@@ -28,12 +28,12 @@ pub(crate) fn mark(view: &View) -> Option<&WalSeal> {
 /// The member that has the copy, until a leader has been activated on it.
 pub fn awaited_source(view: &View) -> Option<&Name> {
     let mark = mark(view)?;
-    view.rule.as_ref().filter(|record| record.epoch == mark.epoch).map(|record| &record.leader)
+    view.quorum_record.as_ref().filter(|record| record.epoch == mark.epoch).map(|record| &record.leader)
 }
 
 /// The ID of the copy that `member` is to install, until a leader has been activated.
 pub(crate) fn awaited_copy(view: &View, member: &Name) -> Option<DataDirId> {
-    let record = awaited_source(view).and(view.rule.as_ref())?;
+    let record = awaited_source(view).and(view.quorum_record.as_ref())?;
     (record.leader == *member)
         .then_some(record.leader_copy)
         .or_else(|| record.quorum.members.get(member).copied())
@@ -77,7 +77,7 @@ pub(crate) fn records(
     let (boot, machine, suspect_after) = (Incarnation(0), MachineId(0), Span::ZERO);
     let released = Some(Released { end: Some(position.lsn), to: Some(source.clone()) });
     records.extend([
-        Record::Reign(LeaseRecord {
+        Record::Lease(LeaseRecord {
             epoch,
             holder: source.clone(),
             boot,
@@ -87,9 +87,9 @@ pub(crate) fn records(
             suspect_after,
             released,
         }),
-        Record::Beat(Heartbeat::new(epoch, position.lsn, nonce)),
-        Record::Rule(QuorumRecord { epoch, leader: source.clone(), leader_copy: data_dir, quorum }),
-        Record::Pledge(WalSeal { member: RESTORED.into(), epoch, held: false, position, copy: data_dir }),
+        Record::Heartbeat(Heartbeat::new(epoch, position.lsn, nonce)),
+        Record::Quorum(QuorumRecord { epoch, leader: source.clone(), leader_copy: data_dir, quorum }),
+        Record::WalSeal(WalSeal { member: RESTORED.into(), epoch, held: false, position, copy: data_dir }),
     ]);
     records
 }

@@ -18,7 +18,7 @@ pub use crate::protocol::operation::REMOTE;
 
 /// Whether the store describes a standby cluster.
 pub fn is_standby_cluster(view: &View) -> bool {
-    view.rule.as_ref().is_some_and(|record| record.epoch == Epoch(0))
+    view.quorum_record.as_ref().is_some_and(|record| record.epoch == Epoch(0))
 }
 
 /// Whether the epoch records show a promotion of the cluster after `epoch`.
@@ -113,7 +113,7 @@ pub fn has_written(view: &View, data: &Data) -> bool {
 /// Whether member `me` needs a [`verdict`] before it follows or rewinds to its leader. Nonces do not identify the timelines from
 /// before the promotion of a standby cluster, so that includes a member which has missed the promotion.
 pub fn must_verify(view: &View, me: &Name, data_dir: DataDirId, data: &Data) -> bool {
-    let is_listed = view.rule.as_ref().is_some_and(|record| record.quorum.lists(me, data_dir));
+    let is_listed = view.quorum_record.as_ref().is_some_and(|record| record.quorum.lists(me, data_dir));
     // The new leader publishes its history only once it has been promoted.
     let is_under_way =
         !super::lineage::has_path(view, view.epoch()) && is_promotion(data.position.epoch, view.epoch());
@@ -148,7 +148,7 @@ pub fn is_promotion(parent: Epoch, child: Epoch) -> bool {
 /// A listed member must have all commits from the cluster's time as a primary cluster, and the same history as the leader. The list
 /// therefore starts empty after a demotion, and after the leader was re-cloned.
 pub(crate) fn quorum_record(view: &View, me: &Name, data_dir: DataDirId) -> QuorumRecord {
-    let previous = view.rule.as_ref().filter(|_| is_standby_cluster(view));
+    let previous = view.quorum_record.as_ref().filter(|_| is_standby_cluster(view));
     let previous = previous.filter(|record| record.leader != *me || record.leader_copy == data_dir);
     let listed = previous
         .into_iter()

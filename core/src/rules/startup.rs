@@ -18,7 +18,7 @@ pub struct Startup {
 impl Startup {
     /// Records the present heartbeat, and whether this member `leads`.
     pub fn observe(&mut self, view: &View, leads: bool) {
-        let Some((epoch, revision)) = view.beat.as_ref().map(|beat| (beat.epoch, beat.revision)) else {
+        let Some((epoch, revision)) = view.heartbeat.as_ref().map(|beat| (beat.epoch, beat.revision)) else {
             return;
         };
         let (first, before) = (*self.first.get_or_insert(epoch), self.last.replace((epoch, revision)));
@@ -44,7 +44,7 @@ mod tests {
         let (mut view, mut startup) = (View::default(), Startup::default());
         for (epoch, revision) in epochs.iter().zip(1..) {
             let beat = Heartbeat::new(Epoch(*epoch), Lsn(1), Nonce(1));
-            view.put(Record::Beat(beat), Revision(revision));
+            view.put(Record::Heartbeat(beat), Revision(revision));
             startup.observe(&view, *epoch == 4);
             startup.observe(&view, *epoch == 4);
         }

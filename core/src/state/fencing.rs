@@ -63,7 +63,7 @@ impl Fencing {
     }
 
     pub fn timers(&self, timers: &mut Timers) {
-        timers.add(self.retry_at, Timer::Again);
+        timers.add(self.retry_at, Timer::Retry);
     }
 
     /// If the guard `suspends` PostgreSQL, its epoch still matters after the deadline.

@@ -100,7 +100,7 @@ pub(crate) struct SentHeartbeat {
 impl SentHeartbeat {
     fn quorum(&self) -> Option<&Quorum> {
         self.put.iter().find_map(|record| match record {
-            Record::Rule(record) => Some(&record.quorum),
+            Record::Quorum(record) => Some(&record.quorum),
             _ => None,
         })
     }
@@ -138,13 +138,13 @@ impl Lease {
         view: &View,
         standby: bool,
     ) -> Lease {
-        let resumed = view.rule.as_ref().is_some_and(|record| record.epoch == epoch);
+        let resumed = view.quorum_record.as_ref().is_some_and(|record| record.epoch == epoch);
         Lease {
             epoch,
             nonce,
             authority: deadline,
-            record_revision: view.revision(&Key::Reign),
-            heartbeat_revision: view.revision(&Key::Beat),
+            record_revision: view.revision(&Key::Lease),
+            heartbeat_revision: view.revision(&Key::Heartbeat),
             in_flight: None,
             unconfirmed: None,
             grants: BTreeMap::new(),
@@ -167,7 +167,7 @@ impl Lease {
 
     /// The revisions that the next heartbeat must find.
     pub(crate) fn expected_revisions(&self) -> [(Key, Revision); 2] {
-        [(Key::Reign, self.record_revision), (Key::Beat, self.heartbeat_revision)]
+        [(Key::Lease, self.record_revision), (Key::Heartbeat, self.heartbeat_revision)]
     }
 
     pub(crate) fn heartbeat_revision(&self) -> Revision {
@@ -358,8 +358,8 @@ impl LeaderLease {
     /// Such a store can also apply an old heartbeat of this leader, so the lease counts at most from `sent_by`, when the stored one was sent.
     pub fn resynchronize(&mut self, view: &View, sent_by: Option<Time>, duration: Span) {
         let Some(lease) = &mut self.lease else { return };
-        let stored = view.revision(&Key::Beat);
-        let is_own = view.beat.as_ref().is_some_and(|heartbeat| heartbeat.epoch == lease.epoch);
+        let stored = view.revision(&Key::Heartbeat);
+        let is_own = view.heartbeat.as_ref().is_some_and(|heartbeat| heartbeat.epoch == lease.epoch);
         if let Some(unconfirmed) =
             lease.unconfirmed.as_ref().filter(|_| stored > lease.heartbeat_revision && is_own)
             && let Some(sent_by) = sent_by
@@ -369,7 +369,7 @@ impl LeaderLease {
         if stored != lease.heartbeat_revision {
             lease.unconfirmed = None;
         }
-        (lease.record_revision, lease.heartbeat_revision) = (view.revision(&Key::Reign), stored);
+        (lease.record_revision, lease.heartbeat_revision) = (view.revision(&Key::Lease), stored);
     }
 
     pub fn note_timeout(&mut self, heartbeat: &SentHeartbeat) {
@@ -438,7 +438,7 @@ impl LeaderLease {
     pub fn timers(&self, timers: &mut Timers, config: &Config) {
         let (Some(lease), Some(kill_deadline)) = (&self.lease, self.kill_deadline(config)) else { return };
         if lease.in_flight.is_none() {
-            timers.add(lease.next_heartbeat, Timer::Beat);
+            timers.add(lease.next_heartbeat, Timer::Heartbeat);
         }
         if kill_deadline < NEVER {
             timers.add(kill_deadline, Timer::Fence);
@@ -456,8 +456,8 @@ impl LeaderLease {
         visitor.nonce(&mut lease.nonce);
         visitor.due(&mut lease.authority);
         lease.replaced_leader.iter_mut().for_each(|(_, data_dir)| visitor.copy(data_dir));
-        visitor.revision(&Key::Reign, &mut lease.record_revision);
-        visitor.revision(&Key::Beat, &mut lease.heartbeat_revision);
+        visitor.revision(&Key::Lease, &mut lease.record_revision);
+        visitor.revision(&Key::Heartbeat, &mut lease.heartbeat_revision);
         visitor.due(&mut lease.next_heartbeat);
         lease.disturbance.iter_mut().for_each(|disturbance| disturbance.visit(visitor));
         if let FencingMode::Enabling(deadline) = &mut lease.mode {

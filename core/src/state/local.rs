@@ -113,7 +113,7 @@ impl LocalInstance {
         if instance != Instance::Unknown {
             self.disk_full = full;
         }
-        let half_rewound = self.persistent.mending && matches!(instance, Instance::Stopped { .. });
+        let half_rewound = self.persistent.rewinding && matches!(instance, Instance::Stopped { .. });
         self.instance = if half_rewound { Instance::Incomplete } else { instance };
         self.detect_manual_promotion();
     }
@@ -152,7 +152,7 @@ impl LocalInstance {
     /// member's history after a promotion.
     pub fn learn_lineage(&mut self, view: &View) {
         // A clone that began in a standby cluster has no lineage, even if the cluster has been promoted since.
-        let is_new_clone = self.persistent.lineage.is_empty() && !self.persistent.mending;
+        let is_new_clone = self.persistent.lineage.is_empty() && !self.persistent.rewinding;
         if standby_cluster::is_standby_cluster(view)
             || is_new_clone && standby_cluster::is_promoted_since(view, Epoch(0))
         {
@@ -233,13 +233,13 @@ impl LocalInstance {
         let path = lineage::path(view, view.epoch()).unwrap_or_default();
         lineage::extend(&mut self.persistent.lineage, &path);
         self.note_epoch(view.epoch());
-        (self.persistent.led, self.persistent.pledged) = (Epoch(0), Epoch(0));
+        (self.persistent.led, self.persistent.sealed) = (Epoch(0), Epoch(0));
     }
 
     /// Extends the lineage before PostgreSQL can write WAL in this epoch.
     pub fn prepare_to_lead(&mut self, epoch: Epoch, nonce: Nonce) {
         self.note_epoch(epoch);
-        (self.persistent.led, self.persistent.pledged) = (epoch, Epoch(0));
+        (self.persistent.led, self.persistent.sealed) = (epoch, Epoch(0));
         if let Some(data) = self.instance.data().filter(|_| self.persistent.lineage.is_empty()) {
             // The first data directory of a cluster has earlier timelines if it was restored from a backup.
             self.persistent.lineage = adopt::derived_lineage(data);
@@ -253,11 +253,11 @@ impl LocalInstance {
     /// Persists the intent before the seal is published, so that a restarted agent does not resume streaming while the
     /// seal may still reach the store.
     pub fn prepare_to_seal(&mut self, epoch: Epoch) {
-        self.persistent.pledged = epoch;
+        self.persistent.sealed = epoch;
     }
 
     pub fn note_seal_withdrawn(&mut self) {
-        self.persistent.pledged = Epoch(0);
+        self.persistent.sealed = Epoch(0);
     }
 
     pub fn note_started_as_standby(&mut self) {

@@ -127,8 +127,8 @@ impl OperationRunner {
     }
 
     pub fn timers(&self, timers: &mut Timers) {
-        timers.add(self.retry_at, Timer::Again);
-        self.failing.iter().for_each(|failing| timers.add(failing.backoff.until(), Timer::Again));
+        timers.add(self.retry_at, Timer::Retry);
+        self.failing.iter().for_each(|failing| timers.add(failing.backoff.until(), Timer::Retry));
     }
 
     pub fn visit(&mut self, visitor: &mut dyn StateVisitor) {

@@ -88,7 +88,7 @@ impl PeerRequests {
 
     pub fn timers(&self, timers: &mut Timers) {
         for time in self.grants.times().chain([self.next_probe, self.queries.next_query()]) {
-            timers.add(time, Timer::Again);
+            timers.add(time, Timer::Retry);
         }
     }
 

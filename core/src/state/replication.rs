@@ -132,7 +132,7 @@ impl SyncReplication {
             verified.former_leader.iter_mut().for_each(|(_, data_dir)| visitor.copy(data_dir));
         }
         if synchronous || config.forget_after > Span::ZERO {
-            visitor.past(&mut self.grace_start, config.handover_patience.max(config.forget_after));
+            visitor.past(&mut self.grace_start, config.handover_timeout.max(config.forget_after));
         } else {
             self.grace_start = Time(0);
         }

@@ -17,7 +17,7 @@ pub(crate) struct OperatorRequests {
     /// The members that were running when the agent was told to shut down.
     #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "Vec::is_empty"))]
     running_members: Vec<Name>,
-    /// See [`Message::Hold`](crate::Message::Hold).
+    /// See [`Input::Hold`](crate::Input::Hold).
     #[cfg_attr(feature = "serde", serde(default, skip_serializing_if = "core::ops::Not::not"))]
     held: bool,
 }
@@ -180,7 +180,7 @@ impl OperatorRequests {
     pub fn timers(&self, timers: &mut Timers) {
         self.leader_change.iter().for_each(|change| timers.add(change.until, Timer::Answer));
         self.restart.iter().for_each(|restart| timers.add(restart.until, Timer::Answer));
-        self.leaves_sync().into_iter().for_each(|until| timers.add(until, Timer::Again));
+        self.leaves_sync().into_iter().for_each(|until| timers.add(until, Timer::Retry));
     }
 
     pub fn visit(&mut self, visitor: &mut dyn StateVisitor) {
@@ -192,7 +192,7 @@ impl OperatorRequests {
         visitor.due(&mut change.until);
         if let Some(accepted) = &mut change.accepted_loss {
             visitor.copy(&mut accepted.data_dir);
-            visitor.revision(&Key::Beat, &mut accepted.heartbeat);
+            visitor.revision(&Key::Heartbeat, &mut accepted.heartbeat);
         }
     }
 }

@@ -435,8 +435,7 @@ impl RoleState {
         match &mut self.role {
             Role::Candidate(candidate) => {
                 candidate.base.visit(visitor);
-                visitor
-                    .past(&mut candidate.since, config.election_window + config.handover_patience.times(4));
+                visitor.past(&mut candidate.since, config.election_window + config.handover_timeout.times(4));
                 // If the report stayed due, a model's clock could not advance while the candidate waits.
                 candidate.wait_reported = true;
             }

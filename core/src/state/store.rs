@@ -113,15 +113,15 @@ impl StoreCache {
     }
 
     pub fn lease_record(&self) -> Option<&Versioned<LeaseRecord>> {
-        self.view.reign.as_ref()
+        self.view.lease.as_ref()
     }
 
     pub fn heartbeat(&self) -> Option<&Versioned<Heartbeat>> {
-        self.view.beat.as_ref()
+        self.view.heartbeat.as_ref()
     }
 
     pub fn quorum_record(&self) -> Option<&Versioned<QuorumRecord>> {
-        self.view.rule.as_ref()
+        self.view.quorum_record.as_ref()
     }
 
     pub fn quorum(&self) -> Option<&Quorum> {
@@ -133,7 +133,7 @@ impl StoreCache {
     }
 
     pub fn seal(&self, name: &Name) -> Option<&Versioned<WalSeal>> {
-        self.view.pledges.get(name)
+        self.view.wal_seals.get(name)
     }
 
     pub fn lease_version(&self) -> LeaseVersion {
@@ -171,7 +171,7 @@ impl StoreCache {
     pub fn reported_rollback(&self) -> Option<NeedsOperator> {
         let (seen, record) = self.view.epochs.last_key_value()?;
         let found = self.epoch();
-        let refuted = found > Epoch(0) && self.revision(&Key::Beat) > record.revision;
+        let refuted = found > Epoch(0) && self.revision(&Key::Heartbeat) > record.revision;
         let lost = if record.nonce == rebuild::WITHIN_EPOCH { found } else { *seen };
         (*seen > found && !refuted).then_some(NeedsOperator::StoreWentBack { seen: lost, found })
     }
@@ -304,7 +304,7 @@ impl StoreCache {
     }
 
     pub fn timers(&self, timers: &mut Timers) {
-        timers.add(self.retry_at, Timer::Again);
+        timers.add(self.retry_at, Timer::Retry);
     }
 
     /// Passes the times, revisions and identifiers of the view and the request to `visitor`. `turns` are the

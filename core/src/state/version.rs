@@ -20,8 +20,8 @@ pub(crate) struct LeaseVersion {
 impl LeaseVersion {
     pub fn of(view: &View) -> LeaseVersion {
         LeaseVersion {
-            record: view.reign.clone(),
-            heartbeat: view.beat.clone(),
+            record: view.lease.clone(),
+            heartbeat: view.heartbeat.clone(),
             initialize: view.revision(&Key::Initialize),
         }
     }
@@ -32,7 +32,7 @@ impl LeaseVersion {
 
     pub(super) fn visit(&mut self, visitor: &mut dyn StateVisitor) {
         visitor.revision(&Key::Initialize, &mut self.initialize);
-        visit_versioned(&Key::Reign, self.record.as_mut(), visitor, visit_lease_record);
-        visit_versioned(&Key::Beat, self.heartbeat.as_mut(), visitor, visit_heartbeat);
+        visit_versioned(&Key::Lease, self.record.as_mut(), visitor, visit_lease_record);
+        visit_versioned(&Key::Heartbeat, self.heartbeat.as_mut(), visitor, visit_heartbeat);
     }
 }

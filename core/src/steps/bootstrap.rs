@@ -1,7 +1,7 @@
 //! Creates the first data directory of the cluster, then claims the first epoch.
 
 use super::claiming;
-use crate::action::output::Output;
+use crate::action::outputs::Outputs;
 use crate::action::{exit, operation, store};
 use crate::protocol::instance::Instance;
 use crate::protocol::operation::Op;
@@ -13,7 +13,7 @@ use crate::state::role::{ClaimKind, Role};
 use crate::types::Time;
 use alloc::vec;
 
-pub(super) fn step(state: &mut State, out: &mut Output) -> Option<Role> {
+pub(super) fn step(state: &mut State, out: &mut Outputs) -> Option<Role> {
     if let Some(role) = exit::halt_or_exit(state, out) {
         return Some(role);
     }
@@ -25,8 +25,8 @@ pub(super) fn step(state: &mut State, out: &mut Output) -> Option<Role> {
     }
     match state.instance() {
         Instance::Absent => operation::start(state, out, standby_cluster::first_operation(state)),
-        Instance::Incomplete => operation::start(state, out, Op::SetAside),
-        Instance::Unknown => operation::start(state, out, Op::Look),
+        Instance::Incomplete => operation::start(state, out, Op::Quarantine),
+        Instance::Unknown => operation::start(state, out, Op::Probe),
         Instance::Stopped { .. } if state.options().standby_cluster => return Some(Role::Standby),
         Instance::Stopped { .. } => return claiming::begin(state, out, ClaimKind::First),
         Instance::Foreign(_) | Instance::Standby { .. } | Instance::Primary { .. } => {
@@ -38,11 +38,11 @@ pub(super) fn step(state: &mut State, out: &mut Output) -> Option<Role> {
 }
 
 /// Rewrites the bootstrap claim, which restarts the other members' wait for it.
-fn renew_claim(state: &mut State, out: &mut Output) {
+fn renew_claim(state: &mut State, out: &mut Outputs) {
     let is_due = renewal_time(state).is_some_and(|at| out.now >= at) && !state.store.is_stale();
     if let Some(claim) = state.store.view().initialize.as_ref().filter(|_| is_due) {
         let claim = Record::Initialize(Initialize::clone(claim));
-        store::write(state, out, &[Key::Reign], vec![claim]);
+        store::write(state, out, &[Key::Lease], vec![claim]);
     }
 }
 
@@ -54,5 +54,5 @@ fn renewal_time(state: &State) -> Option<Time> {
 }
 
 pub(super) fn timers(state: &State, timers: &mut Timers) {
-    renewal_time(state).into_iter().for_each(|at| timers.add(at, Timer::Again));
+    renewal_time(state).into_iter().for_each(|at| timers.add(at, Timer::Retry));
 }

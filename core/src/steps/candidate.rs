@@ -1,11 +1,10 @@
 //! Takes part in an election: stops receiving WAL, publishes its position as a WAL seal, and claims the lease in order of rank.
 
 use super::claiming;
-use crate::action::output::Output;
+use crate::action::outputs::Outputs;
 use crate::action::{exit, operation, store};
 use crate::protocol::event::{Eligibility, Event};
 use crate::protocol::instance::Instance;
-use crate::protocol::notice::Notice;
 use crate::protocol::operation::Op;
 use crate::protocol::records::{Key, Record, WalSeal};
 use crate::protocol::timer::{Timer, Timers};
@@ -14,7 +13,7 @@ use crate::state::State;
 use crate::state::role::{Candidate, ClaimKind, Role};
 use alloc::vec;
 
-pub(super) fn step(state: &mut State, out: &mut Output, candidate: &Candidate) -> Option<Role> {
+pub(super) fn step(state: &mut State, out: &mut Outputs, candidate: &Candidate) -> Option<Role> {
     if let Some(role) = exit::halt_or_exit(state, out) {
         return Some(role);
     }
@@ -52,14 +51,19 @@ pub(super) fn step(state: &mut State, out: &mut Output, candidate: &Candidate) -
         .seal(state.me())
         .is_none_or(|stored| *stored.value != seal || !ranking::is_current(state, stored))
     {
-        store::write(state, out, &[Key::Reign], vec![Record::Pledge(seal)]);
+        store::write(state, out, &[Key::Lease], vec![Record::WalSeal(seal)]);
         return None;
     }
     claim_in_turn(state, out, candidate, &seal)
 }
 
 /// Claims the lease once all better candidates have had their turn and the possible data loss is acceptable.
-fn claim_in_turn(state: &mut State, out: &mut Output, candidate: &Candidate, seal: &WalSeal) -> Option<Role> {
+fn claim_in_turn(
+    state: &mut State,
+    out: &mut Outputs,
+    candidate: &Candidate,
+    seal: &WalSeal,
+) -> Option<Role> {
     // A member that has been excluded since the request is a candidate only for its WAL seal, and has not awaited the lease's expiry.
     if operator::is_loss_accepted(state, seal.epoch) && state.config().priority > 0 {
         // The operator chose this member, so it does not wait for better candidates.
@@ -76,7 +80,7 @@ fn claim_in_turn(state: &mut State, out: &mut Output, candidate: &Candidate, sea
     if let Some(quorum) = state.store.quorum().filter(|quorum| quorum.acks > 0) {
         let (have, needed) = (ranking::valid_seals(state).count(), quorum.seals_needed());
         if have < needed {
-            report_wait(state, out, Event::LacksPledges { have, needed });
+            report_wait(state, out, Event::LacksWalSeals { have, needed });
         }
         if state.config().priority == 0 || out.now < ranking::defers_until(state, candidate) {
             return None;
@@ -85,11 +89,11 @@ fn claim_in_turn(state: &mut State, out: &mut Output, candidate: &Candidate, sea
             && !ranking::is_furthest_of_all(state, seal.position)
         {
             if ranking::electors(state).is_some() && state.role.report_wait_once() {
-                out.report(Notice::LacksWal { end: seal.position, flushed });
+                out.emit(Event::LacksWal { end: seal.position, flushed });
             }
             return None;
         }
-        return claiming::begin(state, out, ClaimKind::Takeover(Eligibility::Pledged));
+        return claiming::begin(state, out, ClaimKind::Takeover(Eligibility::Sealed));
     }
     let (behind, bound) = (ranking::bytes_lost(state, seal.position), state.config().lag_bytes_max);
     if behind > bound {
@@ -99,24 +103,24 @@ fn claim_in_turn(state: &mut State, out: &mut Output, candidate: &Candidate, sea
     claiming::begin(state, out, ClaimKind::Takeover(Eligibility::Listed))
 }
 
-fn report_wait(state: &mut State, out: &mut Output, event: Event) {
+fn report_wait(state: &mut State, out: &mut Outputs, event: Event) {
     if state.role.report_wait_once() {
         out.emit(event);
     }
 }
 
 /// Leaves the election because the leader is alive or another member has won.
-fn withdraw(state: &State, out: &mut Output, candidate: &Candidate) -> Role {
+fn withdraw(state: &State, out: &mut Outputs, candidate: &Candidate) -> Role {
     if let Some(record) = state.store.lease_record() {
         let (holder, replaced) = (record.holder.clone(), Some(record) != candidate.base().record());
-        out.emit(if replaced { Event::LostElection { to: holder } } else { Event::HolderIsBack { holder } });
+        out.emit(if replaced { Event::LostElection { to: holder } } else { Event::LeaderAlive { holder } });
     }
     Role::Standby
 }
 
 pub(super) fn timers(state: &State, candidate: &Candidate, timers: &mut Timers) {
     if state.store.has_synchronous_quorum() {
-        timers.add(ranking::defers_until(state, candidate), Timer::Again);
+        timers.add(ranking::defers_until(state, candidate), Timer::Retry);
     }
     if candidate.is_wal_closed() {
         timers.add(ranking::turn(state, candidate), Timer::Election);

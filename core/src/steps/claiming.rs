@@ -3,7 +3,7 @@
 //! If the outcome is unknown, the claim is sent again with the same nonce. A lease that is won counts from the first attempt,
 //! because any of the attempts may have been the one applied.
 
-use crate::action::output::Output;
+use crate::action::outputs::Outputs;
 use crate::action::{self, comparison, store};
 use crate::protocol::event::{Eligibility, Event};
 use crate::protocol::instance::Data;
@@ -19,14 +19,14 @@ use alloc::vec;
 use alloc::vec::Vec;
 
 /// Sends a claim and returns the role that awaits its outcome; `None` if no claim can be sent now.
-pub(super) fn begin(state: &mut State, out: &mut Output, kind: ClaimKind) -> Option<Role> {
+pub(super) fn begin(state: &mut State, out: &mut Outputs, kind: ClaimKind) -> Option<Role> {
     let standby = match kind {
         ClaimKind::First => state.options().standby_cluster,
         ClaimKind::Resume => state.store.is_standby_cluster(),
         ClaimKind::Takeover(_) => state.store.is_standby_cluster() || standby_cluster::wants_demotion(state),
     };
     let relies_on_position =
-        matches!(kind, ClaimKind::Takeover(Eligibility::Leader | Eligibility::Listed | Eligibility::Pledged));
+        matches!(kind, ClaimKind::Takeover(Eligibility::Leader | Eligibility::Listed | Eligibility::Sealed));
     if relies_on_position && !comparison::is_complete(state, out) {
         return None;
     }
@@ -34,7 +34,7 @@ pub(super) fn begin(state: &mut State, out: &mut Output, kind: ClaimKind) -> Opt
 }
 
 /// Exchanges this leader's lease for a new epoch, without an election. PostgreSQL must not be writable.
-pub(super) fn replace_lease(state: &mut State, out: &mut Output, lease: LeaseKind) -> Option<Role> {
+pub(super) fn replace_lease(state: &mut State, out: &mut Outputs, lease: LeaseKind) -> Option<Role> {
     // A heartbeat that commits later would make the claim fail.
     if state.lease.in_flight().is_some() || state.lease.has_unconfirmed() {
         return None;
@@ -44,17 +44,17 @@ pub(super) fn replace_lease(state: &mut State, out: &mut Output, lease: LeaseKin
     Some(claiming)
 }
 
-fn begin_for(state: &mut State, out: &mut Output, kind: ClaimKind, lease: LeaseKind) -> Option<Role> {
+fn begin_for(state: &mut State, out: &mut Outputs, kind: ClaimKind, lease: LeaseKind) -> Option<Role> {
     if state.store.is_stale() || !state.store.can_send(out.now) {
         return None;
     }
     let position = state.local.data()?.position;
     let electors = match kind {
-        ClaimKind::Takeover(Eligibility::Pledged) => ranking::electors(state)?,
+        ClaimKind::Takeover(Eligibility::Sealed) => ranking::electors(state)?,
         // The claim compares this member's own WAL seal, so that a restarted agent that withdraws the seal
         // also invalidates any claim of its predecessor that is still in flight.
         ClaimKind::Takeover(Eligibility::Listed | Eligibility::Consented) => {
-            let own = Key::Pledge(state.me().clone());
+            let own = Key::WalSeal(state.me().clone());
             vec![(own.clone(), state.store.revision(&own))]
         }
         _ => Vec::new(),
@@ -68,7 +68,7 @@ fn begin_for(state: &mut State, out: &mut Output, kind: ClaimKind, lease: LeaseK
         (_, _) => (new_timeline(state, kind, lease, position.epoch), Nonce(state.ids.random())),
     };
     if let ClaimKind::Takeover(grounds) = kind {
-        out.emit(Event::Stands { epoch, right: grounds, position });
+        out.emit(Event::ClaimsLease { epoch, right: grounds, position });
     }
     let is_forced = kind == ClaimKind::Takeover(Eligibility::Consented) && lease == LeaseKind::Primary;
     let reset = state.local.data().filter(|_| is_forced).map(|data| Box::new(history_reset(state, data)));
@@ -91,7 +91,7 @@ fn begin_for(state: &mut State, out: &mut Output, kind: ClaimKind, lease: LeaseK
 fn history_reset(state: &State, data: &Data) -> HistoryReset {
     let (epoch, leader, leader_copy) = (data.position.epoch, state.me().clone(), state.local.data_dir());
     let mut records =
-        vec![Record::Rule(QuorumRecord { epoch, leader, leader_copy, quorum: Quorum::default() })];
+        vec![Record::Quorum(QuorumRecord { epoch, leader, leader_copy, quorum: Quorum::default() })];
     records.extend(data.forks.range(..=epoch).filter_map(|(timeline, fork)| {
         let stored = state.store.view().epochs.get(timeline).filter(|stored| stored.fork.is_none())?;
         let is_own = state.local.persistent().lineage.contains(&(*timeline, stored.nonce));
@@ -118,7 +118,7 @@ fn highest_used_epoch(state: &State, written: Epoch) -> Epoch {
     highest.max(reservation::reserved(state.store.view()))
 }
 
-fn send_claim(state: &mut State, out: &mut Output, claim: &Claim) {
+fn send_claim(state: &mut State, out: &mut Outputs, claim: &Claim) {
     let (epoch, nonce, holder) = (claim.epoch, claim.nonce, state.me().clone());
     let ttl = claimed_ttl(state, claim);
     let record = LeaseRecord {
@@ -146,7 +146,7 @@ fn send_claim(state: &mut State, out: &mut Output, claim: &Claim) {
     };
     let strict = claim.reset.is_none() && state.store.heartbeat().is_some_and(|heartbeat| heartbeat.strict);
     let heartbeat = Heartbeat { epoch, end, replicated, strict, mark: nonce };
-    let mut put = vec![Record::Reign(record), Record::Beat(heartbeat)];
+    let mut put = vec![Record::Lease(record), Record::Heartbeat(heartbeat)];
     if claim.kind != ClaimKind::Resume && claim.lease != LeaseKind::Standby {
         put.push(Record::Epoch(EpochRecord { epoch, holder, nonce, fork: None, checkpointed: false }));
     }
@@ -163,7 +163,7 @@ fn send_claim(state: &mut State, out: &mut Output, claim: &Claim) {
         .electors
         .iter()
         .map(|(key, _)| key.clone())
-        .chain((claim.lease == LeaseKind::Primary && claim.reset.is_none()).then_some(Key::Rule))
+        .chain((claim.lease == LeaseKind::Primary && claim.reset.is_none()).then_some(Key::Quorum))
         .chain(resumes_bootstrap.then_some(Key::Initialize))
         .collect();
     store::write(state, out, &also, put);
@@ -174,7 +174,7 @@ fn standby_records(state: &State, claim: &Claim) -> Vec<Record> {
     let view = state.store.view();
     let epoch = if let LeaseKind::EndsStandby(timeline) = claim.lease { timeline } else { Epoch(0) };
     let quorum = rules::standby_cluster::quorum_record(view, state.me(), state.local.data_dir());
-    let mut records = vec![Record::Rule(QuorumRecord { epoch, ..quorum })];
+    let mut records = vec![Record::Quorum(QuorumRecord { epoch, ..quorum })];
     if state.store.is_standby_cluster() != (claim.lease == LeaseKind::Standby) {
         // The new revision of this record outdates every member's configuration; see `Options::standby_cluster_as_of`.
         let system = view.initialize.as_ref().and_then(|initialize| initialize.system);
@@ -198,11 +198,11 @@ fn claimed_ttl(state: &State, claim: &Claim) -> Span {
 }
 
 /// Determines the claim's outcome from the store's records, and resends the claim while that is open.
-pub(super) fn step(state: &mut State, out: &mut Output, claim: &Claim) -> Option<Role> {
+pub(super) fn step(state: &mut State, out: &mut Outputs, claim: &Claim) -> Option<Role> {
     let record_unchanged = state.store.lease_record() == claim.base.record();
     // A resumed lease has the same nonce as before, so the record must also have been rewritten, and not by a restore of the store.
     let is_restored =
-        claim.base.record().is_some_and(|base| state.store.revision(&Key::Reign) < base.revision);
+        claim.base.record().is_some_and(|base| state.store.revision(&Key::Lease) < base.revision);
     if is_own_record(state, claim) && !record_unchanged && !is_restored {
         return Some(if may_be_own_heartbeat(state, claim) {
             Role::Starting
@@ -223,7 +223,7 @@ pub(super) fn step(state: &mut State, out: &mut Output, claim: &Claim) -> Option
             out.emit(if replaced {
                 Event::LostElection { to: holder }
             } else {
-                Event::HolderIsBack { holder }
+                Event::LeaderAlive { holder }
             });
         }
         return Some(Role::Standby);
@@ -256,7 +256,7 @@ fn is_own_record(state: &State, claim: &Claim) -> bool {
 }
 
 /// Begins the lease, unless its kill deadline passed while the outcome was unknown.
-fn on_won(state: &mut State, out: &mut Output, claim: &Claim) -> Role {
+fn on_won(state: &mut State, out: &mut Outputs, claim: &Claim) -> Role {
     state.local.note_epoch(claim.epoch);
     if out.now + state.config().stop_budget >= claim.sent + state.config().lease_duration() {
         out.emit(Event::LostLease { to: None });
@@ -269,7 +269,7 @@ fn on_won(state: &mut State, out: &mut Output, claim: &Claim) -> Role {
         out.emit(Event::Resumed { epoch: claim.epoch });
     } else {
         let fence_in = lease::kill_deadline(state).unwrap_or_default().since(out.now);
-        out.emit(Event::Took { epoch: claim.epoch, fence_in });
+        out.emit(Event::Elected { epoch: claim.epoch, fence_in });
     }
     if claim.lease == LeaseKind::Standby { Role::Primary(PrimaryState::default()) } else { Role::Promoting }
 }

@@ -1,7 +1,7 @@
 //! Waits until no PostgreSQL process is left and the lease is released, then becomes a standby.
 
 use crate::action::demote;
-use crate::action::output::Output;
+use crate::action::outputs::Outputs;
 use crate::protocol::event::Event;
 use crate::protocol::instance::Instance;
 use crate::query::lease;
@@ -9,7 +9,7 @@ use crate::state::State;
 use crate::state::operations::Escalation;
 use crate::state::role::Role;
 
-pub(super) fn step(state: &mut State, out: &mut Output) -> Option<Role> {
+pub(super) fn step(state: &mut State, out: &mut Outputs) -> Option<Role> {
     // The running stop or kill may have interrupted a start, so only its result proves that the server is down.
     if !state.operations.is_idle() {
         return None;

@@ -1,6 +1,6 @@
 //! A member that needs an operator. It starts nothing and joins no election; a standby keeps running and a primary is killed.
 
-use crate::action::output::Output;
+use crate::action::outputs::Outputs;
 use crate::action::{exit, operation, store};
 use crate::protocol::event::NeedsOperator;
 use crate::protocol::instance::MANUAL_PROMOTION;
@@ -12,7 +12,7 @@ use crate::state::role::Role;
 use crate::types::{Epoch, Name};
 use alloc::vec;
 
-pub(super) fn step(state: &mut State, out: &mut Output) -> Option<Role> {
+pub(super) fn step(state: &mut State, out: &mut Outputs) -> Option<Role> {
     if state.local.is_writable() && !maintenance::may_run_unfenced(state) {
         operation::kill(state, out);
     }
@@ -22,7 +22,7 @@ pub(super) fn step(state: &mut State, out: &mut Output) -> Option<Role> {
 
 /// Writes a record for the epoch that the store has lost, so that other members learn of the rollback. It also rewrites a record
 /// that every claim compares, which fails any claim already in flight.
-fn report_rollback(state: &mut State, out: &mut Output) {
+fn report_rollback(state: &mut State, out: &mut Outputs) {
     let Some(NeedsOperator::StoreWentBack { seen, found }) = state.role.halted() else { return };
     // If no epoch was lost, the record takes the next number, where agents of every version look for it.
     let is_within_epoch = (Epoch(1)..=found).contains(&seen) && !state.store.is_standby_cluster();
@@ -36,10 +36,10 @@ fn report_rollback(state: &mut State, out: &mut Output) {
     let nonce = if is_within_epoch { rebuild::WITHIN_EPOCH } else { nonce };
     let mut put =
         vec![Record::Epoch(EpochRecord { epoch: seen, holder, nonce, fork: None, checkpointed: false })];
-    match (&view.rule, &view.initialize) {
-        (Some(record), _) => put.push(Record::Rule(QuorumRecord::clone(record))),
+    match (&view.quorum_record, &view.initialize) {
+        (Some(record), _) => put.push(Record::Quorum(QuorumRecord::clone(record))),
         (None, Some(bootstrap)) => put.push(Record::Initialize(Initialize::clone(bootstrap))),
         (None, None) => {}
     }
-    store::write(state, out, &[Key::Reign], put);
+    store::write(state, out, &[Key::Lease], put);
 }

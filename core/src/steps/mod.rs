@@ -15,13 +15,13 @@ mod standby_leader;
 mod starting;
 mod uninitialized;
 
-use crate::action::output::Output;
+use crate::action::outputs::Outputs;
 use crate::protocol::timer::Timers;
 use crate::state::State;
 use crate::state::role::Role;
 
 /// Runs the current role's step, and returns whether it chose another role.
-pub(crate) fn step(state: &mut State, out: &mut Output) -> bool {
+pub(crate) fn step(state: &mut State, out: &mut Outputs) -> bool {
     let next = match state.role.get() {
         Role::Starting => starting::step(state, out),
         Role::Vacant => uninitialized::step(state, out),

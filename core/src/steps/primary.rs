@@ -1,11 +1,10 @@
 //! The active leader: maintains the synchronous standbys, restarts a crashed server, and performs operator requests.
 
 use super::claiming;
-use crate::action::output::Output;
+use crate::action::outputs::Outputs;
 use crate::action::{comparison, crash, cut_off, demote, exit, fencing, operation, restart, switchover};
 use crate::protocol::event::Event;
 use crate::protocol::instance::Instance;
-use crate::protocol::notice::Notice;
 use crate::protocol::operation::Op;
 use crate::protocol::timer::{Timer, Timers};
 use crate::query::{
@@ -16,7 +15,7 @@ use crate::state::health::PROBE_GRACE;
 use crate::state::requests::RestartStep;
 use crate::state::role::{CRASH_WINDOW, DemotionReason, LeaseKind, Role};
 
-pub(super) fn step(state: &mut State, out: &mut Output) -> Option<Role> {
+pub(super) fn step(state: &mut State, out: &mut Outputs) -> Option<Role> {
     if state.lease.is_suspended() {
         return None;
     }
@@ -36,7 +35,7 @@ pub(super) fn step(state: &mut State, out: &mut Output) -> Option<Role> {
         return None;
     }
     match state.instance() {
-        Instance::Unknown => operation::start(state, out, Op::Look),
+        Instance::Unknown => operation::start(state, out, Op::Probe),
         Instance::Stopped { .. } if exiting && keeps_lease_on_exit(state) => {
             return Some(exit::detach(state, out));
         }
@@ -62,7 +61,7 @@ fn keeps_lease_on_exit(state: &State) -> bool {
 }
 
 /// Performs a switchover to a named member while the primary is down in maintenance mode. A crashed server recovers first.
-fn switch_over_while_stopped(state: &mut State, out: &mut Output) {
+fn switch_over_while_stopped(state: &mut State, out: &mut Outputs) {
     let target = query::switchover::request(state).and_then(|request| request.to);
     let Some(target) = target.filter(|_| maintenance::is_primary_stopped(state)) else { return };
     if query::crash::recovers_before_release(state) {
@@ -74,7 +73,7 @@ fn switch_over_while_stopped(state: &mut State, out: &mut Output) {
 }
 
 /// Restarts the server on the same timeline, which is safe because this node still holds the lease.
-fn restart_in_place(state: &mut State, out: &mut Output) {
+fn restart_in_place(state: &mut State, out: &mut Outputs) {
     // A server that is starting may already have accepted commits.
     let is_starting =
         state.operations.running() == Some(&Op::StartInPlace) && health::may_have_successor(state);
@@ -113,23 +112,23 @@ fn restart_in_place(state: &mut State, out: &mut Output) {
 
 /// Gives up the lease if the server has lost WAL, and returns whether it did. A restart in place would write other WAL at the same
 /// positions of this timeline.
-fn gives_up_for_lost_wal(state: &mut State, out: &mut Output) -> bool {
+fn gives_up_for_lost_wal(state: &mut State, out: &mut Outputs) -> bool {
     let Some(end) = state.local.data().map(|data| data.position) else { return false };
     let Some(flushed) = lost_wal::missing_written(state, end) else { return false };
-    out.report(Notice::LacksWal { end, flushed });
+    out.emit(Event::LacksWal { end, flushed });
     demote::give_up(state, out);
     true
 }
 
 /// In maintenance mode no election follows, so the lease goes to the member that the operator has named.
-fn give_up_restarts(state: &mut State, out: &mut Output) {
+fn give_up_restarts(state: &mut State, out: &mut Outputs) {
     let request = query::switchover::request(state).filter(|_| state.maintenance.is_requested());
     let Some(target) = request.and_then(|request| request.to) else { return demote::give_up(state, out) };
     out.emit(Event::PrimaryGivenUp);
     switchover::hand_over(state, out, target);
 }
 
-fn serve(state: &mut State, out: &mut Output) {
+fn serve(state: &mut State, out: &mut Outputs) {
     if out.now.since(state.replication.grace_start()) >= CRASH_WINDOW {
         state.role.set_crash_restarts(0);
     }
@@ -166,22 +165,22 @@ fn serve(state: &mut State, out: &mut Output) {
         && state.role.must_finish_promotion()
         && !awaits_activation_response(state)
     {
-        operation::start(state, out, Op::Settle);
+        operation::start(state, out, Op::FinishPromotion);
     }
     cut_off::hand_over_if_due(state, out);
 }
 
-fn report_reach_of_commits(state: &mut State, out: &mut Output) {
+fn report_reach_of_commits(state: &mut State, out: &mut Outputs) {
     let Some(home) = sites::own_home(state) else { return };
     if replication::lacks_remote_standby(state, out.now) {
         let site = home.site().into();
         if state.replication.note_local_commits(true) {
-            out.report(Notice::CommitsStayInSite { site });
+            out.emit(Event::CommitsStayInSite { site });
         }
     } else if sites::commits_reach_other_site(state) == Some(true)
         && state.replication.note_local_commits(false)
     {
-        out.report(Notice::CommitsReachOtherSite);
+        out.emit(Event::CommitsReachOtherSite);
     }
 }
 
@@ -197,7 +196,7 @@ fn demotes_cluster(state: &State) -> bool {
 }
 
 /// Writes a checkpoint and shuts down cleanly, which sends all WAL to the standbys of both clusters.
-fn stop_for_demotion(state: &mut State, out: &mut Output) {
+fn stop_for_demotion(state: &mut State, out: &mut Outputs) {
     if state.role.is_prepared() {
         operation::start(state, out, Op::Stop);
     } else if state.operations.is_idle() || state.operations.is_setting_sync_standbys() {
@@ -207,7 +206,7 @@ fn stop_for_demotion(state: &mut State, out: &mut Output) {
 }
 
 /// Stops the server for a restart, once the checkpoint is written and fencing is enabled.
-fn stop_for_restart(state: &mut State, out: &mut Output) {
+fn stop_for_restart(state: &mut State, out: &mut Outputs) {
     if state.requests.restart_step() == Some(RestartStep::Requested) {
         switchover::checkpoint_before_stop(state, out);
     }
@@ -218,7 +217,7 @@ fn stop_for_restart(state: &mut State, out: &mut Output) {
 
 /// Hands over to a standby that has disk space, and returns whether it did. Without such a standby the primary keeps running, so
 /// that operators can delete data. Attempts back off, because a streaming standby may have lost its agent or the store.
-pub(super) fn switch_over_if_disk_full(state: &mut State, out: &mut Output) -> bool {
+pub(super) fn switch_over_if_disk_full(state: &mut State, out: &mut Outputs) -> bool {
     if !state.local.is_disk_full()
         || state.health.next_disk_full_switchover().is_some_and(|next| out.now < next)
     {
@@ -231,24 +230,24 @@ pub(super) fn switch_over_if_disk_full(state: &mut State, out: &mut Output) -> b
     };
     let Some(target) = target.filter(|_| !state.maintenance.is_requested()) else { return false };
     state.health.note_disk_full_switchover(out.now, state.settings.config());
-    out.emit(Event::LacksRoom { to: target.clone() });
+    out.emit(Event::DiskFull { to: target.clone() });
     demote::begin(state, out, DemotionReason::HandOver(Some(target)));
     true
 }
 
 pub(super) fn timers(state: &State, timers: &mut Timers) {
     if replication::is_synchronous(state) {
-        timers.add(replication::grace_period_end(state), Timer::Again);
+        timers.add(replication::grace_period_end(state), Timer::Retry);
     }
-    state.health.next_disk_full_switchover().into_iter().for_each(|next| timers.add(next, Timer::Again));
+    state.health.next_disk_full_switchover().into_iter().for_each(|next| timers.add(next, Timer::Retry));
     query::failsafe::retry_deadline(state)
         .into_iter()
         .for_each(|deadline| timers.add(deadline, Timer::Fence));
-    query::failsafe::entry_without_grants(state).into_iter().for_each(|due| timers.add(due, Timer::Again));
+    query::failsafe::entry_without_grants(state).into_iter().for_each(|due| timers.add(due, Timer::Retry));
     if let Some(deadline) = state.role.exit_wait() {
-        timers.add(deadline, Timer::Again);
+        timers.add(deadline, Timer::Retry);
     }
-    state.role.catch_up().into_iter().for_each(|(_, until)| timers.add(until, Timer::Again));
+    state.role.catch_up().into_iter().for_each(|(_, until)| timers.add(until, Timer::Retry));
     if let Some(deadline) = health::hang_deadline(state).filter(|_| health::has_listed_successor(state)) {
         timers.add(deadline, Timer::Health);
         if state.options().suspend_timeout.is_some() {

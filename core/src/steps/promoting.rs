@@ -1,17 +1,16 @@
 //! Holds the lease and makes PostgreSQL writable on the epoch's timeline, under an armed guard.
 
-use crate::action::output::Output;
+use crate::action::outputs::Outputs;
 use crate::action::{demote, fencing, operation};
 use crate::protocol::event::Event;
 use crate::protocol::instance::Instance;
-use crate::protocol::notice::Notice;
 use crate::protocol::operation::Op;
 use crate::query::{health, heartbeat, lost_wal, procedure, replication, startup};
 use crate::state::State;
 use crate::state::role::{DemotionReason, PrimaryState, Role};
 use crate::types::{Epoch, Position};
 
-pub(super) fn step(state: &mut State, out: &mut Output) -> Option<Role> {
+pub(super) fn step(state: &mut State, out: &mut Outputs) -> Option<Role> {
     let epoch = state.lease.epoch()?;
     let (first, manual) = (startup::is_bootstrapping(state), state.local.is_manually_promoted());
     // No standby can connect to an unreachable server, so the activation may never come.
@@ -45,7 +44,7 @@ pub(super) fn step(state: &mut State, out: &mut Output) -> Option<Role> {
         }
         Instance::Standby { .. } if !first => fencing::start_writable(state, out, Op::Promote),
         Instance::Stopped { .. } if first && !manual => fencing::start_writable(state, out, Op::StartInPlace),
-        Instance::Unknown => operation::start(state, out, Op::Look),
+        Instance::Unknown => operation::start(state, out, Op::Probe),
         Instance::Standby { .. } | Instance::Stopped { .. } | Instance::Absent | Instance::Incomplete => {
             demote::give_up(state, out);
         }
@@ -57,18 +56,18 @@ pub(super) fn step(state: &mut State, out: &mut Output) -> Option<Role> {
 /// Becomes primary once a heartbeat has written this epoch's quorum record.
 fn await_activation(
     state: &mut State,
-    out: &mut Output,
+    out: &mut Outputs,
     epoch: Epoch,
     switch_point: Position,
 ) -> Option<Role> {
     if state.store.active_epoch() == epoch {
-        out.emit(Event::Leads { epoch, fork: switch_point });
+        out.emit(Event::BecamePrimary { epoch, fork: switch_point });
         state.election.note_promotion_succeeded();
         return Some(Role::Primary(PrimaryState::default()));
     }
     if let Some(flushed) = state.local.data().and_then(|data| lost_wal::missing_before_promotion(state, data))
     {
-        out.report(Notice::LacksWal { end: switch_point, flushed });
+        out.emit(Event::LacksWal { end: switch_point, flushed });
         demote::give_up(state, out);
     } else if procedure::must_step_down(state)
         && replication::due_quorum_record(state, epoch, out.now).is_none()
@@ -81,7 +80,7 @@ fn await_activation(
     None
 }
 
-fn abort_for_exit(state: &mut State, out: &mut Output) {
+fn abort_for_exit(state: &mut State, out: &mut Outputs) {
     if startup::is_bootstrapping(state) {
         // No other member can take over the first epoch, so the lease is not released. The next agent resumes it.
         state.lease.end();
@@ -91,7 +90,7 @@ fn abort_for_exit(state: &mut State, out: &mut Output) {
 
 /// Applies the initial synchronous setting. In strict mode, also writes the checkpoint that diverged members need for a rewind
 /// if no standby has connected in time.
-fn prepare_for_standbys(state: &mut State, out: &mut Output) {
+fn prepare_for_standbys(state: &mut State, out: &mut Outputs) {
     if replication::lacks_initial_setting(state) {
         // Synchronous mode was turned off, but an activation with a synchronous quorum may still be applied. Its standbys could
         // then replace this leader early, so commits must stay blocked until the outcome is known.

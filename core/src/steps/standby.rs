@@ -1,11 +1,10 @@
 //! A member with data and without the lease: follows the primary, repairs a diverged data directory, or starts an election.
 
 use super::claiming;
-use crate::action::output::Output;
+use crate::action::outputs::Outputs;
 use crate::action::{self, exit, operation, restart, space, store};
 use crate::protocol::event::{Eligibility, Event};
 use crate::protocol::instance::{Data, Instance, PersistentState};
-use crate::protocol::notice::Notice;
 use crate::protocol::operation::Op;
 use crate::protocol::records::{Key, Record, WalSeal};
 use crate::protocol::timer::{Timer, Timers};
@@ -20,7 +19,7 @@ use crate::state::role::{Candidate, ClaimKind, Role};
 use crate::types::{DataDirId, Epoch, Name};
 use alloc::vec;
 
-pub(super) fn step(state: &mut State, out: &mut Output) -> Option<Role> {
+pub(super) fn step(state: &mut State, out: &mut Outputs) -> Option<Role> {
     if let Some(conflict) = startup::ownership_conflict(state) {
         state.role.halt(conflict);
     }
@@ -32,7 +31,7 @@ pub(super) fn step(state: &mut State, out: &mut Output) -> Option<Role> {
     }
     show_leader_its_loss(state, out);
     match state.instance().clone() {
-        Instance::Unknown => operation::start(state, out, Op::Look),
+        Instance::Unknown => operation::start(state, out, Op::Probe),
         Instance::Standby { .. } | Instance::Stopped { .. } if procedure::is_replaced(state) => {
             replaced(state, out)
         }
@@ -60,7 +59,7 @@ pub(super) fn step(state: &mut State, out: &mut Output) -> Option<Role> {
         }
         _ if maintenance::is_passive(state) => {}
         Instance::Absent => return Some(Role::Vacant),
-        Instance::Incomplete => operation::start(state, out, Op::SetAside),
+        Instance::Incomplete => operation::start(state, out, Op::Quarantine),
         Instance::Foreign(_) => {}
         Instance::Stopped { data, signal, .. } if standby_cluster::may_create(state) => {
             if state.local.data_dir() == DataDirId(0) {
@@ -80,19 +79,19 @@ pub(super) fn step(state: &mut State, out: &mut Output) -> Option<Role> {
 }
 
 /// Stops and quarantines data that a restore has replaced. It is never rewound, because the operator may still need its commits.
-fn replaced(state: &mut State, out: &mut Output) {
+fn replaced(state: &mut State, out: &mut Outputs) {
     if maintenance::is_passive(state) {
         return;
     }
     if state.instance().is_running() {
         operation::preempt(state, out, Op::Stop);
     } else if rejoin::is_replacement_due(state, out.now) {
-        operation::start(state, out, Op::SetAside);
+        operation::start(state, out, Op::Quarantine);
     }
 }
 
 /// Kills a server that is writable without a lease, because it was promoted manually or outlived its epoch.
-fn kill_writable(state: &mut State, out: &mut Output, data: &Data) {
+fn kill_writable(state: &mut State, out: &mut Outputs, data: &Data) {
     if state.operations.is_idle() {
         out.emit(Event::UnorderedPromotion { position: data.position });
     }
@@ -100,18 +99,18 @@ fn kill_writable(state: &mut State, out: &mut Output, data: &Data) {
 }
 
 /// Gives an ID to the existing data directory on which a standby cluster is started.
-fn identify_first_member(state: &mut State, out: &mut Output, data: &Data, is_standby: bool) {
-    if state.store.is_stale() || !operation::can_start(state, out.now, &Op::Look) {
+fn identify_first_member(state: &mut State, out: &mut Outputs, data: &Data, is_standby: bool) {
+    if state.store.is_stale() || !operation::can_start(state, out.now, &Op::Probe) {
         return;
     }
     let mut saved = PersistentState { copy: DataDirId(state.ids.random()), ..PersistentState::default() };
     saved.lineage = derived_lineage(data);
     saved.led = if is_standby { Epoch(0) } else { data.position.epoch };
     state.local.identify(saved);
-    operation::start(state, out, Op::Look);
+    operation::start(state, out, Op::Probe);
 }
 
-fn stopped(state: &mut State, out: &mut Output, data: &Data) {
+fn stopped(state: &mut State, out: &mut Outputs, data: &Data) {
     if !state.operations.is_idle() || startup::may_resume_bootstrap(state) {
         return;
     }
@@ -125,7 +124,7 @@ fn stopped(state: &mut State, out: &mut Output, data: &Data) {
         return;
     }
     if rejoin::is_reclone_due(state, out.now) {
-        operation::start(state, out, Op::SetAside);
+        operation::start(state, out, Op::Quarantine);
     } else if rejoin::needs_repair(state, out.now, data) || startup::lost_bootstrap(state) {
         repair(state, out, data);
     } else if !state.local.is_manually_promoted() && !space::keep_standby_stopped(state, out) {
@@ -136,12 +135,12 @@ fn stopped(state: &mut State, out: &mut Output, data: &Data) {
 
 fn in_recovery(
     state: &mut State,
-    out: &mut Output,
+    out: &mut Outputs,
     data: &Data,
     source: Option<&(Name, Epoch)>,
 ) -> Option<Role> {
     if state.local.needs_probe() && state.operations.is_idle() {
-        operation::start(state, out, Op::Look);
+        operation::start(state, out, Op::Probe);
         state.local.set_needs_probe(state.operations.is_idle());
     }
     // A restart lifts maintenance mode's restrictions for this node, but must not trigger an election.
@@ -185,7 +184,7 @@ fn in_recovery(
 }
 
 /// Rewinds a diverged data directory once the primary is ready for that, or else quarantines it for a re-clone.
-fn repair(state: &mut State, out: &mut Output, data: &Data) {
+fn repair(state: &mut State, out: &mut Outputs, data: &Data) {
     let (epoch, divergence, position) = (state.store.epoch(), rejoin::divergence(state), data.position);
     match (rejoin::upstream(state), divergence.filter(|_| rejoin::may_rewind(state, data))) {
         (Some(to), Some(left)) => {
@@ -197,40 +196,40 @@ fn repair(state: &mut State, out: &mut Output, data: &Data) {
             }
         }
         (_, _) => {
-            if operation::can_start(state, out.now, &Op::SetAside) {
-                out.emit(Event::NotContained { epoch, position, left: divergence });
-                operation::start(state, out, Op::SetAside);
+            if operation::can_start(state, out.now, &Op::Quarantine) {
+                out.emit(Event::CannotRewind { epoch, position, left: divergence });
+                operation::start(state, out, Op::Quarantine);
             }
         }
     }
 }
 
 /// Requests a re-clone if the current leader and the archive both lack the WAL that this standby needs.
-fn detect_missing_wal(state: &mut State, out: &mut Output, data: &Data, source: Option<&(Name, Epoch)>) {
+fn detect_missing_wal(state: &mut State, out: &mut Outputs, data: &Data, source: Option<&(Name, Epoch)>) {
     let (Instance::Standby { starved: true, .. }, Some(source)) = (state.instance(), source) else { return };
     let from_leader = rejoin::live_upstream(state, out.now).as_ref() == Some(source);
     let is_settled = rejoin::is_reclone_due(state, out.now) || rejoin::kept_wal(state, out.now).is_some();
     if from_leader && state.operations.is_idle() && !is_settled {
         state.local.request_reclone(source.1);
-        out.emit(Event::Starved { source: source.0.clone(), position: data.position });
+        out.emit(Event::WalMissing { source: source.0.clone(), position: data.position });
     }
 }
 
 /// Starts streaming from the leader. A WAL seal for the leader's epoch is withdrawn first.
-fn follow(state: &mut State, out: &mut Output, source: Option<&(Name, Epoch)>) {
+fn follow(state: &mut State, out: &mut Outputs, source: Option<&(Name, Epoch)>) {
     let Some(leader) = rejoin::upstream(state) else { return };
     let (epoch, data_dir) = (state.store.epoch(), state.local.data_dir());
     let stored = state.store.seal(state.me());
     let sealed = stored.is_some_and(|seal| seal.held && seal.epoch >= epoch);
-    if sealed || state.local.persistent().pledged >= epoch {
+    if sealed || state.local.persistent().sealed >= epoch {
         let Some(position) = state.local.data().map(|data| data.position) else { return };
         let epoch = stored.map_or(epoch, |seal| seal.epoch.max(epoch));
         let withdrawal = WalSeal { member: state.me().clone(), epoch, held: false, position, copy: data_dir };
-        return store::write(state, out, &[Key::Reign], vec![Record::Pledge(withdrawal)]);
+        return store::write(state, out, &[Key::Lease], vec![Record::WalSeal(withdrawal)]);
     }
     if source == Some(&(leader.clone(), epoch)) {
         if let Some(record) = standby_cluster::due_listing(state) {
-            store::write(state, out, &[Key::Reign], vec![Record::Rule(record)]);
+            store::write(state, out, &[Key::Lease], vec![Record::Quorum(record)]);
         }
         return;
     }
@@ -251,7 +250,7 @@ fn follow(state: &mut State, out: &mut Output, source: Option<&(Name, Epoch)>) {
     }
 }
 
-fn start_election_if_due(state: &mut State, out: &mut Output) -> Option<Role> {
+fn start_election_if_due(state: &mut State, out: &mut Outputs) -> Option<Role> {
     if state.store.is_stale() || !state.operations.is_idle() {
         return None;
     }
@@ -273,7 +272,7 @@ fn start_election_if_due(state: &mut State, out: &mut Output) -> Option<Role> {
         Eligibility::Leader | Eligibility::Complete => {
             claiming::begin(state, out, ClaimKind::Takeover(grounds))
         }
-        Eligibility::Listed | Eligibility::Pledged | Eligibility::Consented => {
+        Eligibility::Listed | Eligibility::Sealed | Eligibility::Consented => {
             report_election_cause(state, out);
             report_lost_wal(state, out);
             if state.options().suspend_timeout.is_some() {
@@ -292,21 +291,21 @@ fn may_resume_standby_lease(state: &State) -> bool {
     state.store.is_standby_cluster() && lease::is_recorded_leader(state) && same_data
 }
 
-fn report_election_cause(state: &State, out: &mut Output) {
+fn report_election_cause(state: &State, out: &mut Outputs) {
     let Some(record) = state.store.lease_record() else { return };
     let (holder, changed_at) = (record.holder.clone(), state.store.changed_at());
     out.emit(match record.released {
         Some(_) => Event::SawRelease { holder },
-        None if out.now < changed_at + record.ttl => Event::HolderIsSilent { holder },
-        None => Event::Lapsed { holder, after: out.now.since(changed_at) },
+        None if out.now < changed_at + record.ttl => Event::LeaderUnresponsive { holder },
+        None => Event::LeaseExpired { holder, after: out.now.since(changed_at) },
     });
 }
 
-fn report_lost_wal(state: &State, out: &mut Output) {
+fn report_lost_wal(state: &State, out: &mut Outputs) {
     let Some(data) = state.local.data() else { return };
     let end = election::comparable_position(state, data);
     if let Some(flushed) = lost_wal::missing_written(state, end) {
-        out.report(Notice::LacksWal { end, flushed });
+        out.emit(Event::LacksWal { end, flushed });
     }
 }
 
@@ -319,7 +318,7 @@ pub(super) fn timers(state: &State, timers: &mut Timers) {
 }
 
 /// Shows a leader that is not activated yet that it has lost WAL which this member has, by a withdrawn WAL seal.
-fn show_leader_its_loss(state: &mut State, out: &mut Output) {
+fn show_leader_its_loss(state: &mut State, out: &mut Outputs) {
     let epoch = state.store.epoch();
     let data_dir = state.local.data_dir();
     let is_listed = state.store.quorum().is_some_and(|quorum| quorum.lists(state.me(), data_dir));
@@ -333,6 +332,6 @@ fn show_leader_its_loss(state: &mut State, out: &mut Output) {
     let position = election::comparable_position(state, data);
     let seal = WalSeal { member: state.me().clone(), epoch, held: false, position, copy: data_dir };
     if state.store.seal(state.me()).is_none_or(|stored| *stored.value != seal) {
-        store::write(state, out, &[Key::Reign], vec![Record::Pledge(seal)]);
+        store::write(state, out, &[Key::Lease], vec![Record::WalSeal(seal)]);
     }
 }

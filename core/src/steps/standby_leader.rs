@@ -1,7 +1,7 @@
 //! The leader of a standby cluster: keeps PostgreSQL in recovery behind the remote upstream, and promotes the cluster on request.
 
 use super::{claiming, primary};
-use crate::action::output::Output;
+use crate::action::outputs::Outputs;
 use crate::action::{demote, exit, operation, restart, switchover};
 use crate::protocol::event::Event;
 use crate::protocol::instance::Instance;
@@ -16,7 +16,7 @@ use crate::types::{Epoch, Name, Span};
 /// How long a switchover waits for a member that has just joined to become electable.
 const LISTING_TIMEOUT: Span = Span::secs(3);
 
-pub(super) fn step(state: &mut State, out: &mut Output) -> Option<Role> {
+pub(super) fn step(state: &mut State, out: &mut Outputs) -> Option<Role> {
     if state.requests.is_exiting() && !maintenance::must_start_before_exit(state) {
         if maintenance::may_detach(state) {
             return Some(exit::detach(state, out));
@@ -40,7 +40,7 @@ pub(super) fn step(state: &mut State, out: &mut Output) -> Option<Role> {
         _ if state.local.is_manually_promoted() || startup::lost_bootstrap(state) => {
             demote::give_up(state, out)
         }
-        Instance::Unknown => operation::start(state, out, Op::Look),
+        Instance::Unknown => operation::start(state, out, Op::Probe),
         Instance::Standby { .. } if recloning || state.role.rewinds() => {
             operation::start(state, out, Op::Stop)
         }
@@ -49,25 +49,25 @@ pub(super) fn step(state: &mut State, out: &mut Output) -> Option<Role> {
             return lead(state, out, source, timeline, ready);
         }
         _ if maintenance::is_passive(state) => {}
-        Instance::Stopped { .. } if recloning && state.operations.is_failing(&Op::SetAside) => {
+        Instance::Stopped { .. } if recloning && state.operations.is_failing(&Op::Quarantine) => {
             // The upstream cannot be cloned, so the present data stays in service.
             state.local.cancel_reclone();
             state.role.set_replaces_data(false);
             state.operations.reset_backoff();
             start(state, out);
         }
-        Instance::Stopped { .. } if recloning => operation::start(state, out, Op::SetAside),
+        Instance::Stopped { .. } if recloning => operation::start(state, out, Op::Quarantine),
         Instance::Stopped { .. } if state.role.rewinds() => rewind(state, out),
         Instance::Stopped { .. } => start(state, out),
         Instance::Absent | Instance::Incomplete if !state.role.replaces_data() => demote::give_up(state, out),
-        Instance::Incomplete => operation::start(state, out, Op::SetAside),
+        Instance::Incomplete => operation::start(state, out, Op::Quarantine),
         Instance::Absent => operation::start(state, out, Op::Clone(REMOTE.into())),
     }
     None
 }
 
 /// Makes one attempt to rewind to the upstream. After a failure the present data stays in service.
-fn rewind(state: &mut State, out: &mut Output) {
+fn rewind(state: &mut State, out: &mut Outputs) {
     let op = Op::Rewind(REMOTE.into());
     if operation::can_start(state, out.now, &op) {
         state.role.set_rewinds(false);
@@ -76,7 +76,7 @@ fn rewind(state: &mut State, out: &mut Output) {
 }
 
 /// Starts PostgreSQL in recovery, or releases the lease if it keeps failing and another member can take over.
-fn start(state: &mut State, out: &mut Output) {
+fn start(state: &mut State, out: &mut Outputs) {
     if !operation::can_start(state, out.now, &Op::StartStandby) {
         return;
     }
@@ -97,7 +97,7 @@ fn start(state: &mut State, out: &mut Output) {
 
 fn lead(
     state: &mut State,
-    out: &mut Output,
+    out: &mut Outputs,
     source: Option<(Name, Epoch)>,
     timeline: Epoch,
     ready: bool,
@@ -133,7 +133,7 @@ fn lead(
 }
 
 /// Fixes the end of the WAL, waits until heartbeats have published its history, and claims an epoch that is then promoted as usual.
-fn promote_cluster(state: &mut State, out: &mut Output, timeline: Epoch) -> Option<Role> {
+fn promote_cluster(state: &mut State, out: &mut Outputs, timeline: Epoch) -> Option<Role> {
     if !state.role.is_prepared() {
         operation::start(state, out, Op::CloseSources);
         None
@@ -148,7 +148,7 @@ fn promote_cluster(state: &mut State, out: &mut Output, timeline: Epoch) -> Opti
 
 /// Takes the next step of a switchover, and returns whether one is under way. PostgreSQL keeps running, so that the target can
 /// receive all its WAL.
-fn switch_over(state: &mut State, out: &mut Output, request: &Switchover) -> bool {
+fn switch_over(state: &mut State, out: &mut Outputs, request: &Switchover) -> bool {
     if state.role.refused_switchover().is_some_and(|refused| refused.to == request.to) {
         return false;
     }

@@ -1,7 +1,7 @@
 //! Waits for the first read of the store and the first probe, then resumes the lease or becomes a standby.
 
 use super::claiming;
-use crate::action::output::Output;
+use crate::action::outputs::Outputs;
 use crate::action::{exit, operation};
 use crate::protocol::instance::Instance;
 use crate::protocol::operation::Op;
@@ -9,10 +9,10 @@ use crate::query::{maintenance, startup};
 use crate::state::State;
 use crate::state::role::{ClaimKind, Role};
 
-pub(super) fn step(state: &mut State, out: &mut Output) -> Option<Role> {
+pub(super) fn step(state: &mut State, out: &mut Outputs) -> Option<Role> {
     let unknown = *state.instance() == Instance::Unknown;
     if unknown {
-        operation::start(state, out, Op::Look);
+        operation::start(state, out, Op::Probe);
     }
     if let Some(role) = exit::halt_or_exit(state, out) {
         return Some(role);

@@ -1,6 +1,6 @@
 //! A member without usable data: clones the primary, or competes for the right to bootstrap the cluster.
 
-use crate::action::output::Output;
+use crate::action::outputs::Outputs;
 use crate::action::{self, exit, operation, store};
 use crate::protocol::event::Event;
 use crate::protocol::instance::Instance;
@@ -15,7 +15,7 @@ use crate::state::role::Role;
 use crate::types::{Epoch, Name, Time};
 use alloc::vec;
 
-pub(super) fn step(state: &mut State, out: &mut Output) -> Option<Role> {
+pub(super) fn step(state: &mut State, out: &mut Outputs) -> Option<Role> {
     if let Some(conflict) = startup::ownership_conflict(state) {
         state.role.halt(conflict);
     }
@@ -28,8 +28,8 @@ pub(super) fn step(state: &mut State, out: &mut Output) -> Option<Role> {
         return None;
     }
     match state.instance() {
-        Instance::Unknown => operation::start(state, out, Op::Look),
-        Instance::Incomplete => operation::start(state, out, Op::SetAside),
+        Instance::Unknown => operation::start(state, out, Op::Probe),
+        Instance::Incomplete => operation::start(state, out, Op::Quarantine),
         Instance::Absent => return obtain_data(state, out),
         Instance::Stopped { .. } if startup::is_reusable_for_bootstrap(state) => {
             return obtain_data(state, out);
@@ -44,7 +44,7 @@ pub(super) fn step(state: &mut State, out: &mut Output) -> Option<Role> {
     None
 }
 
-fn obtain_data(state: &mut State, out: &mut Output) -> Option<Role> {
+fn obtain_data(state: &mut State, out: &mut Outputs) -> Option<Role> {
     if state.store.is_stale() || !state.operations.is_idle() {
         return None;
     }
@@ -72,7 +72,7 @@ fn may_restore_without_leader(state: &State) -> bool {
     state.options().clone_without_leader && is_current && state.store.quorum_record().is_some()
 }
 
-fn claim_bootstrap(state: &mut State, out: &mut Output) -> Option<Role> {
+fn claim_bootstrap(state: &mut State, out: &mut Outputs) -> Option<Role> {
     if state.local.highest_epoch() > Epoch(0) || state.store.reported_rollback().is_some() {
         return None;
     }
@@ -85,7 +85,7 @@ fn claim_bootstrap(state: &mut State, out: &mut Output) -> Option<Role> {
     if free && state.config().priority > 0 {
         let (by, boot) = (state.me().clone(), state.ids.incarnation());
         let claim = Record::Initialize(Initialize { by, boot, system: None, foreign: false });
-        store::write(state, out, &[Key::Reign], vec![claim]);
+        store::write(state, out, &[Key::Lease], vec![claim]);
     }
     None
 }

@@ -5,7 +5,7 @@ use super::time::Span;
 use core::fmt;
 
 /// The settings of one node. Create them with [`Config::new`], change fields, then call
-/// [`validate`](Config::validate). [`Node::reconfigure`](crate::Node::reconfigure) replaces them at run time.
+/// [`validate`](Config::validate). [`Input::Configure`](crate::Input::Configure) replaces them at run time.
 #[derive(Clone, Debug, PartialEq, Eq)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize))]
 pub struct Config {
@@ -23,9 +23,11 @@ pub struct Config {
     /// The time that the guard may need to kill all PostgreSQL processes.
     pub stop_budget: Span,
     /// The heartbeat interval; a quarter of `ttl` by default.
-    pub beat_every: Span,
+    #[cfg_attr(feature = "serde", serde(rename = "beat_every"))]
+    pub heartbeat_interval: Span,
     /// The timeout of one store request, after which its outcome is unknown.
-    pub store_patience: Span,
+    #[cfg_attr(feature = "serde", serde(rename = "store_patience"))]
+    pub store_timeout: Span,
     /// The delay before a failed store request or PostgreSQL operation is retried.
     pub retry_after: Span,
     /// The upper limit of the exponential backoff for operations that rejoin a standby.
@@ -35,17 +37,22 @@ pub struct Config {
     /// How long a candidate waits for the other electable members to publish their WAL positions.
     pub election_window: Span,
     /// How long a candidate waits for each better or preferred candidate before it claims the lease itself.
-    pub handover_patience: Span,
+    #[cfg_attr(feature = "serde", serde(rename = "handover_patience"))]
+    pub handover_timeout: Span,
     /// How long a crashed primary may take to restart before a failover to another member.
     #[cfg_attr(feature = "serde", serde(default = "minute"))]
-    pub start_patience: Span,
+    #[cfg_attr(feature = "serde", serde(rename = "start_patience"))]
+    pub start_timeout: Span,
     /// The timeout of a clean shutdown.
     #[cfg_attr(feature = "serde", serde(default = "minute"))]
-    pub stop_patience: Span,
+    #[cfg_attr(feature = "serde", serde(rename = "stop_patience"))]
+    pub stop_timeout: Span,
     /// The timeout of short operations: a probe, changing the upstream, quarantining a data directory.
-    pub instance_patience: Span,
+    #[cfg_attr(feature = "serde", serde(rename = "instance_patience"))]
+    pub instance_timeout: Span,
     /// The upper limit for operations that run while they make progress, such as a clone, promotion or checkpoint.
-    pub clone_patience: Span,
+    #[cfg_attr(feature = "serde", serde(rename = "clone_patience"))]
+    pub clone_timeout: Span,
     /// How long a primary may show no sign of working before it is replaced by a live standby. Zero disables
     /// the check.
     #[cfg_attr(feature = "serde", serde(default))]
@@ -184,17 +191,17 @@ impl Config {
             ttl,
             drift: Span(ttl.0.div_ceil(500)),
             stop_budget: Span::millis(500),
-            beat_every: Span(ttl.0 / 4),
-            store_patience: Span::millis(400),
+            heartbeat_interval: Span(ttl.0 / 4),
+            store_timeout: Span::millis(400),
             retry_after: Span::millis(100),
             retry_longest: Span::millis(1_600),
             demote_lead: Span::secs(1),
             election_window: Span::millis(400),
-            handover_patience: Span::secs(1),
-            start_patience: Span::secs(300),
-            stop_patience: Span::secs(60),
-            instance_patience: Span::secs(60),
-            clone_patience: Span::secs(24 * 3600),
+            handover_timeout: Span::secs(1),
+            start_timeout: Span::secs(300),
+            stop_timeout: Span::secs(60),
+            instance_timeout: Span::secs(60),
+            clone_timeout: Span::secs(24 * 3600),
             health_age: Span::secs(3),
             restarts_max: 3,
             lag_bytes_max: 1_048_576,
@@ -242,8 +249,8 @@ impl Config {
             ttl: other.ttl,
             drift: other.drift,
             stop_budget: other.stop_budget,
-            beat_every: other.beat_every,
-            store_patience: other.store_patience,
+            heartbeat_interval: other.heartbeat_interval,
+            store_timeout: other.store_timeout,
             demote_lead: other.demote_lead,
             suspect_after: other.suspect_after,
             ..self.clone()
@@ -259,12 +266,16 @@ impl Config {
         let rules = [
             ("ttl", "must be at least 3 s", self.ttl >= Span::secs(3)),
             ("stop_budget", "must leave more than half of ttl", fence.0 * 2 > self.ttl.0),
-            ("beat_every", "must be at most a third of ttl", self.beat_every.times(3) <= self.ttl),
-            ("beat_every", "must not be zero", self.beat_every > Span::ZERO),
             (
-                "store_patience",
+                "heartbeat_interval",
+                "must be at most a third of ttl",
+                self.heartbeat_interval.times(3) <= self.ttl,
+            ),
+            ("heartbeat_interval", "must not be zero", self.heartbeat_interval > Span::ZERO),
+            (
+                "store_timeout",
                 "a heartbeat, one retry and a clean shutdown must fit before the kill deadline",
-                self.beat_every + self.store_patience.times(2) + self.demote_lead <= fence,
+                self.heartbeat_interval + self.store_timeout.times(2) + self.demote_lead <= fence,
             ),
             ("retry_after", "must not be zero", self.retry_after > Span::ZERO),
             (
@@ -306,9 +317,9 @@ mod tests {
         };
         assert_eq!(refused(|c| c.ttl = Span::secs(2)), "ttl");
         assert_eq!(refused(|c| c.stop_budget = Span::millis(2_490)), "stop_budget");
-        assert_eq!(refused(|c| c.beat_every = Span::millis(1_667)), "beat_every");
-        assert_eq!(refused(|c| c.beat_every = Span::ZERO), "beat_every");
-        assert_eq!(refused(|c| c.store_patience = Span::millis(1_121)), "store_patience");
+        assert_eq!(refused(|c| c.heartbeat_interval = Span::millis(1_667)), "heartbeat_interval");
+        assert_eq!(refused(|c| c.heartbeat_interval = Span::ZERO), "heartbeat_interval");
+        assert_eq!(refused(|c| c.store_timeout = Span::millis(1_121)), "store_timeout");
         assert_eq!(refused(|c| c.retry_after = Span::ZERO), "retry_after");
         assert_eq!(refused(|c| c.health_age = Span::millis(999)), "health_age");
         assert_eq!(refused(|c| c.suspect_after = Span::millis(2_501)), "suspect_after");

@@ -6,8 +6,7 @@ use super::time::Span;
 use alloc::collections::BTreeSet;
 use alloc::sync::Arc;
 
-/// Further settings of one node. Unlike [`Config`](super::Config), this type can gain fields without breaking its users: start from
-/// [`Options::default`], which turns every feature off, and change fields.
+/// Further settings of one node. [`Options::default`] turns every feature off.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Hash)]
 #[cfg_attr(feature = "serde", derive(serde::Serialize, serde::Deserialize), serde(default))]
 pub struct Options {
@@ -59,7 +58,7 @@ pub struct Options {
 
     /// A primary whose lease ends is suspended for at most this long instead of killed, and resumes if the lease is renewed in the same
     /// epoch. A standby that has been cut off from the store gives a living leader time for that. The caller must perform
-    /// [`Action::Suspend`](crate::Action::Suspend).
+    /// [`Output::Suspend`](crate::Output::Suspend).
     #[cfg_attr(feature = "serde", serde(skip_serializing_if = "Option::is_none"))]
     pub suspend_timeout: Option<Span>,
 

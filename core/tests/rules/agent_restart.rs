@@ -24,18 +24,18 @@ fn leader_resumes_lease_under_new_incarnation() {
     let mut a = running();
     assert_eq!(a.role(), "claiming");
     let revision = |key| a.store.revision(&key);
-    let keys = [Key::Reign, Key::Beat, Key::Rule];
+    let keys = [Key::Lease, Key::Heartbeat, Key::Quorum];
     let compare: Vec<_> = keys.map(|key| (key.clone(), revision(key))).to_vec();
     let claim = a.take_claim();
     assert_eq!(claim.txn().compare, compare);
     let boot = Incarnation(7);
-    let put = [Record::Reign(LeaseRecord { boot, ..lease_record(2, "a") }), heartbeat(2, 200)];
+    let put = [Record::Lease(LeaseRecord { boot, ..lease_record(2, "a") }), heartbeat(2, 200)];
     assert_eq!(claim.put(), put, "the published WAL end is kept until the lease is confirmed");
     a.advance(ms(100));
     a.respond(&claim);
     assert_eq!(
         a.take_events(),
-        [Event::Resumed { epoch: Epoch(2) }, Event::Leads { epoch: Epoch(2), fork: fork_of(2) }]
+        [Event::Resumed { epoch: Epoch(2) }, Event::BecamePrimary { epoch: Epoch(2), fork: fork_of(2) }]
     );
     assert_eq!(a.lease_deadline(), claim.sent + ms(4_990));
     a.settle();
@@ -48,7 +48,7 @@ fn resume_with_unknown_outcome_is_resent() {
     let mut a = running();
     let claim = a.take_claim();
     a.time_out(&claim);
-    a.wake_for(Timer::Again);
+    a.wake_for(Timer::Retry);
     let read = a.take_read();
     a.respond(&read);
     assert_eq!((a.role(), a.node.lease()), ("claiming", None));
@@ -62,7 +62,7 @@ fn resume_with_unknown_outcome_is_resent() {
 fn resume_needs_own_incarnation_in_store() {
     let mut a = running();
     a.take_claim();
-    a.write_watched([Record::Reign(lease_record(2, "a")), heartbeat(2, 235)]);
+    a.write_watched([Record::Lease(lease_record(2, "a")), heartbeat(2, 235)]);
     assert_eq!(a.node.lease(), None, "another agent of this name has renewed it");
 }
 
@@ -74,7 +74,7 @@ fn resumes(saved: PersistentState, store: View, postgres: Instance) -> bool {
 }
 
 fn claims(a: &Host) -> bool {
-    a.requests.iter().any(|pending| matches!(pending.txn().put[0], Record::Reign(_)))
+    a.requests.iter().any(|pending| matches!(pending.txn().put[0], Record::Lease(_)))
 }
 
 #[test]
@@ -88,14 +88,14 @@ fn resume_needs_matching_store_and_postgres() {
         store
     };
     let released = Some(Released { end: None, to: None });
-    let released_store = with(Record::Reign(LeaseRecord { released, ..lease_record(2, "a") }));
+    let released_store = with(Record::Lease(LeaseRecord { released, ..lease_record(2, "a") }));
     assert!(!resumes(state.clone(), released_store, postgres.clone()), "the lease was released");
     assert!(
-        !resumes(state.clone(), with(Record::Reign(lease_record(3, "b"))), postgres.clone()),
+        !resumes(state.clone(), with(Record::Lease(lease_record(3, "b"))), postgres.clone()),
         "another member leads"
     );
     assert!(
-        !resumes(state.clone(), with(Record::Reign(lease_record(3, "a"))), postgres.clone()),
+        !resumes(state.clone(), with(Record::Lease(lease_record(3, "a"))), postgres.clone()),
         "a later epoch of the same member"
     );
     assert!(!resumes(state.clone(), store.clone(), writable(at(1, 100), &[])), "an older timeline");
@@ -130,7 +130,7 @@ fn unguarded_primary_is_not_resumed() {
 /// The lease record that a restarted agent with a `ttl` of 5 s writes, if its predecessor's `ttl` was `old`.
 fn resumed(old: Span) -> LeaseRecord {
     let mut store = store_led_by_a(2);
-    write(&mut store, [Record::Reign(LeaseRecord { ttl: old, ..lease_record(2, "a") })]);
+    write(&mut store, [Record::Lease(LeaseRecord { ttl: old, ..lease_record(2, "a") })]);
     let mut a = restarted(persistent_state("a", &[1, 2]), store, writable(at(2, 234), &[]));
     a.take_claim().lease_record().clone()
 }
@@ -144,7 +144,7 @@ fn resumed_lease_is_never_shortened() {
 #[test]
 fn guard_may_keep_deadline_of_longer_ttl() {
     let mut store = store_led_by_a(2);
-    write(&mut store, [Record::Reign(LeaseRecord { ttl: secs(30), ..lease_record(2, "a") })]);
+    write(&mut store, [Record::Lease(LeaseRecord { ttl: secs(30), ..lease_record(2, "a") })]);
     let mut a = Host::new(config("a"), persistent_state("a", &[1, 2]), store, writable(at(2, 234), &[]));
     let until = a.now + ms(29_440);
     a.input(Input::Guard(Guard::Armed { epoch: Epoch(2), until }));
@@ -174,7 +174,7 @@ fn primary_of_ended_epoch_is_killed() {
     let mut store = store_led_by_a(2);
     write(
         &mut store,
-        [Record::Reign(lease_record(3, "b")), Record::Epoch(epoch_record(3, "b", Some(at(2, 200))))],
+        [Record::Lease(lease_record(3, "b")), Record::Epoch(epoch_record(3, "b", Some(at(2, 200))))],
     );
     let mut a = restarted(persistent_state("a", &[1, 2]), store, writable(at(2, 234), &[]));
     assert_eq!(a.op(), Some(&Op::Kill));
@@ -185,7 +185,7 @@ fn primary_of_ended_epoch_is_killed() {
 /// A store in which `holder` leads `epoch` and no quorum record has been written yet.
 fn unactivated_store(holder: &str, epoch: u32) -> View {
     let mut view = View::default();
-    write(&mut view, [Record::Reign(lease_record(epoch, holder)), heartbeat(epoch, 50)]);
+    write(&mut view, [Record::Lease(lease_record(epoch, holder)), heartbeat(epoch, 50)]);
     write(&mut view, [Record::Epoch(epoch_record(epoch, holder, None))]);
     view
 }
@@ -211,7 +211,7 @@ fn unactivated_first_epoch_is_resumed() {
 
     assert!(!claims(&start_with(unactivated_store("b", 1), data_dir.clone())), "another member's epoch");
     let mut activated = unactivated_store("a", 1);
-    write(&mut activated, [Record::Rule(quorum_record(1, "a", &[]))]);
+    write(&mut activated, [Record::Quorum(quorum_record(1, "a", &[]))]);
     assert_eq!(
         start_with(activated, data_dir.clone()).op(),
         Some(&Op::StartStandby),
@@ -233,10 +233,10 @@ fn same_agent_resumes_first_epoch() {
     let mut a = Host::empty("a");
     a.input(Input::Guard(Guard::Idle));
     a.settle_until("promoting");
-    let nonce = a.store.reign.as_ref().map(|lease_record| lease_record.nonce);
+    let nonce = a.store.lease.as_ref().map(|lease_record| lease_record.nonce);
     a.wake_at(a.kill_deadline());
     let kill = a.take_operation();
-    a.input(Input::News(WatchEvent::Interrupted));
+    a.input(Input::Watch(WatchEvent::Interrupted));
     let read = a.take_read();
     a.complete(&kill);
     assert_eq!((a.role(), a.op()), ("standby", None), "not from a stale view");
@@ -252,7 +252,7 @@ fn resume_needs_fresh_view() {
     a.input(Input::Guard(Guard::Idle));
     let (probe, read) = (a.take_operation(), a.take_read());
     a.respond(&read);
-    a.input(Input::News(WatchEvent::Interrupted));
+    a.input(Input::Watch(WatchEvent::Interrupted));
     let again = a.take_read();
     a.time_out(&again);
     a.complete(&probe);
@@ -265,10 +265,10 @@ fn resume_needs_fresh_view() {
 fn agent_probes_and_reads_store_first() {
     let mut a =
         Host::new(config("a"), persistent_state("a", &[1, 2]), store_led_by_a(2), stopped(at(2, 200)));
-    assert_eq!(a.node.deadline(START), Some((START + us(1), Timer::Begin)));
+    assert_eq!(a.node.deadline(START), Some((START + us(1), Timer::Start)));
     a.input(Input::Wake);
     let (probe, read) = (a.take_operation(), a.take_read());
-    assert_eq!(probe.operation.op, Op::Look);
+    assert_eq!(probe.operation.op, Op::Probe);
     a.respond(&read);
     assert_eq!((a.role(), a.op()), ("starting", None), "PostgreSQL has not been probed");
     a.complete(&probe);
@@ -294,7 +294,7 @@ fn late_heartbeat_of_previous_agent_keeps_primary() {
     a.respond(&claim);
     let again = a.take_claim();
     assert_eq!(again.lease_record().epoch, Epoch(2));
-    assert_eq!(again.txn().compare[1], (Key::Beat, a.store.revision(&Key::Beat)));
+    assert_eq!(again.txn().compare[1], (Key::Heartbeat, a.store.revision(&Key::Heartbeat)));
     a.respond(&again);
     a.settle();
     assert_eq!((a.role(), a.op()), ("primary", None));
@@ -323,7 +323,7 @@ fn same_name_on_other_machine_waits_for_expiry() {
 #[test]
 fn first_epoch_resumes_on_other_machine_only_after_expiry() {
     let mut store = View::default();
-    write(&mut store, [Record::Reign(lease_record(1, "a")), heartbeat(1, 50)]);
+    write(&mut store, [Record::Lease(lease_record(1, "a")), heartbeat(1, 50)]);
     let elsewhere = Config { machine: MachineId(5), ..config("a") };
     let mut a = Host::started(elsewhere, persistent_state("a", &[1]), store, stopped(at(1, 50)));
     a.settle();

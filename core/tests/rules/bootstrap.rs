@@ -24,7 +24,7 @@ const CLAIM_TIMEOUT: Span = secs(30);
 fn bootstrap_claims_runs_initdb_and_starts_epoch_one() {
     let mut a = Host::started(config("a"), PersistentState::default(), View::default(), Instance::Absent);
     let bootstrap_claim = a.take_write();
-    let compare = vec![(Key::Initialize, a.store.as_of), (Key::Reign, a.store.as_of)];
+    let compare = vec![(Key::Initialize, a.store.as_of), (Key::Lease, a.store.as_of)];
     assert_eq!(bootstrap_claim.txn(), &Txn { compare, put: vec![claim_by("a", 7)] });
     a.respond(&bootstrap_claim);
     assert_eq!(a.take_events(), [Event::ClaimedBootstrap]);
@@ -58,7 +58,7 @@ fn bootstrap_claims_runs_initdb_and_starts_epoch_one() {
     assert_eq!(a.role(), "primary");
     assert_eq!(a.store.epochs[&Epoch(1)].fork, Some(fork_of(1)));
     assert_eq!(
-        a.store.rule.as_ref().map(|quorum_record| quorum_record.leader_copy),
+        a.store.quorum_record.as_ref().map(|quorum_record| quorum_record.leader_copy),
         Some(bootstrap_state.copy)
     );
     assert_eq!(a.store.members[&"a".into()].copy, bootstrap_state.copy);
@@ -72,7 +72,7 @@ fn bootstrap_loser_clones_winner() {
     b.respond(&bootstrap_claim);
     assert_eq!((b.role(), b.op(), b.requests.len()), ("vacant", None, 0));
     b.store = store_led_by_a(2);
-    b.input(Input::News(primacy_core::store::WatchEvent::Interrupted));
+    b.input(Input::Watch(primacy_core::store::WatchEvent::Interrupted));
     b.settle();
     assert_eq!(b.role(), "standby");
 }
@@ -128,7 +128,7 @@ fn no_bootstrap_while_rollback_is_unconfirmed() {
     a.input(Input::Guard(Guard::Idle));
     let (probe, read) = (a.take_operation(), a.take_read());
     a.write_watched([Record::Member(member("b", 1))]);
-    a.input(Input::Answered(read.id, Response::Read(Some(View::default()))));
+    a.input(Input::Response(read.id, Response::Read(Some(View::default()))));
     a.complete(&probe);
     assert_eq!((a.role(), a.requests), ("vacant", vec![]), "a watch event has overtaken the read");
 }
@@ -138,7 +138,7 @@ fn first_epoch_is_not_resumed_after_a_reported_rollback() {
     let restarted = |lost_epoch: Option<Record>| {
         let mut store = claimed_by("a", 1);
         let first =
-            [Record::Reign(lease_record(1, "a")), Record::Epoch(epoch_record(1, "a", None)), heartbeat(1, 0)];
+            [Record::Lease(lease_record(1, "a")), Record::Epoch(epoch_record(1, "a", None)), heartbeat(1, 0)];
         write(&mut store, first);
         write(&mut store, lost_epoch);
         Host::started(config("a"), persistent_state("a", &[1]), store, stopped(at(1, 50)))
@@ -189,7 +189,7 @@ fn unused_bootstrap_data_dir_is_not_started() {
     );
     assert!(!is_unused(bootstrap_state(), won), "another bootstrap has completed");
     let mut with_leader = View::default();
-    write(&mut with_leader, [Record::Reign(lease_record(1, "b"))]);
+    write(&mut with_leader, [Record::Lease(lease_record(1, "b"))]);
     assert!(!is_unused(bootstrap_state(), with_leader), "there is a leader");
 }
 
@@ -209,7 +209,7 @@ fn bootstrap_yields_to_other_claim_or_leader() {
     a.write_watched([claim_by("a", 1)]);
     assert_eq!(a.role(), "vacant", "another incarnation of this member may be active");
     let mut a = bootstrapping();
-    a.write_watched([Record::Reign(lease_record(1, "b"))]);
+    a.write_watched([Record::Lease(lease_record(1, "b"))]);
     assert_eq!(a.role(), "vacant");
 }
 
@@ -226,14 +226,14 @@ fn bootstrap_recovers_from_failed_initdb() {
     a.postgres = Instance::Incomplete;
     a.fail(&initdb, Failure::TimedOut);
     a.pass_retry_delay();
-    assert_eq!(a.op(), Some(&Op::SetAside));
+    assert_eq!(a.op(), Some(&Op::Quarantine));
     a.settle_until("claiming");
 
     let (mut a, initdb) = bootstrapping();
     a.postgres = Instance::Unknown;
     a.fail(&initdb, Failure::TimedOut);
     a.pass_retry_delay();
-    assert_eq!(a.op(), Some(&Op::Look));
+    assert_eq!(a.op(), Some(&Op::Probe));
 
     let (mut a, initdb) = bootstrapping();
     a.postgres = Instance::Foreign(primacy_core::instance::Foreign::NotPostgres);
@@ -246,7 +246,7 @@ fn first_epoch_is_not_claimed_from_stale_view() {
     let mut a = Host::started(config("a"), PersistentState::default(), View::default(), Instance::Absent);
     let bootstrap_claim = a.take_write();
     a.respond(&bootstrap_claim);
-    a.input(Input::News(primacy_core::store::WatchEvent::Interrupted));
+    a.input(Input::Watch(primacy_core::store::WatchEvent::Interrupted));
     let (initdb, read) = (a.take_operation(), a.take_read());
     a.time_out(&read);
     a.advance(ms(100));
@@ -306,7 +306,7 @@ fn manual_promotion_aborts_first_epoch() {
     a.fail(&start, Failure::TimedOut);
     a.settle();
     let mut store = View::default();
-    write(&mut store, [Record::Reign(lease_record(1, "a")), heartbeat(1, 0)]);
+    write(&mut store, [Record::Lease(lease_record(1, "a")), heartbeat(1, 0)]);
     let b = Host::started(config("a"), persistent_state("a", &[1]), store, manually_promoted);
     for host in [a, b] {
         assert_eq!((host.role(), host.op()), ("standby", None));
@@ -322,17 +322,17 @@ fn shutdown_during_first_start_keeps_lease() {
     assert_eq!(kill.operation.op, Op::Kill);
     a.complete(&kill);
     assert!(a.exited);
-    assert_eq!(a.store.reign.as_ref().unwrap().released, None, "no other member could take the lease");
+    assert_eq!(a.store.lease.as_ref().unwrap().released, None, "no other member could take the lease");
 }
 
 #[test]
 fn uninitialized_member_probes_and_cleans_up_first() {
     let mut a = Host::started(config("a"), PersistentState::default(), claimed_by("b", 1), Instance::Absent);
     a.observe(Instance::Unknown);
-    assert_eq!(a.op(), Some(&Op::Look));
+    assert_eq!(a.op(), Some(&Op::Probe));
     let mut a = Host::started(config("a"), PersistentState::default(), claimed_by("b", 1), Instance::Absent);
     a.observe(Instance::Incomplete);
-    assert_eq!(a.op(), Some(&Op::SetAside));
+    assert_eq!(a.op(), Some(&Op::Quarantine));
     let mut a = Host::started(config("a"), PersistentState::default(), claimed_by("b", 1), Instance::Absent);
     a.observe(in_recovery(at(1, 50)));
     assert_eq!(a.role(), "standby");
@@ -350,8 +350,8 @@ fn timed_out_initdb_is_recognized_from_persistent_state() {
     // operator.
     let claim =
         Initialize { by: "b".into(), boot: Incarnation(1), system: Some(SystemId(78)), foreign: false };
-    a.write_watched([Record::Initialize(claim), Record::Reign(lease_record(1, "b"))]);
+    a.write_watched([Record::Initialize(claim), Record::Lease(lease_record(1, "b"))]);
     assert_eq!(a.node.needs_operator(), None);
     a.pass_retry_delay();
-    assert_eq!(a.op(), Some(&Op::SetAside));
+    assert_eq!(a.op(), Some(&Op::Quarantine));
 }

@@ -6,13 +6,13 @@ use crate::host::*;
 use primacy_core::inquiry::{Answer, Question, Release};
 use primacy_core::instance::Op;
 use primacy_core::store::Record;
-use primacy_core::{Command, Config, Message, Options, Span};
+use primacy_core::{Command, Config, Input, Options, Span};
 
 #[test]
 fn primary_with_failing_storage_shuts_down_although_it_answers_the_agent() {
     let mut a = primary(&["b"]);
     let until = a.now + AGE;
-    a.step(Message::StorageFails(true));
+    a.step(Input::StorageFails(true));
     heartbeat_until(&mut a, until - secs(1));
     a.observe(writable(at(2, 200), &[("b", 200)]));
     heartbeat_until(&mut a, until);
@@ -60,12 +60,12 @@ impl Cut {
                 let mut answer = Answer::Granted;
                 match inquiry.question {
                     Question::Grant { epoch, nonce, ttl, end, .. } => {
-                        drop(b.command(Command::Promise { epoch, nonce, ttl, end }))
+                        drop(b.command(Command::FailsafeRequest { epoch, nonce, ttl, end }))
                     }
                     Question::Release(_, release) => self.release = Some(release),
                     _ => answer = b.node.store_access(b.now).map_or(Answer::Unknown, Answer::StoreAccess),
                 }
-                a.step(Message::Answer(inquiry.id, answer));
+                a.step(Input::Answer(inquiry.id, answer));
             }
         }
     }
@@ -87,9 +87,9 @@ fn standby_releases_the_lease_after_a_long_cut_and_a_slow_shutdown() {
     assert_eq!((cut.a.op(), &cut.release), (Some(&Op::Stop), &None));
     let release = cut.finish_shutdown();
     assert!(cut.a.node.lease().is_none() && release.released.end.is_some());
-    cut.b.step(Message::Release(release.clone()));
+    cut.b.step(Input::Release(release.clone()));
     assert!(
-        matches!(&cut.b.requests[0].put()[..], [Record::Reign(it)] if it.released == Some(release.released))
+        matches!(&cut.b.requests[0].put()[..], [Record::Lease(it)] if it.released == Some(release.released))
     );
 }
 
@@ -98,9 +98,9 @@ fn late_release_does_not_apply_to_a_resumed_lease() {
     let mut cut = Cut::new();
     cut.run(secs(35));
     let release = cut.finish_shutdown();
-    let resumed = primacy_core::store::LeaseRecord::clone(cut.b.store.reign.as_ref().expect("a lease"));
-    cut.b.write_watched([Record::Reign(resumed)]);
-    cut.b.step(Message::Release(release));
+    let resumed = primacy_core::store::LeaseRecord::clone(cut.b.store.lease.as_ref().expect("a lease"));
+    cut.b.write_watched([Record::Lease(resumed)]);
+    cut.b.step(Input::Release(release));
     assert!(cut.b.requests.is_empty());
 }
 

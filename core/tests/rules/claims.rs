@@ -16,17 +16,17 @@ fn claiming() -> Host {
 #[test]
 fn claim_is_one_transaction_over_all_preconditions() {
     let mut a = claiming();
-    let stands = Event::Stands { epoch: Epoch(2), right: Eligibility::Leader, position: at(1, 100) };
+    let stands = Event::ClaimsLease { epoch: Epoch(2), right: Eligibility::Leader, position: at(1, 100) };
     assert_eq!(a.take_events().last(), Some(&stands));
-    let keys = [Key::Reign, Key::Beat, Key::Epoch(Epoch(2)), Key::Rule];
+    let keys = [Key::Lease, Key::Heartbeat, Key::Epoch(Epoch(2)), Key::Quorum];
     let compare = keys.map(|key| (key.clone(), a.store.revision(&key))).to_vec();
     let claim = a.take_claim();
     let nonce = claim.lease_record().nonce;
     let (epoch, holder, end) = (Epoch(2), primacy_core::Name::from("a"), Lsn(100));
     let lease_record = LeaseRecord { boot: Incarnation(7), nonce, ..lease_record(2, "a") };
     let put = vec![
-        Record::Reign(lease_record),
-        Record::Beat(Heartbeat::new(epoch, end, nonce)),
+        Record::Lease(lease_record),
+        Record::Heartbeat(Heartbeat::new(epoch, end, nonce)),
         Record::Epoch(EpochRecord { epoch, holder, nonce, fork: None, checkpointed: false }),
     ];
     assert_eq!(claim.request, Request::Transact(Txn { compare, put }));
@@ -39,7 +39,7 @@ fn new_epoch_exceeds_all_known_epochs() {
         let mut state = persistent_state("a", &[1, 2]);
         state.highest = Epoch(highest);
         let mut store = store_led_by_a(2);
-        write(&mut store, [Record::Reign(lease_record(lease_epoch, "a"))]);
+        write(&mut store, [Record::Lease(lease_record(lease_epoch, "a"))]);
         let mut a = Host::new(config("a"), state, store, stopped(at(2, 200)));
         a.input(Input::Guard(Guard::Idle));
         a.settle_until("claiming");
@@ -83,9 +83,9 @@ fn won_claim_counts_from_send_time() {
     let claim = a.take_claim();
     a.advance(ms(390));
     a.respond(&claim);
-    assert_eq!(a.take_events().last(), Some(&Event::Took { epoch: Epoch(2), fence_in: ms(4_490 - 390) }));
+    assert_eq!(a.take_events().last(), Some(&Event::Elected { epoch: Epoch(2), fence_in: ms(4_490 - 390) }));
     assert_eq!(a.lease_deadline(), claim.sent + ms(4_990));
-    a.wake_for(Timer::Beat);
+    a.wake_for(Timer::Heartbeat);
     assert_eq!(a.now, claim.sent + ms(1_250), "the next heartbeat also counts from the send time");
     assert_eq!(a.node.persistent_state().highest, Epoch(2));
 }
@@ -96,7 +96,7 @@ fn watch_event_can_confirm_claim() {
     let claim = a.take_claim();
     let revision = a.apply(&claim).expect("applied");
     a.advance(ms(100));
-    a.input(Input::News(WatchEvent::Changed(revision, claim.txn().put.clone())));
+    a.input(Input::Watch(WatchEvent::Changed(revision, claim.txn().put.clone())));
     assert_eq!(a.role(), "promoting");
     assert_eq!(a.lease_deadline(), claim.sent + ms(4_990));
 }
@@ -109,7 +109,7 @@ fn applied_claim_with_unknown_outcome_counts_from_send_time() {
     a.advance(ms(400));
     a.time_out(&claim);
     assert_eq!(a.role(), "claiming");
-    a.wake_for(Timer::Again);
+    a.wake_for(Timer::Retry);
     let read = a.take_read();
     a.respond(&read);
     assert_eq!(a.role(), "promoting");
@@ -123,7 +123,7 @@ fn unapplied_claim_is_resent_unchanged() {
     a.advance(ms(400));
     a.time_out(&first);
     assert_eq!(a.requests, [], "not before the store was read");
-    a.wake_for(Timer::Again);
+    a.wake_for(Timer::Retry);
     let read = a.take_read();
     assert_eq!(a.requests, []);
     a.respond(&read);
@@ -138,7 +138,7 @@ fn resent_claim_recognizes_its_first_attempt() {
     let mut a = claiming();
     let first = a.take_claim();
     a.time_out(&first);
-    a.wake_for(Timer::Again);
+    a.wake_for(Timer::Retry);
     let read = a.take_read();
     a.respond(&read);
     a.apply(&first).expect("applied late");
@@ -152,7 +152,7 @@ fn resent_claim_recognizes_its_first_attempt() {
 fn claim_loses_to_faster_member() {
     let mut a = claiming();
     let claim = a.take_claim();
-    a.write_unwatched([Record::Reign(lease_record(2, "b"))]);
+    a.write_unwatched([Record::Lease(lease_record(2, "b"))]);
     a.take_events();
     a.respond(&claim);
     assert_eq!(a.take_events(), [Event::LostElection { to: "b".into() }]);
@@ -166,7 +166,7 @@ fn claim_is_abandoned_when_leader_heartbeats() {
     a.take_claim();
     a.write_watched([heartbeat(1, 100)]);
     assert_ne!(a.role(), "promoting");
-    assert!(a.take_events().contains(&Event::HolderIsBack { holder: "a".into() }));
+    assert!(a.take_events().contains(&Event::LeaderAlive { holder: "a".into() }));
 }
 
 #[test]
@@ -176,7 +176,7 @@ fn claim_is_won_only_with_own_nonce_and_incarnation() {
         let claim = a.take_claim();
         let mut lease_record = claim.lease_record().clone();
         change(&mut lease_record);
-        a.write_watched([Record::Reign(lease_record)]);
+        a.write_watched([Record::Lease(lease_record)]);
         assert!(a.role() == "promoting" || a.take_events().contains(&Event::LostElection { to: "a".into() }));
         a.role() == "promoting"
     };
@@ -192,7 +192,7 @@ fn claim_is_won_only_with_own_nonce_and_incarnation() {
 fn claim_retries_after_quorum_record_changes() {
     let mut a = claiming();
     let claim = a.take_claim();
-    a.write_unwatched([Record::Rule(quorum_record(1, "a", &["b"]))]);
+    a.write_unwatched([Record::Quorum(quorum_record(1, "a", &["b"]))]);
     a.respond(&claim);
     assert_eq!(a.role(), "claiming");
     let again = a.take_claim();
@@ -225,11 +225,11 @@ fn claim_confirmed_at_kill_deadline_is_void() {
 #[test]
 fn claim_waits_for_pending_request_and_retry_delay() {
     let mut b = Host::standby();
-    b.input(Input::News(WatchEvent::Interrupted));
+    b.input(Input::Watch(WatchEvent::Interrupted));
     let read = b.take_read();
     b.time_out(&read);
     let released = Some(primacy_core::store::Released { end: Some(Lsn(200)), to: None });
-    b.write_watched([Record::Reign(LeaseRecord { released, ..lease_record(2, "a") })]);
+    b.write_watched([Record::Lease(LeaseRecord { released, ..lease_record(2, "a") })]);
     let probe = b.take_operation();
     b.complete(&probe);
     assert_eq!(b.requests, []);
@@ -273,5 +273,5 @@ fn store_rollback_ends_claim() {
     let effects = a.respond(&claim);
     assert_eq!(a.role(), "frozen", "{effects:?}");
     let pending: Vec<_> = a.requests.iter().flat_map(|pending| &pending.txn().put).collect();
-    assert!(!pending.iter().any(|record| matches!(record, Record::Reign(_))), "{pending:?}");
+    assert!(!pending.iter().any(|record| matches!(record, Record::Lease(_))), "{pending:?}");
 }

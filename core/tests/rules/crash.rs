@@ -8,7 +8,7 @@ use primacy_core::inquiry::{Answer, Inventory};
 use primacy_core::instance::{Instance, Op};
 use primacy_core::policy::crash::SAVING_MIN;
 use primacy_core::successor::Candidacy;
-use primacy_core::{Command, Event, Input, Lsn, Message, Notice};
+use primacy_core::{Command, Event, Input, Lsn};
 
 fn crash_at(end: u64) -> Instance {
     Instance::Stopped { data: data(at(2, end)), clean: false, signal: false }
@@ -46,7 +46,7 @@ fn inventory(commits_end: Option<u64>) -> Answer {
 #[test]
 fn a_lossless_failover_is_reported_with_its_reason() {
     let mut a = examined(leader());
-    assert_eq!(a.answer(inventory(Some(190))), [Notice::CrashFailover { replay_bytes: SAVING_MIN }]);
+    assert_eq!(a.answer(inventory(Some(190))), [Event::CrashFailover { replay_bytes: SAVING_MIN }]);
     assert_eq!((a.role(), a.take_events()), ("leaving", vec![Event::PrimaryGivenUp]));
 }
 
@@ -60,7 +60,7 @@ fn an_outdated_position_does_not_prevent_a_failover() {
     for end in [190, 180] {
         a.answer(Answer::Candidacy(Some(Candidacy::new(Lsn(end)))));
     }
-    assert_eq!(a.answer(inventory(Some(190))), [Notice::CrashFailover { replay_bytes: SAVING_MIN }]);
+    assert_eq!(a.answer(inventory(Some(190))), [Event::CrashFailover { replay_bytes: SAVING_MIN }]);
 }
 
 #[test]
@@ -71,7 +71,7 @@ fn a_missing_or_unknown_commit_leads_to_recovery() {
         (Answer::Unknown, RecoveryReason::Unknown),
     ] {
         let mut a = examined(leader());
-        assert_eq!(a.answer(answer), [Notice::CrashRecovery { reason }]);
+        assert_eq!(a.answer(answer), [Event::CrashRecovery { reason }]);
         assert_eq!(a.op(), Some(&Op::StartInPlace));
     }
 }
@@ -82,7 +82,7 @@ fn an_unconfirmed_quorum_leads_to_recovery() {
     a.write_watched([primacy_core::store::Record::Member(member("d", 1))]);
     a.observe(sync_primary(200, &[("b", 200), ("c", 200), ("d", 200)], sync_standbys(1, &["b", "c"])));
     let reason = RecoveryReason::QuorumChanges;
-    assert_eq!(examined(a).answer(inventory(Some(190))), [Notice::CrashRecovery { reason }]);
+    assert_eq!(examined(a).answer(inventory(Some(190))), [Event::CrashRecovery { reason }]);
 }
 
 #[test]
@@ -107,8 +107,8 @@ fn an_expired_inquiry_leads_to_recovery() {
         let expiry = a.now + secs(6);
         heartbeat_until(&mut a, expiry - us(1));
         a.now = expiry;
-        let notices = if is_answered { a.answer(inventory(Some(190))) } else { a.step(Input::Wake.into()) };
-        assert_eq!(notices, [Notice::CrashRecovery { reason: RecoveryReason::Unknown }]);
+        let notices = if is_answered { a.answer(inventory(Some(190))) } else { a.step(Input::Wake) };
+        assert_eq!(notices, [Event::CrashRecovery { reason: RecoveryReason::Unknown }]);
     }
 }
 
@@ -120,7 +120,7 @@ fn more_wal_or_an_operator_ends_the_examination() {
         let mut a = examined(leader());
         let id = a.node.inquiries().next().unwrap().id;
         change(&mut a);
-        assert_eq!((a.step(Message::Answer(id, inventory(Some(190)))), a.role()), (vec![], "primary"));
+        assert_eq!((a.step(Input::Answer(id, inventory(Some(190)))), a.role()), (vec![], "primary"));
     }
 }
 
@@ -129,10 +129,7 @@ fn an_exit_after_a_crash_recovers_and_waits_for_a_standby() {
     for streams in [true, false] {
         let mut a = examined(leader());
         a.command(Command::Shutdown);
-        assert_eq!(
-            a.answer(inventory(Some(191))),
-            [Notice::CrashRecovery { reason: RecoveryReason::Commit }]
-        );
+        assert_eq!(a.answer(inventory(Some(191))), [Event::CrashRecovery { reason: RecoveryReason::Commit }]);
         let start = a.take_operation();
         assert_eq!((&start.operation.op, a.role()), (&Op::StartInPlace, "primary"));
         a.postgres = sync_primary(201, &[], sync_standbys(1, &["b", "c"]));

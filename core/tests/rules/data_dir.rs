@@ -14,11 +14,11 @@ fn standby_without_rewind(saved: PersistentState, store: View, postgres: Instanc
 
 /// The event for a data directory that extends one byte past the timeline switch point.
 fn diverged() -> Event {
-    Event::NotContained { epoch: Epoch(2), position: at(1, 101), left: Some(at(1, 100)) }
+    Event::CannotRewind { epoch: Epoch(2), position: at(1, 101), left: Some(at(1, 100)) }
 }
 
 fn released() -> Record {
-    Record::Reign(LeaseRecord { released: Some(Released { end: None, to: None }), ..lease_record(2, "a") })
+    Record::Lease(LeaseRecord { released: Some(Released { end: None, to: None }), ..lease_record(2, "a") })
 }
 
 #[test]
@@ -80,7 +80,7 @@ fn epoch_without_received_wal_does_not_cause_divergence() {
     let mut store = store_led_by_a(3);
     write(
         &mut store,
-        [Record::Epoch(epoch_record(4, "a", Some(at(2, 230)))), Record::Reign(lease_record(4, "a"))],
+        [Record::Epoch(epoch_record(4, "a", Some(at(2, 230)))), Record::Lease(lease_record(4, "a"))],
     );
     let mut data = data(at(4, 250));
     Arc::make_mut(&mut data.forks).remove(&Epoch(3));
@@ -94,7 +94,7 @@ fn diverged_data_dir_is_quarantined_and_recloned() {
     let mut b = standby_without_rewind(persistent_state("b", &[1]), store_led_by_a(2), stopped(at(1, 101)));
     assert_eq!(b.take_events(), [diverged()]);
     let quarantine = b.take_operation();
-    assert_eq!(quarantine.operation.op, Op::SetAside);
+    assert_eq!(quarantine.operation.op, Op::Quarantine);
     b.input(Input::Wake);
     assert_eq!(b.take_events(), [], "reported once");
     assert_eq!(
@@ -112,7 +112,7 @@ fn diverged_data_dir_is_quarantined_and_recloned() {
     b.complete(&copy);
     b.settle();
     assert_eq!(
-        (new.pledged, b.node.persistent_state()),
+        (new.sealed, b.node.persistent_state()),
         (Epoch(0), &new),
         "in asynchronous mode no election depends on an earlier WAL seal"
     );
@@ -125,12 +125,12 @@ fn sync_mode_clone_inherits_possible_wal_seal() {
     let mut b = Host::started(sync_setting, PersistentState::default(), store_led_by_a(2), Instance::Absent);
     let copy = b.take_operation();
     let new = copy.operation.saved.clone();
-    assert_eq!((&copy.operation.op, new.pledged), (&Op::Clone("a".into()), Epoch(2)));
+    assert_eq!((&copy.operation.op, new.sealed), (&Op::Clone("a".into()), Epoch(2)));
     b.complete(&copy);
     b.settle();
     assert_eq!(
         b.node.persistent_state(),
-        &PersistentState { pledged: Epoch(0), ..new },
+        &PersistentState { sealed: Epoch(0), ..new },
         "the store no longer holds a WAL seal"
     );
 }
@@ -145,13 +145,13 @@ fn postgres_stops_before_quarantine() {
     b.complete(&stop);
     assert_eq!(b.take_events(), [diverged()]);
     let quarantine = b.take_operation();
-    assert_eq!((&quarantine.operation.op, quarantine.operation.left), (&Op::SetAside, Some(at(1, 100))));
+    assert_eq!((&quarantine.operation.op, quarantine.operation.left), (&Op::Quarantine, Some(at(1, 100))));
     b.fail(&quarantine, Failure::TimedOut);
     b.take_events();
     b.input(Input::Wake);
     assert_eq!(b.take_events(), [], "not reported during the retry delay");
     b.pass_retry_delay();
-    assert_eq!(b.op(), Some(&Op::SetAside));
+    assert_eq!(b.op(), Some(&Op::Quarantine));
     assert_eq!(b.take_events(), [diverged()], "reported again with the next attempt");
 }
 
@@ -169,7 +169,7 @@ fn no_quarantine_without_verified_primary() {
     };
     assert_kept(Record::Epoch(epoch_record(2, "a", None)));
     assert_kept(released());
-    assert_kept(Record::Reign(lease_record(2, "b")));
+    assert_kept(Record::Lease(lease_record(2, "b")));
 }
 
 #[test]
@@ -204,14 +204,14 @@ fn outdated_wal_source_is_replaced() {
 fn wal_seal_is_withdrawn_before_following() {
     let asked = |held: bool, epoch: u32| {
         let mut store = store_led_by_a(2);
-        write(&mut store, [Record::Pledge(WalSeal { held, ..wal_seal("b", epoch, at(2, 150)) })]);
+        write(&mut store, [Record::WalSeal(WalSeal { held, ..wal_seal("b", epoch, at(2, 150)) })]);
         let mut b = standby_without_rewind(persistent_state("b", &[1, 2]), store, in_recovery(at(2, 150)));
         if b.op().is_some() {
             return false;
         }
         let withdrawal = b.take_write();
         let withdrawn = WalSeal { held: false, ..wal_seal("b", epoch, at(2, 150)) };
-        assert_eq!(withdrawal.txn().put, [Record::Pledge(withdrawn)]);
+        assert_eq!(withdrawal.txn().put, [Record::WalSeal(withdrawn)]);
         b.respond(&withdrawal);
         assert_eq!(b.op(), Some(&Op::Follow("a".into())));
         true
@@ -233,7 +233,7 @@ fn learns_timeline_that_postgres_followed_itself() {
 fn does_not_learn_timeline_from_stale_view() {
     let mut b = Host::standby();
     b.write_unwatched([
-        Record::Reign(lease_record(3, "a")),
+        Record::Lease(lease_record(3, "a")),
         Record::Epoch(epoch_record(3, "a", Some(fork_of(3)))),
         heartbeat(3, 300),
     ]);
@@ -262,7 +262,7 @@ fn stopped_data_dir_with_unknown_epoch_waits_for_store() {
     b.take_read();
     assert_eq!(b.op(), None);
     let mut b = Host::standby();
-    b.input(Input::News(WatchEvent::Interrupted));
+    b.input(Input::Watch(WatchEvent::Interrupted));
     b.observe(stopped(at(2, 200)));
     assert_eq!(b.op(), Some(&Op::StartStandby), "a known epoch needs no store read");
 }
@@ -370,8 +370,8 @@ fn standby_start_clears_intent_to_lead() {
     write(
         &mut store,
         [
-            Record::Rule(quorum_record(3, "a", &["c"])),
-            Record::Reign(LeaseRecord { released, ..lease_record(3, "a") }),
+            Record::Quorum(quorum_record(3, "a", &["c"])),
+            Record::Lease(LeaseRecord { released, ..lease_record(3, "a") }),
         ],
     );
     let mut b = standby_without_rewind(led, store, stopped(at(1, 100)));
@@ -419,7 +419,7 @@ fn failed_clone_is_quarantined_and_gets_new_id() {
         &PersistentState { highest: Epoch(2), ..PersistentState::default() }
     );
     b.pass_retry_delay();
-    assert_eq!(b.op(), Some(&Op::SetAside), "the partial clone is unusable");
+    assert_eq!(b.op(), Some(&Op::Quarantine), "the partial clone is unusable");
     b.settle();
     assert_ne!(b.node.persistent_state().copy, copy.operation.saved.copy, "each attempt has its own ID");
     assert_eq!(b.role(), "standby");
@@ -441,7 +441,7 @@ fn does_not_clone_from_stale_view() {
     b.input(Input::Guard(Guard::Idle));
     let (probe, read) = (b.take_operation(), b.take_read());
     b.respond(&read);
-    b.input(Input::News(WatchEvent::Interrupted));
+    b.input(Input::Watch(WatchEvent::Interrupted));
     b.complete(&probe);
     assert_eq!((b.role(), b.op()), ("vacant", None));
     b.settle();
@@ -451,12 +451,12 @@ fn does_not_clone_from_stale_view() {
 #[test]
 fn incomplete_data_dir_is_quarantined_in_any_role() {
     let mut b = standby_without_rewind(PersistentState::default(), store_led_by_a(2), Instance::Incomplete);
-    assert_eq!((b.role(), b.op()), ("standby", Some(&Op::SetAside)));
+    assert_eq!((b.role(), b.op()), ("standby", Some(&Op::Quarantine)));
     b.settle();
     assert_eq!(b.role(), "standby");
     let mut b = Host::standby();
     b.observe(Instance::Unknown);
-    assert_eq!(b.op(), Some(&Op::Look));
+    assert_eq!(b.op(), Some(&Op::Probe));
 }
 
 /// A data directory with another system identifier.
@@ -473,7 +473,7 @@ fn data_of_another_cluster_is_untouched() {
         of_another_cluster(at(2, 150)),
     );
     let why = NeedsOperator::OtherSystem { ours: SystemId(78), clusters: SYSTEM };
-    assert_eq!(b.take_events(), [Event::Froze { why }]);
+    assert_eq!(b.take_events(), [Event::Halted { why }]);
     assert_eq!((b.role(), b.op()), ("frozen", None));
     assert_eq!(b.node.needs_operator(), Some(why));
 }
@@ -482,14 +482,14 @@ fn data_of_another_cluster_is_untouched() {
 fn data_dir_of_lost_bootstrap_is_quarantined() {
     let made = PersistentState { copy: data_dir_id("b"), ..PersistentState::default() };
     let mut b = standby_without_rewind(made.clone(), store_led_by_a(2), of_another_cluster(at(1, 50)));
-    assert_eq!(b.op(), Some(&Op::SetAside), "it contains no user data");
+    assert_eq!(b.op(), Some(&Op::Quarantine), "it contains no user data");
     b.settle();
     assert_eq!(b.role(), "standby");
 
     let mut unverified = store_led_by_a(2);
     write(&mut unverified, [Record::Epoch(epoch_record(2, "a", None))]);
     let quarantine = standby_without_rewind(made.clone(), unverified.clone(), of_another_cluster(at(1, 50)));
-    assert_eq!(quarantine.op(), Some(&Op::SetAside), "even if the current leader is unverified");
+    assert_eq!(quarantine.op(), Some(&Op::Quarantine), "even if the current leader is unverified");
     let kept = standby_without_rewind(made.clone(), unverified, stopped(at(1, 50)));
     assert_eq!(kept.op(), Some(&Op::StartStandby), "the winner's data directory is kept");
 
@@ -513,14 +513,14 @@ fn foreign_data_dir_or_cluster_needs_operator() {
         Instance::Foreign(Foreign::OtherVersion),
     );
     let why = NeedsOperator::ForeignData(Foreign::OtherVersion);
-    assert_eq!(b.take_events(), [Event::Froze { why }]);
+    assert_eq!(b.take_events(), [Event::Halted { why }]);
     assert_eq!(b.op(), None);
 
     let mut store = View::default();
     let claim = Initialize { by: "x".into(), boot: Incarnation(1), system: None, foreign: true };
     write(&mut store, [Record::Initialize(claim)]);
     let mut b = standby_without_rewind(PersistentState::default(), store, Instance::Absent);
-    assert_eq!(b.take_events().last(), Some(&Event::Froze { why: NeedsOperator::ForeignCluster }));
+    assert_eq!(b.take_events().last(), Some(&Event::Halted { why: NeedsOperator::ForeignCluster }));
     assert_eq!(b.requests, []);
 }
 
@@ -549,7 +549,7 @@ fn member_publishes_its_data_dir_id() {
 #[test]
 fn member_record_waits_for_election_and_fresh_view() {
     let mut b = Host::standby();
-    b.input(Input::News(WatchEvent::Interrupted));
+    b.input(Input::Watch(WatchEvent::Interrupted));
     let read = b.take_read();
     b.time_out(&read);
     b.write_watched([Record::Member(member("b", 5))]);
@@ -620,7 +620,7 @@ fn older_state_on_disk_does_not_overwrite_memory() {
 fn quarantine_requires_live_leader() {
     let mut b = standby_without_rewind(persistent_state("b", &[1]), store_led_by_a(2), stopped(at(1, 101)));
     let operation = b.take_operation().operation;
-    assert_eq!(operation.op, Op::SetAside);
+    assert_eq!(operation.op, Op::Quarantine);
     let expiry = b.now + b.node.config().ttl;
     assert!(b.node.may_quarantine(&operation, expiry - ms(1)));
     assert!(
@@ -645,7 +645,7 @@ fn unknown_data_is_untouched_without_cluster() {
     assert_eq!(b.node.needs_operator(), Some(NeedsOperator::UnknownData));
 
     let b = standby_without_rewind(PersistentState::default(), store_led_by_a(2), stopped(at(1, 101)));
-    assert_eq!(b.op(), Some(&Op::SetAside), "an existing cluster has a primary to clone from");
+    assert_eq!(b.op(), Some(&Op::Quarantine), "an existing cluster has a primary to clone from");
 
     let ours = PersistentState { copy: DataDirId(7), ..PersistentState::default() };
     let mut b = standby_without_rewind(ours, View::default(), stopped(at(1, 0)));

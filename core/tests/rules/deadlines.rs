@@ -24,28 +24,28 @@ fn upcoming_deadlines(mut host: Host, timers: &[Timer]) -> Vec<(primacy_core::Sp
 #[test]
 fn new_node_wakes_immediately() {
     let a = Host::empty("a");
-    assert_eq!(a.node.deadline(a.now), Some((a.now + us(1), Timer::Begin)));
+    assert_eq!(a.node.deadline(a.now), Some((a.now + us(1), Timer::Start)));
     let mut a = Host::empty("a");
     a.input(Input::Wake);
     assert_eq!(
         a.node.deadline(a.now),
-        Some((a.now + ms(400), Timer::Again)),
+        Some((a.now + ms(400), Timer::Retry)),
         "the read is repeated when it is overdue"
     );
     let read = a.take_read();
     a.time_out(&read);
-    assert_eq!(a.node.deadline(a.now), Some((a.now + ms(100), Timer::Again)));
+    assert_eq!(a.node.deadline(a.now), Some((a.now + ms(100), Timer::Retry)));
 }
 
 #[test]
 fn primary_wakes_for_heartbeat_stop_and_kill() {
-    let beats = upcoming_deadlines(Host::primary(), &[Timer::Beat]);
-    assert_eq!(beats[..2], [(ms(1_250), Timer::Beat), (ms(1_750), Timer::Beat)]);
+    let beats = upcoming_deadlines(Host::primary(), &[Timer::Heartbeat]);
+    assert_eq!(beats[..2], [(ms(1_250), Timer::Heartbeat), (ms(1_750), Timer::Heartbeat)]);
     let fences = upcoming_deadlines(Host::primary(), &[Timer::Fence]);
     assert_eq!(fences[..2], [(ms(3_490), Timer::Fence), (ms(4_490), Timer::Fence)]);
     let mut a = Host::primary();
-    a.wake_for(Timer::Beat);
-    assert_eq!(a.node.deadline(a.now), Some((a.now + ms(400), Timer::Again)), "a heartbeat is in flight");
+    a.wake_for(Timer::Heartbeat);
+    assert_eq!(a.node.deadline(a.now), Some((a.now + ms(400), Timer::Retry)), "a heartbeat is in flight");
 }
 
 #[test]
@@ -56,14 +56,14 @@ fn standby_wakes_at_lease_expiry() {
 #[test]
 fn earliest_deadline_wins() {
     let mut a = Host::primary();
-    a.input(Input::News(WatchEvent::Interrupted));
+    a.input(Input::Watch(WatchEvent::Interrupted));
     let read = a.take_read();
     a.time_out(&read);
-    assert_eq!(a.node.deadline(a.now), Some((a.now + ms(100), Timer::Again)));
+    assert_eq!(a.node.deadline(a.now), Some((a.now + ms(100), Timer::Retry)));
     a.switchover(None);
     a.pass_retry_delay();
     a.settle();
-    assert_eq!(a.node.deadline(a.now).map(|(_, why)| why), Some(Timer::Beat));
+    assert_eq!(a.node.deadline(a.now).map(|(_, why)| why), Some(Timer::Heartbeat));
 }
 
 #[test]
@@ -81,5 +81,5 @@ fn initial_store_read_is_retried_after_delay() {
     let (probe, read) = (a.take_operation(), a.take_read());
     a.complete(&probe);
     a.time_out(&read);
-    assert_eq!(a.node.deadline(a.now), Some((a.now + ms(100), Timer::Again)));
+    assert_eq!(a.node.deadline(a.now), Some((a.now + ms(100), Timer::Retry)));
 }

@@ -1,11 +1,11 @@
 //! Members whose data volume is full.
 
 use crate::host::*;
-use primacy_core::effect::Reply;
 use primacy_core::instance::{Instance, Op};
+use primacy_core::output::Reply;
 use primacy_core::policy::disk_space::Level;
 use primacy_core::store::{Member, Record};
-use primacy_core::{Command, Conditions, Event, Message, Notice, Span, Timer};
+use primacy_core::{Command, Conditions, Event, Input, Span, Timer};
 
 /// Reports a probe of primary `a` with this disk state and these streaming standbys.
 fn probe(a: &mut Host, full: bool, followers: &[(&str, u64)]) {
@@ -17,7 +17,7 @@ fn probe(a: &mut Host, full: bool, followers: &[(&str, u64)]) {
 fn full_primary_switches_over() {
     let mut a = Host::primary_of(&[("b", 200)]);
     probe(&mut a, true, &[("b", 200)]);
-    assert_eq!(a.take_events(), [Event::LacksRoom { to: "b".into() }]);
+    assert_eq!(a.take_events(), [Event::DiskFull { to: "b".into() }]);
     assert_eq!(a.op(), Some(&Op::Stop), "a checkpoint would fail for lack of space");
 }
 
@@ -34,7 +34,7 @@ fn full_primary_stays_without_successor() {
 #[test]
 fn full_primary_waits_for_a_stalled_standby() {
     let mut a = Host::primary_of(&[("b", 200)]);
-    a.wake_for(Timer::Beat);
+    a.wake_for(Timer::Heartbeat);
     a.settle();
     a.take_events();
     probe(&mut a, true, &[("b", 199)]);
@@ -82,7 +82,7 @@ fn full_primary_stops_without_checkpoint() {
 /// Primary `a`, whose disk is full, switches over to `b`. That standby streams but has no agent, so `a` is
 /// elected again.
 fn failed_handover(a: &mut Host) {
-    assert_eq!(a.take_events(), [Event::LacksRoom { to: "b".into() }]);
+    assert_eq!(a.take_events(), [Event::DiskFull { to: "b".into() }]);
     a.settle();
     assert_eq!(a.role(), "standby");
     a.wake_at(a.now + secs(2));
@@ -126,7 +126,7 @@ fn free_space_resets_handover_backoff() {
     lead_for(&mut a, secs(1));
     a.full = true;
     lead_for(&mut a, secs(1));
-    assert_eq!(a.take_events(), [Event::LacksRoom { to: "b".into() }]);
+    assert_eq!(a.take_events(), [Event::DiskFull { to: "b".into() }]);
 }
 
 #[test]
@@ -142,10 +142,10 @@ fn manual_failover_can_promote_full_member() {
     assert_eq!(b.role(), "primary", "all others may be gone");
 }
 
-fn measure(host: &mut Host, space: Level, other: (&str, Level)) -> Vec<Notice> {
+fn measure(host: &mut Host, space: Level, other: (&str, Level)) -> Vec<Event> {
     let mut conditions = Conditions { space, has_reserve: true, ..Conditions::default() };
     conditions.others.insert(other.0.into(), other.1);
-    host.step(Message::Conditions(conditions))
+    host.step(Input::Conditions(conditions))
 }
 
 #[test]
@@ -157,7 +157,7 @@ fn a_primary_counts_as_full_only_after_a_delay_and_beside_ample_space() {
         while a.now <= due {
             probe(&mut a, false, &[("b", 200)]);
             assert_eq!(a.op(), None, "a sort may fill the volume briefly");
-            a.wake_for(Timer::Beat);
+            a.wake_for(Timer::Heartbeat);
             a.settle();
         }
         probe(&mut a, false, &[("b", 200)]);
@@ -168,7 +168,7 @@ fn a_primary_counts_as_full_only_after_a_delay_and_beside_ample_space() {
 #[test]
 fn an_exhausted_standby_is_stopped_until_an_election_needs_it() {
     let mut b = Host::standby();
-    assert_eq!(measure(&mut b, Level::Exhausted, ("a", Level::Ample)), [Notice::StoppedForSpace]);
+    assert_eq!(measure(&mut b, Level::Exhausted, ("a", Level::Ample)), [Event::StoppedForSpace]);
     b.settle();
     assert!(matches!(b.node.instance(), Instance::Stopped { .. }) && b.op().is_none());
     b.command(Command::Restart);

@@ -5,7 +5,7 @@ use primacy_core::event::Eligibility;
 use primacy_core::instance::{Instance, Op};
 use primacy_core::quorum::SyncStandbys;
 use primacy_core::store::{Key, LeaseRecord, Record};
-use primacy_core::{Command, Config, Epoch, Event, Input, Name, ProbeTarget, Span, Timer};
+use primacy_core::{Command, Config, Epoch, Event, Name, ProbeTarget, Span, Timer};
 use std::collections::BTreeSet;
 
 /// The `suspect_after` in these tests: the time without a heartbeat after which the leader may be replaced.
@@ -18,7 +18,7 @@ fn follower_under(acks: usize, suspect_after: Span) -> Host {
     quorum_record.quorum.acks = acks;
     write(
         &mut store,
-        [Record::Rule(quorum_record), Record::Reign(LeaseRecord { suspect_after, ..lease_record(2, "a") })],
+        [Record::Quorum(quorum_record), Record::Lease(LeaseRecord { suspect_after, ..lease_record(2, "a") })],
     );
     let mut b =
         Host::new(Config { acks, ..config("b") }, persistent_state("b", &[1, 2]), store, stopped(at(2, 200)));
@@ -47,7 +47,7 @@ fn become_candidate(b: &mut Host) {
     let read = b.take_read();
     b.respond(&read);
     assert_eq!(b.role(), "candidate");
-    assert!(matches!(b.take_events()[..], [Event::HolderIsSilent { .. }]));
+    assert!(matches!(b.take_events()[..], [Event::LeaderUnresponsive { .. }]));
     let close = b.take_operation();
     assert_eq!(close.operation.op, Op::CloseSources);
     b.complete(&close);
@@ -62,16 +62,17 @@ fn unresponsive_leader_is_replaced_by_sealed_quorum() {
     become_candidate(&mut b);
     assert_eq!(b.now, heartbeat + SUSPECT_AFTER, "the lease would expire only after 5 s");
     assert!(b.requests.is_empty(), "one seal is not enough");
-    b.write_watched([Record::Pledge(wal_seal("c", 2, at(2, 190)))]);
+    b.write_watched([Record::WalSeal(wal_seal("c", 2, at(2, 190)))]);
     let claim = b.take_claim();
-    let elector_keys = ["b", "c"].map(Name::from).map(|name| [Key::Pledge(name.clone()), Key::Member(name)]);
-    for key in [Key::Reign, Key::Beat, Key::Rule].into_iter().chain(elector_keys.into_iter().flatten()) {
+    let elector_keys = ["b", "c"].map(Name::from).map(|name| [Key::WalSeal(name.clone()), Key::Member(name)]);
+    for key in [Key::Lease, Key::Heartbeat, Key::Quorum].into_iter().chain(elector_keys.into_iter().flatten())
+    {
         assert!(claim.txn().compare.contains(&(key.clone(), b.store.revision(&key))), "{key:?}");
     }
     assert!(
         b.take_events()
             .iter()
-            .any(|events| matches!(events, Event::Stands { right: Eligibility::Pledged, .. }))
+            .any(|events| matches!(events, Event::ClaimsLease { right: Eligibility::Sealed, .. }))
     );
 }
 
@@ -85,7 +86,7 @@ fn heartbeat_clears_suspicion() {
     b.write_watched([heartbeat(2, 220)]);
     become_candidate(&mut b);
     b.write_watched([heartbeat(2, 230)]);
-    assert!(matches!(b.take_events()[..], [Event::HolderIsBack { .. }]));
+    assert!(matches!(b.take_events()[..], [Event::LeaderAlive { .. }]));
     b.settle();
     assert_eq!(b.role(), "standby");
 }
@@ -121,7 +122,7 @@ fn unactivated_leader_keeps_full_lease() {
     let lease_record = LeaseRecord { suspect_after: SUSPECT_AFTER, ..lease_record(3, "c") };
     b.write_watched([
         Record::Epoch(epoch_record(3, "c", None)),
-        Record::Reign(lease_record),
+        Record::Lease(lease_record),
         heartbeat(3, 200),
     ]);
     assert_waits_for_expiry(b);
@@ -162,8 +163,8 @@ fn newly_activated_primary_gets_more_time() {
     let lease_record = LeaseRecord { suspect_after: SUSPECT_AFTER, ..lease_record(3, "c") };
     b.write_watched([
         Record::Epoch(epoch_record(3, "c", Some(fork_of(3)))),
-        Record::Reign(lease_record),
-        Record::Rule(newer),
+        Record::Lease(lease_record),
+        Record::Quorum(newer),
     ]);
     let activated = b.now;
     for (seen, due_after) in [(secs(4), secs(9)), (secs(8), secs(10)), (secs(12), secs(13))] {
@@ -209,9 +210,9 @@ fn new_seal_survives_withdrawal_of_previous_one() {
 fn follower_withdraws_seal_found_in_store() {
     let mut b = follower();
     b.settle();
-    b.write_watched([Record::Pledge(wal_seal("b", 2, at(2, 200)))]);
+    b.write_watched([Record::WalSeal(wal_seal("b", 2, at(2, 200)))]);
     let withdrawal = b.take_write();
-    assert!(matches!(&withdrawal.txn().put[..], [Record::Pledge(wal_seal)] if !wal_seal.held));
+    assert!(matches!(&withdrawal.txn().put[..], [Record::WalSeal(wal_seal)] if !wal_seal.held));
 }
 
 #[test]
@@ -257,9 +258,9 @@ pub fn early_failover_primary_with(acks: usize, config: Config) -> Host {
     a.observe(instance);
     let mut quorum_record = quorum_record(a.store.epoch().0, "a", &["b", "c"]);
     quorum_record.quorum.acks = acks;
-    a.write_watched([Record::Rule(quorum_record)]);
+    a.write_watched([Record::Quorum(quorum_record)]);
     a.in_flight = None;
-    a.wake_for(Timer::Beat);
+    a.wake_for(Timer::Heartbeat);
     let heartbeat = a.take_heartbeat();
     a.respond(&heartbeat);
     a.refuse_inquiries();
@@ -296,7 +297,7 @@ fn heartbeat_interval_tolerates_one_loss() {
     for (acks, pause) in [(0, ms(1_250)), (1, ms(500))] {
         let mut a = early_failover_primary(acks);
         let sent = a.now;
-        a.wake_for(Timer::Beat);
+        a.wake_for(Timer::Heartbeat);
         assert_eq!(a.now.since(sent), pause, "{acks}");
     }
 }
@@ -310,10 +311,10 @@ fn required_grantor_knows_leader_is_current() {
         let mut quorum_record = quorum_record(2, "a", &["b", "c"]);
         quorum_record.quorum.acks = acks;
         let lease_record = LeaseRecord { suspect_after: SUSPECT_AFTER, ..lease_record(2, "a") };
-        let wal_seal = pledged.then(|| Record::Pledge(wal_seal("b", 2, at(2, 200))));
+        let wal_seal = pledged.then(|| Record::WalSeal(wal_seal("b", 2, at(2, 200))));
         write(
             &mut store,
-            [Record::Rule(quorum_record), Record::Reign(lease_record)].into_iter().chain(wal_seal),
+            [Record::Quorum(quorum_record), Record::Lease(lease_record)].into_iter().chain(wal_seal),
         );
         let config = Config { acks, ..config("b") };
         let b = Host::started(config, persistent_state("b", &[1, 2]), store, stopped(at(2, 200)));

@@ -6,7 +6,7 @@ use primacy_core::instance::{Failure, Instance, Op, PersistentState};
 use primacy_core::store::{
     Key, LeaseRecord, Record, Released, Request, Response, Txn, TxnResult, WalSeal, WatchEvent,
 };
-use primacy_core::{DataDirId, Effect, Epoch, Event, Guard, Input, Lsn, Nonce, Position, Span, Time, Timer};
+use primacy_core::{DataDirId, Epoch, Event, Guard, Input, Lsn, Nonce, Output, Position, Span, Time, Timer};
 use std::sync::Arc;
 
 /// The lease duration in these tests.
@@ -19,7 +19,7 @@ pub fn election_at(host: &Host) -> Option<Time> {
 /// The lease record of `a` in epoch 2 after its release.
 pub fn release(end: Option<u64>, to: Option<&str>) -> Record {
     let released = Some(Released { end: end.map(Lsn), to: to.map(Into::into) });
-    Record::Reign(LeaseRecord { released, ..lease_record(2, "a") })
+    Record::Lease(LeaseRecord { released, ..lease_record(2, "a") })
 }
 
 /// Member `b` just after a store read has confirmed that the lease of `a` expired.
@@ -64,14 +64,14 @@ fn lease_expires_after_ttl_without_change() {
 fn changed_record_at_same_revision_resets_expiry() {
     // etcd was restored and has assigned the same revisions to different writes.
     let restored: [fn(&mut Host); 2] = [
-        |b| Arc::make_mut(&mut b.store.reign.as_mut().unwrap().value).nonce = Nonce(99),
-        |b| Arc::make_mut(&mut b.store.beat.as_mut().unwrap().value).mark = Nonce(99),
+        |b| Arc::make_mut(&mut b.store.lease.as_mut().unwrap().value).nonce = Nonce(99),
+        |b| Arc::make_mut(&mut b.store.heartbeat.as_mut().unwrap().value).mark = Nonce(99),
     ];
     for changes in restored {
         let mut b = Host::standby();
         b.advance(secs(4));
         changes(&mut b);
-        b.input(Input::News(WatchEvent::Interrupted));
+        b.input(Input::Watch(WatchEvent::Interrupted));
         let read = b.take_read();
         b.respond(&read);
         assert_eq!(election_at(&b), Some(START + secs(4) + TTL));
@@ -80,7 +80,7 @@ fn changed_record_at_same_revision_resets_expiry() {
 
 /// Simulates a restored store in which a live leader's lease has the same revision as the expired one.
 fn restored(b: &mut Host) {
-    let lease_record = Arc::make_mut(&mut b.store.reign.as_mut().unwrap().value);
+    let lease_record = Arc::make_mut(&mut b.store.lease.as_mut().unwrap().value);
     (lease_record.holder, lease_record.nonce) = ("c".into(), Nonce(99));
 }
 
@@ -89,7 +89,7 @@ fn candidate_detects_other_lease_at_same_revision() {
     let mut b = sealed_candidate();
     b.advance(secs(30));
     restored(&mut b);
-    b.input(Input::News(WatchEvent::Interrupted));
+    b.input(Input::Watch(WatchEvent::Interrupted));
     assert_eq!(b.role(), "candidate");
     assert!(
         !b.requests.iter().any(|pending| pending.request != Request::Read),
@@ -112,7 +112,7 @@ fn claimant_detects_other_lease_at_same_revision() {
     b.advance(ms(400));
     b.time_out(&claim);
     restored(&mut b);
-    b.wake_for(Timer::Again);
+    b.wake_for(Timer::Retry);
     let read = b.take_read();
     b.respond(&read);
     assert_eq!(b.role(), "standby");
@@ -122,7 +122,7 @@ fn claimant_detects_other_lease_at_same_revision() {
 #[test]
 fn expiry_uses_ttl_of_lease_record() {
     let mut b = Host::standby();
-    b.write_watched([Record::Reign(LeaseRecord { ttl: secs(30), ..lease_record(2, "a") })]);
+    b.write_watched([Record::Lease(LeaseRecord { ttl: secs(30), ..lease_record(2, "a") })]);
     assert_eq!(election_at(&b), Some(START + secs(30)));
 }
 
@@ -133,10 +133,10 @@ fn observed_lease_change_restarts_expiry() {
     b.write_watched([heartbeat(2, 201)]);
     assert_eq!(election_at(&b), Some(START + secs(1) + TTL));
     b.advance(secs(1));
-    b.write_watched([Record::Reign(lease_record(2, "a"))]);
+    b.write_watched([Record::Lease(lease_record(2, "a"))]);
     assert_eq!(election_at(&b), Some(START + secs(2) + TTL));
     b.advance(secs(1));
-    b.write_watched([Record::Rule(quorum_record(2, "a", &["b", "c"]))]);
+    b.write_watched([Record::Quorum(quorum_record(2, "a", &["b", "c"]))]);
     assert_eq!(election_at(&b), Some(START + secs(2) + TTL), "a quorum record is not a heartbeat");
 }
 
@@ -144,7 +144,7 @@ fn observed_lease_change_restarts_expiry() {
 fn expiry_is_confirmed_by_later_read() {
     let mut b = Host::standby();
     b.wake_at(START + TTL - us(1));
-    b.input(Input::News(WatchEvent::Interrupted));
+    b.input(Input::Watch(WatchEvent::Interrupted));
     let early = b.take_read();
     b.advance(us(1));
     b.respond(&early);
@@ -152,7 +152,7 @@ fn expiry_is_confirmed_by_later_read() {
     let read = b.take_read();
     b.respond(&read);
     assert_eq!(b.role(), "candidate");
-    assert!(b.take_events().contains(&Event::Lapsed { holder: "a".into(), after: TTL }));
+    assert!(b.take_events().contains(&Event::LeaseExpired { holder: "a".into(), after: TTL }));
 }
 
 #[test]
@@ -193,14 +193,16 @@ fn ineligible_member_never_becomes_candidate() {
         b.settle();
         assert_eq!(b.node.lease(), None);
         assert!(
-            !b.take_events().iter().any(|event| matches!(event, Event::Lapsed { .. } | Event::Stands { .. }))
+            !b.take_events()
+                .iter()
+                .any(|event| matches!(event, Event::LeaseExpired { .. } | Event::ClaimsLease { .. }))
         );
     };
-    assert_no_candidacy(&|b| drop(b.write_watched([Record::Rule(quorum_record(2, "a", &["c"]))])));
+    assert_no_candidacy(&|b| drop(b.write_watched([Record::Quorum(quorum_record(2, "a", &["c"]))])));
     assert_no_candidacy(&|b| {
         let mut quorum_record = quorum_record(2, "a", &["b", "c"]);
         quorum_record.quorum.members.insert("b".into(), DataDirId(1));
-        b.write_watched([Record::Rule(quorum_record)]);
+        b.write_watched([Record::Quorum(quorum_record)]);
     });
     assert_no_candidacy(&|b| drop(b.write_watched([Record::Epoch(epoch_record(2, "a", None))])));
 }
@@ -272,14 +274,14 @@ fn candidate_stops_streaming_then_publishes_seal() {
     assert_eq!(b.requests, [], "the position can still change");
     b.postgres = b.node.instance().clone();
     let effects = b.complete(&close);
-    let wal_seal = Record::Pledge(wal_seal("b", 2, at(2, 200)));
+    let wal_seal = Record::WalSeal(wal_seal("b", 2, at(2, 200)));
     let compare = vec![
-        (Key::Pledge("b".into()), b.store.revision(&Key::Pledge("b".into()))),
-        (Key::Reign, b.store.revision(&Key::Reign)),
+        (Key::WalSeal("b".into()), b.store.revision(&Key::WalSeal("b".into()))),
+        (Key::Lease, b.store.revision(&Key::Lease)),
     ];
     let request = Request::Transact(Txn { compare, put: vec![wal_seal] });
     let id = b.take_write().id;
-    assert_eq!(effects, [Effect::Store { id, until: b.now + ms(400), request }]);
+    assert_eq!(effects, [Output::Store { id, until: b.now + ms(400), request }]);
 }
 
 #[test]
@@ -288,7 +290,7 @@ fn failed_source_close_is_retried() {
     let close = b.take_operation();
     b.fail(&close, Failure::TimedOut);
     assert_eq!(b.requests, []);
-    b.wake_for(Timer::Again);
+    b.wake_for(Timer::Retry);
     assert_eq!(b.op(), Some(&Op::CloseSources));
 }
 
@@ -301,7 +303,7 @@ fn waits_for_unresponsive_candidates() {
     b.wake_at(b.now + us(1));
     assert_eq!(
         b.take_events(),
-        [Event::Stands { epoch: Epoch(3), right: Eligibility::Listed, position: at(2, 200) }]
+        [Event::ClaimsLease { epoch: Epoch(3), right: Eligibility::Listed, position: at(2, 200) }]
     );
     b.take_claim();
 }
@@ -316,11 +318,11 @@ fn does_not_wait_for_priority_zero_member() {
 #[test]
 fn best_candidate_claims_once_all_have_sealed() {
     let mut b = sealed_candidate();
-    b.write_watched([Record::Pledge(wal_seal("c", 2, at(2, 199)))]);
+    b.write_watched([Record::WalSeal(wal_seal("c", 2, at(2, 199)))]);
     assert_eq!(b.role(), "claiming");
     assert_eq!(
         b.take_events(),
-        [Event::Stands { epoch: Epoch(3), right: Eligibility::Listed, position: at(2, 200) }]
+        [Event::ClaimsLease { epoch: Epoch(3), right: Eligibility::Listed, position: at(2, 200) }]
     );
 }
 
@@ -329,7 +331,7 @@ fn candidate_waits_one_second_per_better_rival() {
     let mut b = sealed_candidate();
     let since = b.now;
     b.advance(ms(5));
-    b.write_watched([Record::Pledge(wal_seal("c", 2, at(2, 201)))]);
+    b.write_watched([Record::WalSeal(wal_seal("c", 2, at(2, 201)))]);
     b.input(Input::Wake);
     let not_best = Event::NotBest { best: "c".into(), theirs: at(2, 201), ours: at(2, 200) };
     assert_eq!(b.take_events(), [not_best], "reported once");
@@ -344,15 +346,15 @@ fn candidate_waits_one_second_per_better_rival() {
 fn waits_for_better_and_unresponsive_rivals_add_up() {
     let mut b = Host::standby();
     b.write_watched([
-        Record::Rule(quorum_record(2, "a", &["b", "c", "d", "e"])),
+        Record::Quorum(quorum_record(2, "a", &["b", "c", "d", "e"])),
         Record::Member(member("d", 1)),
         Record::Member(member("e", 1)),
     ]);
     let mut b = store_seal(candidate_of(b));
     let since = b.now;
     b.write_watched([
-        Record::Pledge(wal_seal("c", 2, at(2, 201))),
-        Record::Pledge(wal_seal("d", 2, at(2, 202))),
+        Record::WalSeal(wal_seal("c", 2, at(2, 201))),
+        Record::WalSeal(wal_seal("d", 2, at(2, 202))),
     ]);
     assert_eq!(election_at(&b), Some(since + secs(2) + ms(400)));
 }
@@ -362,7 +364,7 @@ fn yields_to(rival: WalSeal, priority: u32) -> bool {
     let mut b = sealed_candidate();
     let mut member = member(rival.member.as_str(), priority);
     member.copy = rival.copy;
-    b.write_watched([Record::Member(member), Record::Pledge(rival)]);
+    b.write_watched([Record::Member(member), Record::WalSeal(rival)]);
     b.take_events().iter().any(|event| matches!(event, Event::NotBest { .. }))
 }
 
@@ -389,7 +391,7 @@ fn only_current_seals_of_listed_data_dirs_count() {
 #[test]
 fn does_not_wait_for_failed_leader() {
     let mut b = Host::standby();
-    b.write_watched([Record::Rule(quorum_record(2, "a", &["a", "b"]))]);
+    b.write_watched([Record::Quorum(quorum_record(2, "a", &["a", "b"]))]);
     let b = store_seal(candidate_of(b));
     assert_eq!(b.role(), "claiming");
 }
@@ -397,10 +399,10 @@ fn does_not_wait_for_failed_leader() {
 #[test]
 fn each_election_gets_new_seal() {
     let mut b = candidate();
-    b.write_unwatched([Record::Pledge(wal_seal("b", 1, at(2, 200)))]);
-    b.write_watched([Record::Pledge(wal_seal("b", 1, at(2, 200)))]);
+    b.write_unwatched([Record::WalSeal(wal_seal("b", 1, at(2, 200)))]);
+    b.write_watched([Record::WalSeal(wal_seal("b", 1, at(2, 200)))]);
     let b = store_seal(b);
-    assert_eq!(b.store.pledges[&"b".into()].epoch, Epoch(2));
+    assert_eq!(b.store.wal_seals[&"b".into()].epoch, Epoch(2));
 }
 
 #[test]
@@ -410,11 +412,11 @@ fn no_candidacy_with_wal_of_unknown_epoch() {
         let mut store = store_led_by_a(2);
         write(
             &mut store,
-            [Record::Reign(LeaseRecord { released: released.clone(), ..lease_record(2, "a") })],
+            [Record::Lease(LeaseRecord { released: released.clone(), ..lease_record(2, "a") })],
         );
         let mut b = Host::started(config("b"), persistent_state("b", lineage), store, in_recovery(position));
         b.settle();
-        b.take_events().iter().any(|event| matches!(event, Event::Stands { .. }))
+        b.take_events().iter().any(|event| matches!(event, Event::ClaimsLease { .. }))
     };
     assert!(stands(at(2, 210), &[1, 2]), "b has the leader's final WAL");
     assert!(!stands(at(3, 210), &[1, 2]), "timeline 3 is not in the lineage");
@@ -446,28 +448,28 @@ fn candidate_beyond_lag_limit_does_not_claim() {
 #[test]
 fn lag_limit_is_waived_if_no_member_has_the_wal() {
     let mut b = lagging_candidate(900_000_000);
-    b.write_watched([Record::Pledge(wal_seal("a", 2, at(2, 199)))]);
+    b.write_watched([Record::WalSeal(wal_seal("a", 2, at(2, 199)))]);
     b.advance(secs(60));
     b.input(Input::Wake);
     assert_eq!(b.role(), "candidate", "c may have the WAL");
-    b.write_watched([Record::Pledge(wal_seal("c", 2, at(2, 199)))]);
+    b.write_watched([Record::WalSeal(wal_seal("c", 2, at(2, 199)))]);
     assert_eq!(b.role(), "claiming");
     let mut b = lagging_candidate(900_000_000);
     b.write_watched([
-        Record::Pledge(wal_seal("a", 2, at(2, 199))),
-        Record::Pledge(wal_seal("c", 2, at(2, 90_000_000))),
+        Record::WalSeal(wal_seal("a", 2, at(2, 199))),
+        Record::WalSeal(wal_seal("c", 2, at(2, 90_000_000))),
     ]);
     b.advance(secs(60));
     b.input(Input::Wake);
     assert_eq!(b.role(), "candidate", "c has part of the WAL");
     let mut b = lagging_candidate(900_000_000);
     let of_another = WalSeal { copy: DataDirId(1), ..wal_seal("a", 2, at(2, 199)) };
-    b.write_watched([Record::Pledge(of_another), Record::Pledge(wal_seal("c", 2, at(2, 199)))]);
+    b.write_watched([Record::WalSeal(of_another), Record::WalSeal(wal_seal("c", 2, at(2, 199)))]);
     assert_eq!(b.role(), "candidate", "the seal is from another data directory of a");
     let mut b = sealed_candidate();
     b.write_watched([
-        Record::Pledge(wal_seal("a", 2, at(2, 201))),
-        Record::Pledge(wal_seal("c", 2, at(2, 199))),
+        Record::WalSeal(wal_seal("a", 2, at(2, 201))),
+        Record::WalSeal(wal_seal("c", 2, at(2, 199))),
     ]);
     assert_eq!(b.role(), "candidate", "a still has more WAL than the others");
 }
@@ -479,9 +481,9 @@ fn lag_limit_waits_for_seal_of_unactivated_leader() {
     write(
         &mut store,
         [
-            Record::Rule(quorum_record(2, "a", &["b", "c"])),
+            Record::Quorum(quorum_record(2, "a", &["b", "c"])),
             Record::Epoch(epoch_record(3, "c", None)),
-            Record::Reign(LeaseRecord { released, ..lease_record(3, "c") }),
+            Record::Lease(LeaseRecord { released, ..lease_record(3, "c") }),
             heartbeat(3, 900_000_000),
         ],
     );
@@ -489,21 +491,21 @@ fn lag_limit_waits_for_seal_of_unactivated_leader() {
     let probe = b.take_operation();
     b.complete(&probe);
     b = store_seal(candidate_of(b));
-    b.write_watched([Record::Pledge(wal_seal("a", 3, at(2, 199)))]);
+    b.write_watched([Record::WalSeal(wal_seal("a", 3, at(2, 199)))]);
     b.advance(secs(60));
     b.input(Input::Wake);
     assert_eq!(b.role(), "candidate", "c is backing off and may have all WAL");
-    b.write_watched([Record::Pledge(wal_seal("c", 3, at(2, 900_000_000)))]);
+    b.write_watched([Record::WalSeal(wal_seal("c", 3, at(2, 900_000_000)))]);
     b.advance(secs(60));
     b.input(Input::Wake);
     assert_eq!(b.role(), "candidate", "c has all WAL");
-    b.write_watched([Record::Pledge(wal_seal("c", 3, at(2, 199)))]);
+    b.write_watched([Record::WalSeal(wal_seal("c", 3, at(2, 199)))]);
     assert_eq!(b.role(), "claiming", "no member has the WAL");
 }
 
 /// The WAL end in the store's latest heartbeat.
 pub fn published(store: &primacy_core::store::View) -> u64 {
-    store.beat.as_ref().unwrap().end.0
+    store.heartbeat.as_ref().unwrap().end.0
 }
 
 #[test]
@@ -539,11 +541,11 @@ fn sealed_on_later_timeline(fork: Position) -> Host {
     let mut b = Host::standby();
     b.advance(secs(1));
     let released = Some(Released { end: None, to: None });
-    let lease_record = Record::Reign(LeaseRecord { released, ..lease_record(3, "c") });
+    let lease_record = Record::Lease(LeaseRecord { released, ..lease_record(3, "c") });
     b.write_watched([
         lease_record,
         Record::Epoch(epoch_record(3, "c", Some(fork_of(3)))),
-        Record::Rule(quorum_record(3, "c", &["b"])),
+        Record::Quorum(quorum_record(3, "c", &["b"])),
     ]);
     let probe = b.take_operation();
     b.complete(&probe);
@@ -570,17 +572,17 @@ fn epoch_received_with_last_wal_joins_lineage() {
 fn candidate_with_unknown_wal_withdraws() {
     let mut b = sealed_on_later_timeline(at(2, 190));
     assert_eq!(b.role(), "standby");
-    assert!(!b.take_events().iter().any(|event| matches!(event, Event::Stands { .. })));
+    assert!(!b.take_events().iter().any(|event| matches!(event, Event::ClaimsLease { .. })));
 }
 
 #[test]
 fn candidate_follows_again_when_leader_returns() {
     let mut b = sealed_candidate();
     b.write_watched([heartbeat(2, 200)]);
-    assert_eq!(b.take_events(), [Event::HolderIsBack { holder: "a".into() }]);
+    assert_eq!(b.take_events(), [Event::LeaderAlive { holder: "a".into() }]);
     let withdrawal = b.take_write();
     let withdrawn = WalSeal { held: false, ..wal_seal("b", 2, at(2, 200)) };
-    assert_eq!(withdrawal.txn().put, [Record::Pledge(withdrawn)]);
+    assert_eq!(withdrawal.txn().put, [Record::WalSeal(withdrawn)]);
     assert_eq!(b.op(), None, "the seal is withdrawn first");
     b.respond(&withdrawal);
     assert_eq!(b.op(), Some(&Op::Follow("a".into())));
@@ -589,13 +591,13 @@ fn candidate_follows_again_when_leader_returns() {
 #[test]
 fn candidate_withdraws_when_another_is_elected() {
     let mut b = sealed_candidate();
-    b.write_watched([Record::Reign(lease_record(3, "c")), heartbeat(3, 200)]);
+    b.write_watched([Record::Lease(lease_record(3, "c")), heartbeat(3, 200)]);
     assert_eq!(b.take_events(), [Event::LostElection { to: "c".into() }]);
     assert_eq!(b.role(), "standby");
     assert_eq!(b.op(), None, "c is not verified yet");
     b.write_watched([
         Record::Epoch(epoch_record(3, "c", Some(at(2, 200)))),
-        Record::Rule(quorum_record(3, "c", &["b"])),
+        Record::Quorum(quorum_record(3, "c", &["b"])),
     ]);
     assert_eq!(b.op(), Some(&Op::Follow("c".into())), "the seal applied only to epoch 2");
 }
@@ -615,10 +617,10 @@ fn claim_waits_for_seal_response() {
     b.complete(&close);
     let write = b.take_write();
     let revision = b.apply(&write).expect("applied");
-    let ours = Record::Pledge(wal_seal("b", 2, at(2, 200)));
-    b.input(Input::News(WatchEvent::Changed(revision, vec![ours])));
-    b.write_watched([Record::Pledge(wal_seal("c", 2, at(2, 1)))]);
+    let ours = Record::WalSeal(wal_seal("b", 2, at(2, 200)));
+    b.input(Input::Watch(WatchEvent::Changed(revision, vec![ours])));
+    b.write_watched([Record::WalSeal(wal_seal("c", 2, at(2, 1)))]);
     assert_eq!(b.role(), "candidate", "one request at a time");
-    b.input(Input::Answered(write.id, Response::Transact(TxnResult::Committed(revision))));
+    b.input(Input::Response(write.id, Response::Transact(TxnResult::Committed(revision))));
     assert_eq!(b.role(), "claiming");
 }

@@ -8,7 +8,7 @@ use primacy_core::{DataDirId, Epoch, Timer};
 fn quorum_with(a: &mut Host, followers: &[(&str, u64)]) -> QuorumRecord {
     a.observe(writable(at(2, 200), followers));
     a.settle();
-    a.store.rule.as_ref().expect("a quorum record").value.as_ref().clone()
+    a.store.quorum_record.as_ref().expect("a quorum record").value.as_ref().clone()
 }
 
 #[test]
@@ -26,13 +26,13 @@ fn keeps_listed_members_and_adds_streaming_ones() {
 #[test]
 fn new_leader_lists_predecessor_but_not_itself() {
     let mut store = store_led_by_a(2);
-    write(&mut store, [Record::Reign(lease_record(2, "b")), Record::Rule(quorum_record(2, "b", &["a"]))]);
+    write(&mut store, [Record::Lease(lease_record(2, "b")), Record::Quorum(quorum_record(2, "b", &["a"]))]);
     let mut a = Host::new(config("a"), persistent_state("a", &[1, 2]), store, in_recovery(at(2, 200)));
     a.start();
     a.wake_at(START + secs(5));
     a.settle();
     assert_eq!(a.role(), "primary");
-    assert_eq!(**a.store.rule.as_ref().expect("a quorum record"), quorum_record(3, "a", &["b"]));
+    assert_eq!(**a.store.quorum_record.as_ref().expect("a quorum record"), quorum_record(3, "a", &["b"]));
 }
 
 #[test]
@@ -84,7 +84,7 @@ fn listed_member_without_member_record_stays() {
     let mut a = Host::primary();
     let mut before = quorum_record(2, "a", &["b", "c", "x"]);
     before.epoch = Epoch(2);
-    a.write_watched([Record::Rule(before.clone())]);
+    a.write_watched([Record::Quorum(before.clone())]);
     assert_eq!(quorum_with(&mut a, &[]), before);
 }
 

@@ -3,14 +3,13 @@
 
 use crate::host::*;
 use crate::sync_replication::{restarted_leader, sync_config, sync_primary, sync_quorum, sync_standbys};
-use primacy_core::effect::Reply;
 use primacy_core::inquiry::Question;
 use primacy_core::instance::{Instance, Op, PersistentState};
+use primacy_core::output::Reply;
 use primacy_core::quorum::SyncStandbys;
 use primacy_core::store::{LeaseRecord, Member, Record, Released, Switchover};
 use primacy_core::{
-    Command, Config, DataDirId, Epoch, Event, Incarnation, Input, Lsn, Name, Node, Nonce, RequestId, Span,
-    Time, Timer,
+    Command, Config, DataDirId, Epoch, Event, Incarnation, Lsn, Node, Nonce, RequestId, Span, Time, Timer,
 };
 use std::sync::Arc;
 
@@ -26,13 +25,13 @@ pub fn failsafe_leader(acks: usize) -> Host {
     let mut a = Host::primary_with(with_failsafe(config("a")));
     a.observe(writable(at(2, 200), &[("b", 200), ("c", 200)]));
     a.settle();
-    a.wake_for(Timer::Beat);
+    a.wake_for(Timer::Heartbeat);
     let heartbeat = a.take_heartbeat();
     a.respond(&heartbeat);
     a.take_events();
     let mut quorum_record = quorum_record(2, "a", &["b", "c"]);
     quorum_record.quorum.acks = acks;
-    a.write_watched([Record::Rule(quorum_record)]);
+    a.write_watched([Record::Quorum(quorum_record)]);
     a
 }
 
@@ -53,7 +52,7 @@ fn async_mode_needs_grants_from_all_electable_members() {
         sent + secs(1) + GRANT_DURATION,
         "the oldest grant determines the deadline"
     );
-    assert_eq!(a.take_events(), [Event::LivesOnPromises]);
+    assert_eq!(a.take_events(), [Event::EnteredFailsafe]);
     assert_eq!(a.pending_arms.last(), Some(&(Epoch(2), a.kill_deadline())), "the guard is re-armed");
     a.deliver_grant("b", sent + secs(2));
     assert_eq!(a.lease_deadline(), sent + ms(1_200) + GRANT_DURATION);
@@ -83,10 +82,10 @@ fn sync_mode_needs_as_many_grants_as_acks() {
 #[test]
 fn empty_quorum_needs_no_grants() {
     let mut a = Host::primary_with(with_failsafe(config("a")));
-    a.write_watched([Record::Rule(quorum_record(2, "a", &[]))]);
+    a.write_watched([Record::Quorum(quorum_record(2, "a", &[]))]);
     let mut before = a.lease_deadline();
     for _ in 0..9 {
-        a.wake_for(Timer::Beat);
+        a.wake_for(Timer::Heartbeat);
         let lost = a.take_heartbeat();
         a.advance(ms(400));
         a.time_out(&lost);
@@ -99,7 +98,7 @@ fn empty_quorum_needs_no_grants() {
 #[test]
 fn late_grant_does_not_start_failsafe_mode() {
     let mut a = Host::primary_with(with_failsafe(config("a")));
-    a.write_watched([Record::Rule(quorum_record(2, "a", &[]))]);
+    a.write_watched([Record::Quorum(quorum_record(2, "a", &[]))]);
     let (asked, deadline) = (a.now - secs(7), a.lease_deadline());
     a.now = a.now + ms(100);
     a.deliver_grant("b", asked);
@@ -147,7 +146,7 @@ fn grants_are_requested_after_missed_heartbeat() {
     a.wake_at(sent + pause);
     let heartbeat = a.take_heartbeat();
     a.respond(&heartbeat);
-    a.wake_for(Timer::Beat);
+    a.wake_for(Timer::Heartbeat);
     let heartbeat = a.take_heartbeat();
     a.respond(&heartbeat);
     assert!(!a.node.is_in_failsafe());
@@ -161,14 +160,14 @@ fn unconfirmed_quorum_record_also_needs_grants() {
     a.write_watched([Record::Member(Member { name: "d".into(), ..member("d", 1) })]);
     a.observe(writable(at(2, 200), &[("b", 200), ("c", 200), ("d", 200)]));
     let listing = a.take_heartbeat();
-    assert!(listing.txn().put.iter().any(|record| matches!(record, Record::Rule(_))));
+    assert!(listing.txn().put.iter().any(|record| matches!(record, Record::Quorum(_))));
     let sent = a.now;
     a.time_out(&listing);
     for member in ["b", "c"] {
         a.deliver_grant(member, sent + secs(1));
     }
     assert!(a.lease_deadline() < sent + secs(1) + GRANT_DURATION, "d may have been listed");
-    a.wake_for(Timer::Beat);
+    a.wake_for(Timer::Heartbeat);
     let next = a.take_heartbeat();
     assert_eq!(next.txn().put.len(), 1, "no further quorum record is written meanwhile");
     a.time_out(&next);
@@ -187,9 +186,14 @@ fn unactivated_leader_cannot_use_grants() {
 }
 
 fn request_grant(host: &mut Host, epoch: u32) -> bool {
-    host.command(Command::Promise { epoch: Epoch(epoch), nonce: nonce_of(epoch), ttl: secs(5), end: Lsn(0) });
+    host.command(Command::FailsafeRequest {
+        epoch: Epoch(epoch),
+        nonce: nonce_of(epoch),
+        ttl: secs(5),
+        end: Lsn(0),
+    });
     match host.take_replies()[..] {
-        [(RequestId(1), Reply::Promises(granted))] => granted,
+        [(RequestId(1), Reply::Granted(granted))] => granted,
         ref other => panic!("{other:?}"),
     }
 }
@@ -211,10 +215,10 @@ fn grantor_waits_for_grant_expiry() {
 fn no_grant_for_ended_or_unknown_epoch() {
     assert!(!request_grant(&mut Host::standby(), 1) && !request_grant(&mut Host::standby(), 3));
     let mut b = Host::standby();
-    b.command(Command::Promise { epoch: Epoch(2), nonce: Nonce(1), ttl: secs(5), end: Lsn(0) });
-    assert_eq!(b.take_replies(), [(RequestId(1), Reply::Promises(false))]);
+    b.command(Command::FailsafeRequest { epoch: Epoch(2), nonce: Nonce(1), ttl: secs(5), end: Lsn(0) });
+    assert_eq!(b.take_replies(), [(RequestId(1), Reply::Granted(false))]);
     let released = Some(Released { end: None, to: None });
-    b.write_watched([Record::Reign(LeaseRecord { released, ..lease_record(2, "a") })]);
+    b.write_watched([Record::Lease(LeaseRecord { released, ..lease_record(2, "a") })]);
     assert!(!request_grant(&mut b, 2), "the lease was released");
     assert!(!request_grant(&mut Host::primary(), 3), "a leader grants nothing");
 }
@@ -224,9 +228,9 @@ fn release_voids_grant() {
     let mut b = Host::standby();
     assert!(request_grant(&mut b, 2));
     let released = Some(Released { end: Some(Lsn(200)), to: Some("b".into()) });
-    b.write_watched([Record::Reign(LeaseRecord { released, ..lease_record(2, "a") })]);
+    b.write_watched([Record::Lease(LeaseRecord { released, ..lease_record(2, "a") })]);
     b.settle();
-    assert_eq!(b.store.reign.as_ref().unwrap().epoch, Epoch(3));
+    assert_eq!(b.store.lease.as_ref().unwrap().epoch, Epoch(3));
 }
 
 /// Another member may be elected on the basis of a WAL seal, even one that an earlier agent on this host
@@ -272,8 +276,8 @@ fn no_grant_without_data_dir_in_sync_mode() {
 fn grant_is_limited_to_one_ttl() {
     let mut b = Host::standby();
     for (ttl, granted) in [(secs(5), true), (secs(5) + us(1), false)] {
-        b.command(Command::Promise { epoch: Epoch(2), nonce: nonce_of(2), ttl, end: Lsn(0) });
-        assert_eq!(b.take_replies(), [(RequestId(1), Reply::Promises(granted))]);
+        b.command(Command::FailsafeRequest { epoch: Epoch(2), nonce: nonce_of(2), ttl, end: Lsn(0) });
+        assert_eq!(b.take_replies(), [(RequestId(1), Reply::Granted(granted))]);
     }
 }
 
@@ -282,7 +286,7 @@ fn grant_is_limited_to_one_ttl() {
 #[test]
 fn seal_in_store_also_prevents_grant() {
     let mut b = Host::standby();
-    b.write_watched([Record::Pledge(primacy_core::store::WalSeal {
+    b.write_watched([Record::WalSeal(primacy_core::store::WalSeal {
         copy: DataDirId(9),
         ..wal_seal("b", 2, at(2, 200))
     })]);
@@ -296,8 +300,8 @@ fn seal_in_store_also_prevents_grant() {
 #[test]
 fn stopping_leader_does_not_extend_lease() {
     let mut a = Host::primary_with(with_failsafe(config("a")));
-    a.write_watched([Record::Rule(quorum_record(2, "a", &[]))]);
-    a.wake_for(Timer::Beat);
+    a.write_watched([Record::Quorum(quorum_record(2, "a", &[]))]);
+    a.wake_for(Timer::Heartbeat);
     let lost = a.take_heartbeat();
     a.time_out(&lost);
     assert!(a.node.is_in_failsafe());
@@ -326,7 +330,7 @@ fn store_outage_blocks_switchover_but_not_shutdown() {
     })]);
     let checkpoint = a.take_operation();
     assert_eq!(checkpoint.operation.op, Op::Checkpoint);
-    a.wake_for(Timer::Beat);
+    a.wake_for(Timer::Heartbeat);
     let lost = a.take_heartbeat();
     a.time_out(&lost);
     a.complete(&checkpoint);
@@ -346,7 +350,7 @@ fn grant_from_removed_member_stops_counting() {
     let acknowledged_by = |names: &[&str]| {
         let mut quorum_record = quorum_record(2, "a", names);
         quorum_record.quorum.acks = 1;
-        Record::Rule(quorum_record)
+        Record::Quorum(quorum_record)
     };
     a.write_watched([acknowledged_by(&["b", "c"])]);
     let now = a.now;
@@ -365,8 +369,8 @@ fn new_agent_assumes_outstanding_grant() {
     write(
         &mut store,
         [
-            Record::Rule(quorum_record),
-            Record::Reign(LeaseRecord { suspect_after: secs(1), ..lease_record(2, "a") }),
+            Record::Quorum(quorum_record),
+            Record::Lease(LeaseRecord { suspect_after: secs(1), ..lease_record(2, "a") }),
         ],
     );
     let config = Config { acks: 1, calm_after: Span::ZERO, ..config("b") };
@@ -399,7 +403,7 @@ fn claim_compares_own_seal() {
 #[test]
 fn long_absent_member_leaves_quorum_if_others_remain() {
     let listed = |a: &Host| {
-        let members = &a.store.rule.as_ref().unwrap().quorum.members;
+        let members = &a.store.quorum_record.as_ref().unwrap().quorum.members;
         members.keys().map(|name| name.as_str().to_owned()).collect::<Vec<_>>().join(" ")
     };
     // Advances by `seconds` while the given standbys stream.
@@ -433,7 +437,7 @@ fn lag_limit_uses_position_from_failsafe_request() {
     let end = Lsn(200 + 1_048_577);
     // Requests can arrive out of order.
     for end in [end, Lsn(200)] {
-        b.command(Command::Promise { epoch: Epoch(2), nonce: nonce_of(2), ttl: secs(5), end });
+        b.command(Command::FailsafeRequest { epoch: Epoch(2), nonce: nonce_of(2), ttl: secs(5), end });
     }
     b.wake_for(Timer::Election);
     b.settle();
@@ -458,7 +462,7 @@ fn commits_resume_after_restart_without_store() {
     );
     a.settle();
     assert_eq!((a.role(), a.op()), ("primary", None));
-    a.wake_for(Timer::Beat);
+    a.wake_for(Timer::Heartbeat);
     let lost = a.take_heartbeat();
     a.time_out(&lost);
     a.observe(connected(SyncStandbys::block_commits()));
@@ -473,8 +477,8 @@ fn commits_resume_after_restart_without_store() {
 #[test]
 fn expired_lease_is_not_revived() {
     let mut a = Host::primary_with(with_failsafe(config("a")));
-    a.write_watched([Record::Rule(quorum_record(2, "a", &[]))]);
-    a.wake_for(Timer::Beat);
+    a.write_watched([Record::Quorum(quorum_record(2, "a", &[]))]);
+    a.wake_for(Timer::Heartbeat);
     let lost = a.take_heartbeat();
     a.now = a.kill_deadline();
     a.time_out(&lost);

@@ -71,7 +71,7 @@ fn new_epoch_replaces_later_deadline_of_old_epoch() {
     a.input(Input::Guard(Guard::Armed { epoch: Epoch(1), until: kill_deadline + secs(9) }));
     a.input(Input::Guard(Guard::Armed { epoch: Epoch(2), until: kill_deadline }));
     assert_eq!(a.op(), Some(&Op::Promote));
-    a.wake_for(Timer::Beat);
+    a.wake_for(Timer::Heartbeat);
 }
 
 #[test]

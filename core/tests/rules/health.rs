@@ -13,7 +13,7 @@ pub const AGE: Span = secs(3);
 /// A primary that has just been probed successfully, with these electable standbys.
 pub fn primary(electable: &[&str]) -> Host {
     let mut a = Host::primary_with(Config { health_age: AGE, ..config("a") });
-    a.write_watched([Record::Rule(quorum_record(2, "a", electable))]);
+    a.write_watched([Record::Quorum(quorum_record(2, "a", electable))]);
     let streams: Vec<(&str, u64)> = electable.iter().map(|name| (*name, 200)).collect();
     a.observe(writable(at(2, 200), &streams));
     a.settle();
@@ -25,7 +25,7 @@ pub fn primary(electable: &[&str]) -> Host {
 pub fn heartbeat_until(a: &mut Host, until: Time) {
     while let Some((time, why)) = a.node.deadline(a.now).filter(|(time, _)| *time < until) {
         a.wake_at(time);
-        if why == Timer::Beat {
+        if why == Timer::Heartbeat {
             let heartbeat = a.take_heartbeat();
             a.respond(&heartbeat);
             a.acknowledge_arms();
@@ -114,7 +114,7 @@ fn failed_probe_does_not_reset_health_timeout() {
     let mut a = primary(&["b"]);
     a.input(Input::Instance(Observation::NOTHING));
     let probe = a.take_operation();
-    assert_eq!(probe.operation.op, Op::Look);
+    assert_eq!(probe.operation.op, Op::Probe);
     a.postgres = Instance::Unknown;
     a.complete(&probe);
     let a = expire_health_timeout(a);
@@ -291,7 +291,7 @@ fn run_while_leader(a: &mut Host, until: Time, late: Span) {
             a.respond(&heartbeat);
             a.acknowledge_arms();
         }
-        if a.op() == Some(&Op::Look) {
+        if a.op() == Some(&Op::Probe) {
             let probe = a.take_operation();
             a.complete(&probe);
         } else if a.op() == Some(&Op::Kill) {

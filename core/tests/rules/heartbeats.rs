@@ -3,16 +3,16 @@
 use crate::host::*;
 use primacy_core::instance::{Instance, Op};
 use primacy_core::store::{Key, LeaseRecord, QuorumRecord, Record, Switchover, WatchEvent};
-use primacy_core::{Effect, Epoch, Event, Incarnation, Input, Nonce, Timer};
+use primacy_core::{Epoch, Event, Incarnation, Input, Nonce, Output, Timer};
 
 #[test]
 fn heartbeat_compares_lease_and_publishes_wal_end() {
     let mut a = Host::primary();
     a.observe(writable(at(2, 345), &[]));
-    let (lease_record, heartbeat) = (a.store.revision(&Key::Reign), a.store.revision(&Key::Beat));
-    a.wake_for(Timer::Beat);
+    let (lease_record, heartbeat) = (a.store.revision(&Key::Lease), a.store.revision(&Key::Heartbeat));
+    a.wake_for(Timer::Heartbeat);
     let sent = a.take_heartbeat();
-    assert_eq!(sent.txn().compare, [(Key::Reign, lease_record), (Key::Beat, heartbeat)]);
+    assert_eq!(sent.txn().compare, [(Key::Lease, lease_record), (Key::Heartbeat, heartbeat)]);
     assert_eq!(sent.put(), [self::heartbeat(2, 345)]);
     assert_eq!(sent.until, a.now + ms(2_500), "the response counts for half of the ttl");
 }
@@ -28,7 +28,7 @@ fn heartbeats_are_sent_every_quarter_ttl() {
     a.respond(&first);
     assert_eq!(
         a.node.deadline(a.now),
-        Some((first.sent + ms(1_250), Timer::Beat)),
+        Some((first.sent + ms(1_250), Timer::Heartbeat)),
         "the interval counts from the send time"
     );
 }
@@ -36,7 +36,7 @@ fn heartbeats_are_sent_every_quarter_ttl() {
 #[test]
 fn one_heartbeat_in_flight() {
     let mut a = Host::primary();
-    a.wake_for(Timer::Beat);
+    a.wake_for(Timer::Heartbeat);
     a.advance(ms(399));
     assert_eq!(a.input(Input::Wake), []);
     assert_eq!(a.requests.len(), 1);
@@ -45,14 +45,14 @@ fn one_heartbeat_in_flight() {
 #[test]
 fn lease_deadline_counts_from_heartbeat_send_time() {
     let mut a = Host::primary();
-    a.wake_for(Timer::Beat);
+    a.wake_for(Timer::Heartbeat);
     let heartbeat = a.take_heartbeat();
     a.advance(ms(399));
     let effects = a.respond(&heartbeat);
     assert_eq!(a.lease_deadline(), heartbeat.sent + ms(4_990));
     assert_eq!(
         effects,
-        [Effect::Arm { epoch: Epoch(2), until: heartbeat.sent + ms(4_490) }],
+        [Output::Arm { epoch: Epoch(2), until: heartbeat.sent + ms(4_490) }],
         "the kill deadline advances"
     );
 }
@@ -61,11 +61,11 @@ fn lease_deadline_counts_from_heartbeat_send_time() {
 fn timed_out_heartbeat_extends_nothing_and_is_retried() {
     let mut a = Host::primary();
     let before = a.lease_deadline();
-    a.wake_for(Timer::Beat);
+    a.wake_for(Timer::Heartbeat);
     let lost = a.take_heartbeat();
     a.advance(ms(400));
     let authority_left = before.since(a.now);
-    assert_eq!(a.time_out(&lost), [Effect::Tell(Event::BeatMissed { authority_left })]);
+    assert_eq!(a.time_out(&lost), [Output::Event(Event::HeartbeatMissed { authority_left })]);
     assert_eq!(a.lease_deadline(), before);
     assert_eq!(a.wake_at(lost.sent + ms(500) - us(1)), []);
     a.wake_at(lost.sent + ms(500));
@@ -82,16 +82,16 @@ fn timed_out_heartbeat_extends_nothing_and_is_retried() {
 #[test]
 fn earliest_unconfirmed_heartbeat_sets_deadline() {
     let mut a = Host::primary();
-    a.wake_for(Timer::Beat);
+    a.wake_for(Timer::Heartbeat);
     let first = a.take_heartbeat();
     a.advance(ms(400));
     a.time_out(&first);
-    a.wake_for(Timer::Beat);
+    a.wake_for(Timer::Heartbeat);
     let second = a.take_heartbeat();
     a.apply(&second).expect("the second was applied");
     a.advance(ms(400));
     a.time_out(&second);
-    a.wake_for(Timer::Beat);
+    a.wake_for(Timer::Heartbeat);
     let third = a.take_heartbeat();
     a.respond(&third);
     assert_eq!(a.lease_deadline(), first.sent + ms(4_990), "it is unknown which heartbeat was applied");
@@ -106,16 +106,16 @@ fn earliest_unconfirmed_heartbeat_sets_deadline() {
 #[test]
 fn restored_older_heartbeat_confirms_no_pending_one() {
     let mut a = Host::primary();
-    let restored = a.store.beat.clone();
-    a.wake_for(Timer::Beat);
+    let restored = a.store.heartbeat.clone();
+    a.wake_for(Timer::Heartbeat);
     let known = a.take_heartbeat();
     a.respond(&known);
-    a.wake_for(Timer::Beat);
+    a.wake_for(Timer::Heartbeat);
     let lost = a.take_heartbeat();
     a.time_out(&lost);
-    a.store.beat = restored;
+    a.store.heartbeat = restored;
     a.store.as_of.0 += 1_000;
-    a.wake_for(Timer::Beat);
+    a.wake_for(Timer::Heartbeat);
     let refused = a.take_heartbeat();
     a.respond(&refused);
     assert_eq!(a.lease_deadline(), known.sent + ms(4_990));
@@ -129,7 +129,7 @@ fn heartbeats_are_unique() {
     let mut a = Host::primary();
     let mut heartbeats = std::collections::BTreeSet::new();
     for _ in 0..3 {
-        a.wake_for(Timer::Beat);
+        a.wake_for(Timer::Heartbeat);
         let heartbeat = a.take_heartbeat();
         assert!(
             heartbeats.insert(format!("{:?}", heartbeat.txn().put)),
@@ -142,17 +142,17 @@ fn heartbeats_are_unique() {
 #[test]
 fn rejection_resolves_earlier_unknown_heartbeats() {
     let mut a = Host::primary();
-    a.wake_for(Timer::Beat);
+    a.wake_for(Timer::Heartbeat);
     let first = a.take_heartbeat();
     a.apply(&first);
     a.time_out(&first);
-    a.wake_for(Timer::Beat);
+    a.wake_for(Timer::Heartbeat);
     let second = a.take_heartbeat();
     a.respond(&second);
     let third = a.take_heartbeat();
     a.apply(&third);
     a.time_out(&third);
-    a.wake_for(Timer::Beat);
+    a.wake_for(Timer::Heartbeat);
     let fourth = a.take_heartbeat();
     a.respond(&fourth);
     assert_eq!(a.lease_deadline(), third.sent + ms(4_990));
@@ -162,10 +162,10 @@ fn rejection_resolves_earlier_unknown_heartbeats() {
 fn heartbeat_of_an_earlier_leader_confirms_nothing() {
     let mut a = Host::primary();
     let before = a.lease_deadline();
-    a.wake_for(Timer::Beat);
+    a.wake_for(Timer::Heartbeat);
     let lost = a.take_heartbeat();
     a.time_out(&lost);
-    a.wake_for(Timer::Beat);
+    a.wake_for(Timer::Heartbeat);
     let refused = a.take_heartbeat();
     a.write_unwatched([heartbeat(1, 100)]);
     a.respond(&refused);
@@ -182,15 +182,15 @@ fn rejection_by_other_record_confirms_no_heartbeat() {
     let mut a = Host::primary();
     let before = a.lease_deadline();
     let stop = a.shut_down();
-    a.wake_for(Timer::Beat);
+    a.wake_for(Timer::Heartbeat);
     let lost = a.take_heartbeat();
     a.time_out(&lost);
     a.complete(&stop);
     a.pass_retry_delay();
     let refused = a.take_heartbeat();
     // Another member rewrites the quorum record, as it would after seeing a later epoch than the store has.
-    let quorum_record = a.store.rule.clone().expect("a quorum record");
-    a.write_unwatched([Record::Rule(QuorumRecord::clone(&quorum_record.value))]);
+    let quorum_record = a.store.quorum_record.clone().expect("a quorum record");
+    a.write_unwatched([Record::Quorum(QuorumRecord::clone(&quorum_record.value))]);
     a.respond(&refused);
     assert_eq!(a.lease_deadline(), before, "the heartbeat record is unchanged, so none was applied");
     let third = a.take_heartbeat();
@@ -206,11 +206,11 @@ fn rejection_by_other_record_confirms_no_heartbeat() {
 #[test]
 fn heartbeat_carries_no_records_while_outcome_is_unknown() {
     let mut a = Host::primary();
-    a.wake_for(Timer::Beat);
+    a.wake_for(Timer::Heartbeat);
     let lost = a.take_heartbeat();
     a.time_out(&lost);
     a.write_watched([switchover_request(None)]);
-    a.wake_for(Timer::Beat);
+    a.wake_for(Timer::Heartbeat);
     let next = a.take_heartbeat();
     assert_eq!(next.txn().put.len(), 1);
     a.respond(&next);
@@ -224,9 +224,9 @@ fn leader_writes_travel_in_immediate_heartbeat() {
     a.write_watched([switchover_request(None)]);
     let heartbeat = a.take_heartbeat();
     let keys: Vec<_> = heartbeat.txn().put.iter().map(Record::key).collect();
-    assert_eq!(keys, [Key::Beat, Key::Switchover]);
+    assert_eq!(keys, [Key::Heartbeat, Key::Switchover]);
     let compared: Vec<_> = heartbeat.txn().compare.iter().map(|(key, _)| key.clone()).collect();
-    assert_eq!(compared, [Key::Reign, Key::Beat, Key::Switchover]);
+    assert_eq!(compared, [Key::Lease, Key::Heartbeat, Key::Switchover]);
     let revisions = heartbeat.txn().compare.iter().all(|(key, revision)| a.store.revision(key) == *revision);
     assert!(revisions, "the comparisons use the last revisions read");
 }
@@ -236,7 +236,7 @@ fn retry_delay_defers_writes_but_not_due_heartbeat() {
     let mut a = Host::primary();
     let before = a.now;
     a.wake_at(before + ms(1_200));
-    a.input(Input::News(WatchEvent::Interrupted));
+    a.input(Input::Watch(WatchEvent::Interrupted));
     let read = a.take_read();
     a.time_out(&read);
     a.write_watched([switchover_request(None)]);
@@ -246,7 +246,7 @@ fn retry_delay_defers_writes_but_not_due_heartbeat() {
 
     let mut a = Host::primary();
     a.advance(ms(1));
-    a.input(Input::News(WatchEvent::Interrupted));
+    a.input(Input::Watch(WatchEvent::Interrupted));
     let read = a.take_read();
     a.time_out(&read);
     a.write_watched([switchover_request(None)]);
@@ -267,7 +267,7 @@ fn clean_stop_begins_one_second_before_kill_deadline() {
     let stop = a.take_operation();
     assert_eq!(stop.operation.op, Op::Stop);
     a.wake_at(kill_deadline - us(1));
-    assert!(matches!(a.take_events()[..], [Event::BeatMissed { .. }]), "the end is reported once");
+    assert!(matches!(a.take_events()[..], [Event::HeartbeatMissed { .. }]), "the end is reported once");
     assert_eq!(a.op(), None);
     assert_eq!(a.node.lease().map(|lease| lease.authority), Some(kill_deadline + ms(500)));
     a.wake_at(kill_deadline);
@@ -278,14 +278,14 @@ fn clean_stop_begins_one_second_before_kill_deadline() {
 fn failed_probe_keeps_published_wal_end() {
     let mut a = Host::primary();
     a.observe(Instance::Unknown);
-    a.wake_for(Timer::Beat);
+    a.wake_for(Timer::Heartbeat);
     let unprobed = a.take_heartbeat();
     assert_eq!(unprobed.put(), [heartbeat(2, 100)], "the previously published position");
     a.respond(&unprobed);
     let probe = a.take_operation();
     a.postgres = writable(at(2, 300), &[]);
     a.complete(&probe);
-    a.wake_for(Timer::Beat);
+    a.wake_for(Timer::Heartbeat);
     assert_eq!(a.take_heartbeat().put()[0], heartbeat(2, 300));
 }
 
@@ -293,14 +293,14 @@ fn failed_probe_keeps_published_wal_end() {
 fn quorum_change_keeps_published_wal_end() {
     let mut a = Host::primary();
     a.observe(writable(at(2, 300), &[]));
-    a.wake_for(Timer::Beat);
+    a.wake_for(Timer::Heartbeat);
     let published = a.take_heartbeat();
     a.respond(&published);
     a.write_watched([Record::Member(member("d", 1))]);
     a.observe(writable(at(2, 100), &[("d", 100)]));
     let change = a.take_heartbeat();
     assert_eq!(change.put()[0], heartbeat(2, 300));
-    assert!(matches!(change.txn().put[1..], [Record::Rule(_), Record::Epoch(_)]), "{:?}", change.txn().put);
+    assert!(matches!(change.txn().put[1..], [Record::Quorum(_), Record::Epoch(_)]), "{:?}", change.txn().put);
 }
 
 #[test]
@@ -315,7 +315,7 @@ fn kill_deadline_ends_lease_and_kills_postgres() {
 #[test]
 fn lease_taken_by_another_is_dropped_immediately() {
     let mut a = Host::primary();
-    a.write_watched([Record::Reign(lease_record(3, "b"))]);
+    a.write_watched([Record::Lease(lease_record(3, "b"))]);
     assert_eq!(a.take_events(), [Event::LostLease { to: Some("b".into()) }]);
     assert_eq!(a.op(), Some(&Op::Kill));
     assert_eq!(a.node.lease_deadline(), None);
@@ -324,9 +324,9 @@ fn lease_taken_by_another_is_dropped_immediately() {
 #[test]
 fn heartbeat_rejected_by_new_leader_ends_lease() {
     let mut a = Host::primary();
-    a.wake_for(Timer::Beat);
+    a.wake_for(Timer::Heartbeat);
     let heartbeat = a.take_heartbeat();
-    a.write_unwatched([Record::Reign(lease_record(3, "b"))]);
+    a.write_unwatched([Record::Lease(lease_record(3, "b"))]);
     a.respond(&heartbeat);
     assert_eq!(a.take_events(), [Event::LostLease { to: Some("b".into()) }]);
     assert_eq!(a.node.lease_deadline(), None);
@@ -334,7 +334,7 @@ fn heartbeat_rejected_by_new_leader_ends_lease() {
 
 #[test]
 fn lease_ownership_needs_epoch_nonce_and_incarnation() {
-    let own = Host::primary().node.view().reign.as_ref().expect("a lease record").value.as_ref().clone();
+    let own = Host::primary().node.view().lease.as_ref().expect("a lease record").value.as_ref().clone();
     let others = [
         changed(&own, |lease_record| lease_record.epoch = Epoch(3)),
         changed(&own, |lease_record| lease_record.nonce = Nonce(lease_record.nonce.0 + 1)),
@@ -342,11 +342,11 @@ fn lease_ownership_needs_epoch_nonce_and_incarnation() {
     ];
     for other in others {
         let mut a = Host::primary();
-        a.write_watched([Record::Reign(other)]);
+        a.write_watched([Record::Lease(other)]);
         assert_eq!(a.take_events(), [Event::LostLease { to: Some("a".into()) }]);
     }
     let mut a = Host::primary();
-    a.write_watched([Record::Reign(own)]);
+    a.write_watched([Record::Lease(own)]);
     assert_eq!(a.role(), "primary");
 }
 
@@ -359,7 +359,7 @@ fn changed(own: &LeaseRecord, change: impl Fn(&mut LeaseRecord)) -> LeaseRecord 
 #[test]
 fn heartbeat_response_after_lease_loss_is_ignored() {
     let mut a = Host::primary();
-    a.wake_for(Timer::Beat);
+    a.wake_for(Timer::Heartbeat);
     let heartbeat = a.take_heartbeat();
     a.wake_at(a.kill_deadline());
     a.take_events();
@@ -388,13 +388,13 @@ fn leader_without_writable_postgres_is_not_primary() {
 fn late_watch_event_of_own_heartbeat_keeps_lease() {
     let mut a = Host::primary();
     a.observe(writable(at(2, 300), &[]));
-    a.wake_for(Timer::Beat);
+    a.wake_for(Timer::Heartbeat);
     let first = a.take_heartbeat();
     let revision = a.apply(&first).expect("applied");
     a.time_out(&first);
     a.observe(Instance::Unknown);
-    a.wake_for(Timer::Beat);
+    a.wake_for(Timer::Heartbeat);
     assert_eq!(a.take_heartbeat().put()[0], heartbeat(2, 100), "the last position confirmed in the store");
-    a.input(Input::News(WatchEvent::Changed(revision, vec![heartbeat(2, 300)])));
+    a.input(Input::Watch(WatchEvent::Changed(revision, vec![heartbeat(2, 300)])));
     assert_eq!(a.role(), "primary");
 }

@@ -4,11 +4,11 @@
 //! `settle` to let all of them succeed.
 
 use primacy_core::Timer;
-use primacy_core::effect::Reply;
 use primacy_core::inquiry::{Answer, Inquiry, Question};
 use primacy_core::instance::{
     Data, Failure, Instance, Observation, Op, Operation, OperationResult, PersistentState,
 };
+use primacy_core::output::Reply;
 use primacy_core::quorum::{Quorum, SyncStandbys};
 use primacy_core::store::{
     EpochRecord, Heartbeat, Initialize, LeaseRecord, Member, QuorumRecord, Record, Request, Response, Txn,
@@ -109,7 +109,7 @@ pub fn lease_record(epoch: u32, holder: &str) -> LeaseRecord {
 
 /// A heartbeat from the leader of `epoch`, whose WAL ends at `end`.
 pub fn heartbeat(epoch: u32, end: u64) -> Record {
-    Record::Beat(Heartbeat::new(Epoch(epoch), Lsn(end), Nonce(0)))
+    Record::Heartbeat(Heartbeat::new(Epoch(epoch), Lsn(end), Nonce(0)))
 }
 
 /// The asynchronous election quorum record that `leader` wrote in `epoch`.
@@ -156,8 +156,8 @@ pub fn store_led_by_a(epoch: u32) -> View {
         let holder = if number + 1 == epoch { "d" } else { "a" };
         write(&mut view, [Record::Epoch(epoch_record(number, holder, Some(fork_of(number))))]);
     }
-    write(&mut view, [Record::Rule(quorum_record(epoch, "a", &["b", "c"]))]);
-    write(&mut view, [Record::Reign(lease_record(epoch, "a"))]);
+    write(&mut view, [Record::Quorum(quorum_record(epoch, "a", &["b", "c"]))]);
+    write(&mut view, [Record::Lease(lease_record(epoch, "a"))]);
     write(&mut view, [heartbeat(epoch, u64::from(epoch) * 100)]);
     view
 }
@@ -190,7 +190,7 @@ impl PendingRequest {
     pub fn put(&self) -> Vec<Record> {
         let mut put = self.txn().put.clone();
         put.iter_mut().for_each(|record| {
-            if let Record::Beat(heartbeat) = record {
+            if let Record::Heartbeat(heartbeat) = record {
                 heartbeat.mark = Nonce(0);
             }
         });
@@ -200,7 +200,7 @@ impl PendingRequest {
     /// The lease record that the transaction writes.
     pub fn lease_record(&self) -> &LeaseRecord {
         let lease_record = self.txn().put.iter().find_map(|record| match record {
-            Record::Reign(lease_record) => Some(lease_record),
+            Record::Lease(lease_record) => Some(lease_record),
             _ => None,
         });
         lease_record.unwrap_or_else(|| panic!("no lease record in {self:?}"))
@@ -341,7 +341,7 @@ impl Host {
     /// Completes the node's initial probe of PostgreSQL and read of the store.
     pub fn complete_startup(&mut self) {
         let (probe, read) = (self.take_operation(), self.take_read());
-        assert_eq!(probe.operation.op, Op::Look);
+        assert_eq!(probe.operation.op, Op::Probe);
         self.complete(&probe);
         self.respond(&read);
     }
@@ -353,8 +353,8 @@ impl Host {
     }
 
     /// Passes an input to the node, answers its inquiries if the host does that, and queues the resulting effects.
-    pub fn input(&mut self, input: Input) -> Vec<Effect> {
-        let mut effects = self.effects(input.into());
+    pub fn input(&mut self, input: Input) -> Vec<Output> {
+        let mut effects = self.effects(input);
         while let Some(answer) = self.automatic_answer() {
             effects.extend(self.effects(answer));
         }
@@ -362,7 +362,7 @@ impl Host {
     }
 
     /// The `peers` answer queries for a successor, and nobody answers a comparison of WAL.
-    fn automatic_answer(&self) -> Option<Message> {
+    fn automatic_answer(&self) -> Option<Input> {
         if !self.answers_inquiries {
             return None;
         }
@@ -372,7 +372,7 @@ impl Host {
                 Question::WalEnd(_) => Answer::Unknown,
                 _ => return None,
             };
-            Some(Message::Answer(inquiry.id, answer))
+            Some(Input::Answer(inquiry.id, answer))
         })
     }
 
@@ -380,7 +380,7 @@ impl Host {
     pub fn refuse_inquiries(&mut self) {
         let open: Vec<OpId> = self.node.inquiries().map(|inquiry| inquiry.id).collect();
         for id in open {
-            self.step(Message::Answer(id, Answer::Unknown));
+            self.step(Input::Answer(id, Answer::Unknown));
         }
     }
 
@@ -401,7 +401,7 @@ impl Host {
         }
         open.as_array_mut().expect("a list of inquiries").push(json!([purpose, inquiry]));
         self.node = serde_json::from_value(state).expect("a node");
-        let effects = self.effects(Message::Answer(inquiry.id, answer));
+        let effects = self.effects(Input::Answer(inquiry.id, answer));
         self.queue(effects);
     }
 
@@ -426,7 +426,7 @@ impl Host {
     /// The questions that would be open if the node were next woken at `time`.
     pub fn questions_at(&self, time: Time) -> Vec<Question> {
         let mut node = self.node.clone();
-        let _ = node.step(time, Input::Wake.into());
+        let _ = node.step(time, Input::Wake);
         node.inquiries().map(|inquiry| inquiry.question.clone()).collect()
     }
 
@@ -435,35 +435,33 @@ impl Host {
         self.questions_at(time).iter().filter_map(Question::peer).map(Name::to_string).collect()
     }
 
-    /// Passes a message to the node, and returns its effects without queueing them.
-    pub fn effects(&mut self, message: Message) -> Vec<Effect> {
-        self.node.step(self.now, message).into_iter().filter_map(Action::into_effect).collect()
+    /// Passes an input to the node, and returns its effects without queueing them.
+    pub fn effects(&mut self, input: Input) -> Vec<Output> {
+        self.node
+            .step(self.now, input)
+            .into_iter()
+            .filter(|output| !matches!(output, Output::Ask(_) | Output::Suspend { .. }))
+            .collect()
     }
 
     /// Changes the configuration of the running node and queues the resulting effects.
-    pub fn reconfigure(&mut self, config: Config) -> Vec<Effect> {
-        let effects = self.effects(Message::Configure(config.into(), None));
+    pub fn reconfigure(&mut self, config: Config) -> Vec<Output> {
+        let effects = self.effects(Input::Configure(config.into(), None));
         self.queue(effects)
     }
 
-    /// Passes a message to the node, queues its effects and returns its notices.
-    pub fn step(&mut self, message: Message) -> Vec<Notice> {
-        let mut notices = Vec::new();
-        for action in self.node.step(self.now, message) {
-            match action {
-                Action::Effect(effect) => drop(self.queue(vec![effect])),
-                Action::Report(notice) => notices.push(notice),
-                Action::Ask(inquiry) => assert!(self.node.inquiries().any(|open| *open == inquiry)),
-                other => panic!("unexpected {other:?}"),
-            }
-        }
-        notices
+    /// Passes an input to the node without answering its inquiries, queues its effects and returns its events.
+    pub fn step(&mut self, input: Input) -> Vec<Event> {
+        let known = self.events.len();
+        let effects = self.effects(input);
+        self.queue(effects);
+        self.events[known..].to_vec()
     }
 
     /// Answers the oldest open inquiry.
-    pub fn answer(&mut self, answer: Answer) -> Vec<Notice> {
+    pub fn answer(&mut self, answer: Answer) -> Vec<Event> {
         let id = self.node.inquiries().next().expect("an open inquiry").id;
-        self.step(Message::Answer(id, answer))
+        self.step(Input::Answer(id, answer))
     }
 
     pub fn with_options(mut self, change: fn(&mut Options)) -> Host {
@@ -473,17 +471,18 @@ impl Host {
         self
     }
 
-    fn queue(&mut self, effects: Vec<Effect>) -> Vec<Effect> {
+    fn queue(&mut self, effects: Vec<Output>) -> Vec<Output> {
         for effect in effects.clone() {
             match effect {
-                Effect::Store { id, until, request } => {
+                Output::Store { id, until, request } => {
                     self.requests.push(PendingRequest { id, sent: self.now, until, request });
                 }
-                Effect::Postgres(id, operation) => self.in_flight = Some(PendingOperation { id, operation }),
-                Effect::Arm { epoch, until } => self.pending_arms.push((epoch, until)),
-                Effect::Reply(request, reply) => self.replies.push((request, reply)),
-                Effect::Tell(event) => self.events.push(event),
-                Effect::Exit => self.exited = true,
+                Output::Postgres(id, operation) => self.in_flight = Some(PendingOperation { id, operation }),
+                Output::Arm { epoch, until } => self.pending_arms.push((epoch, until)),
+                Output::Reply(request, reply) => self.replies.push((request, reply)),
+                Output::Event(event) => self.events.push(event),
+                Output::Exit => self.exited = true,
+                Output::Ask(_) | Output::Suspend { .. } => {}
             }
         }
         effects
@@ -493,7 +492,7 @@ impl Host {
         self.now = self.now + span;
     }
 
-    pub fn wake_at(&mut self, time: Time) -> Vec<Effect> {
+    pub fn wake_at(&mut self, time: Time) -> Vec<Output> {
         assert!(time >= self.now, "time must not go backwards");
         self.now = time;
         self.input(Input::Wake)
@@ -505,7 +504,7 @@ impl Host {
     }
 
     /// Wakes the node at each of its deadlines, up to and including the next one for `timer`.
-    pub fn wake_for(&mut self, timer: Timer) -> Vec<Effect> {
+    pub fn wake_for(&mut self, timer: Timer) -> Vec<Output> {
         for _ in 0..1_000 {
             let (time, why) =
                 self.node.deadline(self.now).unwrap_or_else(|| panic!("no {timer:?} timer is pending"));
@@ -526,17 +525,17 @@ impl Host {
 
     /// Removes and returns the pending heartbeat request.
     pub fn take_heartbeat(&mut self) -> PendingRequest {
-        self.take("heartbeat", |txn| matches!(txn.put[0], Record::Beat(_)))
+        self.take("heartbeat", |txn| matches!(txn.put[0], Record::Heartbeat(_)))
     }
 
     /// Removes and returns the pending request that claims the lease.
     pub fn take_claim(&mut self) -> PendingRequest {
-        self.take("claim", |txn| matches!(txn.put[0], Record::Reign(_)))
+        self.take("claim", |txn| matches!(txn.put[0], Record::Lease(_)))
     }
 
     /// Removes and returns the pending write that is neither a heartbeat nor a claim.
     pub fn take_write(&mut self) -> PendingRequest {
-        self.take("write", |txn| !matches!(txn.put[0], Record::Reign(_) | Record::Beat(_)))
+        self.take("write", |txn| !matches!(txn.put[0], Record::Lease(_) | Record::Heartbeat(_)))
     }
 
     fn take(&mut self, kind: &str, expected: impl Fn(&Txn) -> bool) -> PendingRequest {
@@ -561,7 +560,7 @@ impl Host {
     }
 
     /// Executes a request and delivers the store's response.
-    pub fn respond(&mut self, pending: &PendingRequest) -> Vec<Effect> {
+    pub fn respond(&mut self, pending: &PendingRequest) -> Vec<Output> {
         let response = match &pending.request {
             Request::Read => Response::Read(Some(self.store.clone())),
             Request::Transact(_) => Response::Transact(match self.apply(pending) {
@@ -569,16 +568,16 @@ impl Host {
                 None => TxnResult::Refused(self.store.clone()),
             }),
         };
-        self.input(Input::Answered(pending.id, response))
+        self.input(Input::Response(pending.id, response))
     }
 
     /// Reports that a request timed out, so its outcome is unknown.
-    pub fn time_out(&mut self, pending: &PendingRequest) -> Vec<Effect> {
+    pub fn time_out(&mut self, pending: &PendingRequest) -> Vec<Output> {
         let response = match pending.request {
             Request::Read => Response::Read(None),
             Request::Transact(_) => Response::Transact(TxnResult::Unknown),
         };
-        self.input(Input::Answered(pending.id, response))
+        self.input(Input::Response(pending.id, response))
     }
 
     /// Writes records as another member, without a watch event.
@@ -587,14 +586,14 @@ impl Host {
     }
 
     /// Writes records as another member and delivers the watch event.
-    pub fn write_watched(&mut self, records: impl IntoIterator<Item = Record>) -> Vec<Effect> {
+    pub fn write_watched(&mut self, records: impl IntoIterator<Item = Record>) -> Vec<Output> {
         let records: Vec<_> = records.into_iter().collect();
         let revision = self.write_unwatched(records.clone());
-        self.input(Input::News(WatchEvent::Changed(revision, records)))
+        self.input(Input::Watch(WatchEvent::Changed(revision, records)))
     }
 
     /// Sets the state of PostgreSQL and reports it to the node.
-    pub fn observe(&mut self, instance: Instance) -> Vec<Effect> {
+    pub fn observe(&mut self, instance: Instance) -> Vec<Output> {
         self.postgres = instance.clone();
         let found = Observation { instance, saved: Some(self.durable.clone()), full: self.full };
         self.input(Input::Instance(found))
@@ -619,13 +618,13 @@ impl Host {
     }
 
     /// Performs an operation and reports success.
-    pub fn complete(&mut self, in_flight: &PendingOperation) -> Vec<Effect> {
+    pub fn complete(&mut self, in_flight: &PendingOperation) -> Vec<Output> {
         self.perform(in_flight);
         self.report_result(in_flight, None)
     }
 
     /// Performs an operation but reports a timeout.
-    pub fn complete_but_time_out(&mut self, in_flight: &PendingOperation) -> Vec<Effect> {
+    pub fn complete_but_time_out(&mut self, in_flight: &PendingOperation) -> Vec<Output> {
         self.perform(in_flight);
         self.report_result(in_flight, Some(Failure::TimedOut))
     }
@@ -636,15 +635,15 @@ impl Host {
             self.postgres = with_sync_standbys(self.postgres.clone(), SyncStandbys::block_commits());
         }
         // A completed clone or rewind clears the rewind-in-progress marker.
-        self.durable = PersistentState { mending: false, ..operation.saved.clone() };
+        self.durable = PersistentState { rewinding: false, ..operation.saved.clone() };
     }
 
     /// Reports that an operation failed without any effect.
-    pub fn fail(&mut self, in_flight: &PendingOperation, why: Failure) -> Vec<Effect> {
+    pub fn fail(&mut self, in_flight: &PendingOperation, why: Failure) -> Vec<Output> {
         self.report_result(in_flight, Some(why))
     }
 
-    fn report_result(&mut self, in_flight: &PendingOperation, failure: Option<Failure>) -> Vec<Effect> {
+    fn report_result(&mut self, in_flight: &PendingOperation, failure: Option<Failure>) -> Vec<Output> {
         let found = Observation {
             instance: self.postgres.clone(),
             saved: Some(self.durable.clone()),
@@ -688,12 +687,12 @@ impl Host {
     }
 
     /// Sends an operator command with request ID 1.
-    pub fn command(&mut self, command: Command) -> Vec<Effect> {
-        self.input(Input::Operator(RequestId(1), command))
+    pub fn command(&mut self, command: Command) -> Vec<Output> {
+        self.input(Input::Command(RequestId(1), command))
     }
 
     /// Requests a switchover, optionally to a named member.
-    pub fn switchover(&mut self, to: Option<&str>) -> Vec<Effect> {
+    pub fn switchover(&mut self, to: Option<&str>) -> Vec<Output> {
         self.command(Command::Switchover { to: to.map(Name::from) })
     }
 
@@ -732,15 +731,15 @@ fn state_after(before: &Instance, operation: &Operation, store: &View) -> Instan
     let data = before.data().cloned();
     let known = || data.clone().expect("data");
     match &operation.op {
-        Op::Look => before.clone(),
+        Op::Probe => before.clone(),
         Op::Require(acks) => with_sync_standbys(before.clone(), acks.clone()),
         Op::Initdb => Instance::Stopped { data: crate::host::data(at(1, 50)), clean: true, signal: false },
         Op::Clone(_) | Op::Rewind(_) => {
-            let epoch = store.reign.as_ref().expect("a lease record").epoch;
-            let lsn = store.beat.as_ref().expect("a heartbeat").end;
+            let epoch = store.lease.as_ref().expect("a lease record").epoch;
+            let lsn = store.heartbeat.as_ref().expect("a heartbeat").end;
             stopped(Position { epoch, lsn })
         }
-        Op::SetAside => Instance::Absent,
+        Op::Quarantine => Instance::Absent,
         Op::StartStandby | Op::CloseSources => {
             Instance::Standby { data: known(), source: None, streaming: false, ready: true, starved: false }
         }
@@ -750,7 +749,7 @@ fn state_after(before: &Instance, operation: &Operation, store: &View) -> Instan
             Instance::Standby { data: known(), source, streaming: true, ready: true, starved: false }
         }
         Op::Promote => primary(promoted(known(), operation.epoch)),
-        Op::Settle | Op::Checkpoint => checkpointed_primary(before.clone()),
+        Op::FinishPromotion | Op::Checkpoint => checkpointed_primary(before.clone()),
         Op::Stop | Op::Kill if before.is_running() => {
             let (clean, signal) = (operation.op == Op::Stop, matches!(before, Instance::Standby { .. }));
             Instance::Stopped { data: known(), clean, signal }

@@ -8,7 +8,7 @@ use primacy_core::inquiry::{Answer, Question};
 use primacy_core::instance::Op;
 use primacy_core::quorum::SyncStandbys;
 use primacy_core::store::{Response, TxnResult, WatchEvent};
-use primacy_core::{Config, Input, Message, Span, Timer};
+use primacy_core::{Config, Input, Span, Timer};
 
 /// Follows the node's timers until `condition` holds.
 fn wake_until(host: &mut Host, condition: impl Fn(&Host) -> bool) {
@@ -22,7 +22,7 @@ fn wake_until(host: &mut Host, condition: impl Fn(&Host) -> bool) {
 /// A leader, its overdue heartbeat, and the repetition of that.
 fn with_two_heartbeats() -> (Host, PendingRequest, PendingRequest) {
     let mut a = Host::primary();
-    a.wake_for(Timer::Beat);
+    a.wake_for(Timer::Heartbeat);
     let first = a.take_heartbeat();
     wake_until(&mut a, |a| !a.requests.is_empty());
     let second = a.take_heartbeat();
@@ -65,7 +65,7 @@ fn a_late_refusal_confirms_only_the_first_open_heartbeat() {
 fn a_late_refusal_without_a_new_heartbeat_changes_nothing() {
     let (mut a, first, second) = with_two_heartbeats();
     let before = a.lease_deadline();
-    a.input(Input::Answered(first.id, Response::Transact(TxnResult::Refused(a.store.clone()))));
+    a.input(Input::Response(first.id, Response::Transact(TxnResult::Refused(a.store.clone()))));
     assert_eq!(a.lease_deadline(), before);
     a.respond(&second);
     assert_eq!(a.lease_deadline(), second.sent + ms(4_990));
@@ -75,12 +75,12 @@ fn a_late_refusal_without_a_new_heartbeat_changes_nothing() {
 fn a_late_read_counts_unless_the_watch_has_broken_since() {
     for breaks_again in [false, true] {
         let mut b = Host::standby();
-        b.input(Input::News(WatchEvent::Interrupted));
+        b.input(Input::Watch(WatchEvent::Interrupted));
         let first = b.take_read();
         wake_until(&mut b, |b| !b.requests.is_empty());
         b.take_read();
         if breaks_again {
-            b.input(Input::News(WatchEvent::Interrupted));
+            b.input(Input::Watch(WatchEvent::Interrupted));
         }
         b.respond(&first);
         b.wake_at(b.now + ms(400));
@@ -108,7 +108,7 @@ fn the_first_grant_for_a_late_heartbeat_is_short() {
     assert_eq!(requested_grants(&a), [secs(2)]);
     let (asked, open) = (a.now, a.node.inquiries().map(|inquiry| inquiry.id).collect::<Vec<_>>());
     for id in open {
-        a.step(Message::Answer(id, Answer::Granted));
+        a.step(Input::Answer(id, Answer::Granted));
     }
     assert!(a.node.is_primary(asked + ms(1_995)) && !a.node.is_primary(asked + ms(1_996)));
     wake_until(&mut a, |a| !requested_grants(a).is_empty());
@@ -121,9 +121,9 @@ fn clients_are_admitted_first_if_the_watch_reports_the_activation_before_its_res
     a.observe(sync_primary(100, &[("b", 100)], SyncStandbys::block_commits()));
     let activation = a.take_heartbeat();
     let revision = a.apply(&activation).expect("the activation commits");
-    a.input(Input::News(WatchEvent::Changed(revision, activation.txn().put.clone())));
+    a.input(Input::Watch(WatchEvent::Changed(revision, activation.txn().put.clone())));
     assert_eq!((a.role(), a.op()), ("primary", None));
-    a.input(Input::Answered(activation.id, Response::Transact(TxnResult::Committed(revision))));
+    a.input(Input::Response(activation.id, Response::Transact(TxnResult::Committed(revision))));
     assert_eq!(a.op(), Some(&Op::Require(sync_standbys(1, &["b"]))));
 }
 
@@ -139,14 +139,14 @@ fn a_grant_ends_when_the_ttl_is_lowered() {
     let mut a = early_failover_primary_with(1, Config { stop_budget: ms(1_500), ..config("a") });
     wake_until(&mut a, |a| !requested_grants(a).is_empty());
     for id in a.node.inquiries().map(|inquiry| inquiry.id).collect::<Vec<_>>() {
-        a.step(Message::Answer(id, Answer::Granted));
+        a.step(Input::Answer(id, Answer::Granted));
     }
     a.settle();
     assert!(a.node.is_primary(a.now + secs(2)));
     a.reconfigure(Config {
         ttl: secs(4),
         stop_budget: ms(500),
-        beat_every: secs(1),
+        heartbeat_interval: secs(1),
         ..a.node.config().clone()
     });
     wake_until(&mut a, |a| !a.requests.is_empty());

@@ -7,13 +7,13 @@ use crate::sync_replication::{
     sync_standbys,
 };
 use primacy_core::policy::address::{LocalAddress, Standbys, Verdict};
-use primacy_core::{Config, Event, Message, Notice, Span};
+use primacy_core::{Config, Event, Input, Span};
 
 /// Reports the address and a working server once a second, for `duration` or until the node has a notice.
-fn report(a: &mut Host, address: LocalAddress, duration: Span) -> Vec<Notice> {
+fn report(a: &mut Host, address: LocalAddress, duration: Span) -> Vec<Event> {
     let end = a.now + duration;
     loop {
-        let notices = a.step(Message::Address(address, Standbys::Disconnected));
+        let notices = a.step(Input::Address(address, Standbys::Disconnected));
         if !notices.is_empty() || a.now >= end {
             return notices;
         }
@@ -33,7 +33,7 @@ fn unreachable_primary_hands_over_although_it_answers_the_agent() {
     a.observe(writable(at(2, 200), &[]));
     heartbeat_until(&mut a, until);
     assert_eq!(a.role(), "leaving");
-    let is_heartbeat_event = |event: &Event| matches!(event, Event::BeatMissed { .. });
+    let is_heartbeat_event = |event: &Event| matches!(event, Event::HeartbeatMissed { .. });
     assert!(a.take_events().iter().all(is_heartbeat_event), "the server is not reported as hung");
 }
 
@@ -49,14 +49,14 @@ fn returned_address_ends_the_handover() {
 fn synchronous_standbys_stay_electable_while_the_address_is_missing() {
     let instance = |followers| sync_primary(200, followers, sync_standbys(1, &["b"]));
     let mut a = restarted_leader(sync_config(), sync_quorum(1, &["b"]), instance(&[("b", 200)]));
-    a.step(Message::Address(LocalAddress::Changed, Standbys::Streaming));
+    a.step(Input::Address(LocalAddress::Changed, Standbys::Streaming));
     let noticed = a.now + secs(2);
     run_until(&mut a, |a| a.now >= noticed && a.op().is_none());
     a.observe(instance(&[]));
     let until = a.now + secs(3);
     run_until(&mut a, |a| a.now >= until);
     assert_eq!(stored_quorum(&a), sync_quorum(1, &["b"]));
-    a.step(Message::Address(LocalAddress::Present, Standbys::Disconnected));
+    a.step(Input::Address(LocalAddress::Present, Standbys::Disconnected));
     run_until(&mut a, |a| stored_quorum(a) != sync_quorum(1, &["b"]));
 }
 
@@ -64,14 +64,14 @@ fn synchronous_standbys_stay_electable_while_the_address_is_missing() {
 fn streaming_standby_replaces_an_absent_one_while_the_address_is_missing() {
     let instance = sync_primary(200, &[("c", 200)], sync_standbys(1, &["b"]));
     let mut a = restarted_leader(Config { chosen: true, ..sync_config() }, sync_quorum(1, &["b"]), instance);
-    a.step(Message::Address(LocalAddress::Changed, Standbys::Streaming));
+    a.step(Input::Address(LocalAddress::Changed, Standbys::Streaming));
     run_until(&mut a, |a| stored_quorum(a) == sync_quorum(1, &["c"]));
 }
 
 #[test]
 fn missing_address_does_not_delay_the_activation() {
     let mut b = promoted(sync_config());
-    b.step(Message::Address(LocalAddress::Changed, Standbys::Streaming));
+    b.step(Input::Address(LocalAddress::Changed, Standbys::Streaming));
     run_until(&mut b, |b| b.role() == "primary");
 }
 
@@ -80,7 +80,7 @@ fn unreachable_standby_is_not_promoted() {
     let mut b = Host::standby();
     assert!(b.node.eligibility().is_some());
     for _ in 0..2 {
-        b.step(Message::Address(LocalAddress::Lost, Standbys::Absent));
+        b.step(Input::Address(LocalAddress::Lost, Standbys::Absent));
         b.now = b.now + secs(5);
     }
     let instance = b.postgres.clone();

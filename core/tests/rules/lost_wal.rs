@@ -8,13 +8,13 @@ use primacy_core::instance::{Instance, Op};
 use primacy_core::rebuild::KeptFor;
 use primacy_core::status::Blocked;
 use primacy_core::store::{EpochRecord, Heartbeat, Record, View, WalSeal};
-use primacy_core::{Command, Config, Epoch, Lsn, Nonce, Notice};
+use primacy_core::{Command, Config, Epoch, Event, Lsn, Nonce};
 
 /// The store of a leader `a` whose commits wait for `acks` of `b` and `c`.
 fn store(acks: usize, end: u64, replicated: u64) -> View {
     let mut store = store_led_by_a(2);
     let heartbeat = Heartbeat { replicated: Lsn(replicated), ..Heartbeat::new(Epoch(2), Lsn(end), Nonce(0)) };
-    write(&mut store, [Record::Rule(sync_quorum(acks, &["b", "c"])), Record::Beat(heartbeat)]);
+    write(&mut store, [Record::Quorum(sync_quorum(acks, &["b", "c"])), Record::Heartbeat(heartbeat)]);
     store
 }
 
@@ -41,7 +41,7 @@ fn wal_end(name: &str, end: u64) -> Answer {
 #[test]
 fn a_leader_that_lacks_a_published_record_needs_seals() {
     let grounds = |published, end| member_at("a", store(1, published, 0), end).node.eligibility().unwrap().0;
-    assert_eq!(grounds(208, 200), Eligibility::Pledged);
+    assert_eq!(grounds(208, 200), Eligibility::Sealed);
     assert_eq!(grounds(208, 208), Eligibility::Leader);
     assert_eq!(grounds(8192, 200), Eligibility::Leader, "a page may end within a record");
 }
@@ -50,7 +50,7 @@ fn a_leader_that_lacks_a_published_record_needs_seals() {
 fn that_leader_is_elected_if_no_standby_has_more() {
     for (standbys, leads) in [(190, true), (204, false)] {
         let mut a = member_at("a", store(1, 208, 190), 200);
-        a.write_watched(["b", "c"].map(|name| Record::Pledge(wal_seal(name, 2, at(2, standbys)))));
+        a.write_watched(["b", "c"].map(|name| Record::WalSeal(wal_seal(name, 2, at(2, standbys)))));
         for seconds in [5, 10] {
             a.wake_at(START + secs(seconds));
             a.settle_until("promoting");
@@ -66,7 +66,7 @@ fn the_heartbeat_keeps_the_replicated_position() {
         a.observe(sync_primary(8192, followers, sync_standbys(1, &["b", "c"])));
         a.wake_at(a.now + ms(1_250));
         a.settle();
-        assert_eq!(a.store.beat.as_ref().unwrap().replicated, Lsn(200));
+        assert_eq!(a.store.heartbeat.as_ref().unwrap().replicated, Lsn(200));
     }
 }
 
@@ -79,9 +79,9 @@ fn a_standby_that_lacks_replicated_wal_waits_for_every_other_copy() {
     }
     let missing = Blocked::WalMissing { replicated: Lsn(300), absent: vec!["a".into(), "c".into()] };
     assert_eq!((b.role(), b.node.status(b.now).blocked), ("candidate", Some(missing)));
-    b.write_watched([Record::Pledge(wal_seal("c", 2, at(2, 190)))]);
+    b.write_watched([Record::WalSeal(wal_seal("c", 2, at(2, 190)))]);
     assert_eq!(b.role(), "candidate");
-    b.write_watched([Record::Pledge(wal_seal("a", 2, at(2, 190)))]);
+    b.write_watched([Record::WalSeal(wal_seal("a", 2, at(2, 190)))]);
     assert_eq!(b.role(), "claiming", "no member has more");
 }
 
@@ -94,7 +94,7 @@ fn a_crashed_primary_restarts_only_if_no_standby_has_more() {
         assert_eq!(a.op(), None);
         let notices = a.answer(wal_end("c", end));
         assert_eq!(a.op() == Some(&Op::StartInPlace), restarts);
-        assert_eq!(notices.contains(&Notice::LacksWal { end: at(2, 200), flushed: Lsn(end) }), !restarts);
+        assert_eq!(notices.contains(&Event::LacksWal { end: at(2, 200), flushed: Lsn(end) }), !restarts);
     }
 }
 
@@ -129,15 +129,15 @@ fn a_standby_that_does_not_know_its_position_is_awaited_briefly() {
 #[test]
 fn a_promotion_that_ends_before_the_own_seal_publishes_that_position() {
     let mut b = member_at("b", store(1, 200, 150), 200);
-    b.write_watched([Record::Pledge(wal_seal("c", 2, at(2, 150)))]);
+    b.write_watched([Record::WalSeal(wal_seal("c", 2, at(2, 150)))]);
     b.wake_at(START + secs(5));
     b.settle_until("promoting");
     b.postgres = in_recovery(at(2, 192));
     b.settle();
     b.wake_at(b.now + ms(1_250));
     b.settle();
-    assert_eq!(b.store.beat.as_ref().unwrap().replicated, Lsn(200));
-    assert_eq!(b.store.rule.as_ref().unwrap().epoch, Epoch(2));
+    assert_eq!(b.store.heartbeat.as_ref().unwrap().replicated, Lsn(200));
+    assert_eq!(b.store.quorum_record.as_ref().unwrap().epoch, Epoch(2));
     assert_ne!(b.role(), "promoting");
 }
 
@@ -146,7 +146,7 @@ fn continued_by(holder: &str) -> View {
     let mut store = store(1, 200, 0);
     let epoch =
         Record::Epoch(EpochRecord { checkpointed: true, ..epoch_record(3, holder, Some(fork_of(3))) });
-    write(&mut store, [epoch, Record::Reign(lease_record(3, holder)), heartbeat(3, 200)]);
+    write(&mut store, [epoch, Record::Lease(lease_record(3, holder)), heartbeat(3, 200)]);
     store
 }
 
@@ -157,7 +157,7 @@ fn a_standby_keeps_the_wal_that_its_leader_has_lost() {
     assert_eq!(b.node.status(b.now).kept_wal.map(|wal| wal.cause), Some(KeptFor::LostWal));
     assert_eq!(b.node.persistent_state().copy, data_dir_id("b"));
     let report = WalSeal { held: false, ..wal_seal("b", 3, at(2, 208)) };
-    assert_eq!(*b.store.pledges[&"b".into()].value, report);
+    assert_eq!(*b.store.wal_seals[&"b".into()].value, report);
     b.command(Command::Reinit { consent: true });
     assert_eq!(b.node.status(b.now).kept_wal, None);
 }
@@ -166,7 +166,7 @@ fn a_standby_keeps_the_wal_that_its_leader_has_lost() {
 fn that_wal_is_also_kept_after_a_forced_failover_to_another_member() {
     let mut store = continued_by("a");
     let forced = EpochRecord { checkpointed: true, ..epoch_record(4, "c", Some(at(2, 204))) };
-    write(&mut store, [Record::Epoch(forced), Record::Reign(lease_record(4, "c")), heartbeat(4, 204)]);
+    write(&mut store, [Record::Epoch(forced), Record::Lease(lease_record(4, "c")), heartbeat(4, 204)]);
     let mut b = member_at("b", store, 208);
     b.settle();
     assert_eq!(b.node.status(b.now).kept_wal.map(|wal| wal.cause), Some(KeptFor::LostWal));
@@ -185,6 +185,6 @@ fn a_new_leader_yields_to_a_standby_that_reports_more_wal() {
     let mut a = member_at("a", store(1, 200, 0), 200);
     a.settle();
     assert_eq!(a.role(), "promoting");
-    a.write_watched([Record::Pledge(WalSeal { held: false, ..wal_seal("b", 3, at(2, 208)) })]);
+    a.write_watched([Record::WalSeal(WalSeal { held: false, ..wal_seal("b", 3, at(2, 208)) })]);
     assert_eq!(a.role(), "leaving");
 }

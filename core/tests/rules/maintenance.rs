@@ -1,21 +1,21 @@
 //! Maintenance mode: the actions that it suspends, and how fencing is switched off and on again.
 
 use crate::host::*;
-use primacy_core::effect::Reply;
 use primacy_core::event::{Eligibility, NeedsOperator};
 use primacy_core::instance::{Instance, Op};
+use primacy_core::output::Reply;
 use primacy_core::pause::{FOREVER, NEVER};
 use primacy_core::policy::rename;
 use primacy_core::store::{LeaseRecord, Record, Released, View};
-use primacy_core::{Command, Effect, Epoch, Event, Guard, Input, Span, Time, Timer};
+use primacy_core::{Command, Epoch, Event, Guard, Input, Output, Span, Time, Timer};
 
 /// The lease of `a` in epoch 2 during maintenance mode. It never expires.
 fn infinite_lease() -> LeaseRecord {
     LeaseRecord { ttl: FOREVER, ..lease_record(2, "a") }
 }
 
-fn armed_deadlines(effects: &[Effect]) -> Vec<Time> {
-    let until = |effect: &Effect| if let Effect::Arm { until, .. } = effect { Some(*until) } else { None };
+fn armed_deadlines(effects: &[Output]) -> Vec<Time> {
+    let until = |effect: &Output| if let Output::Arm { until, .. } = effect { Some(*until) } else { None };
     effects.iter().filter_map(until).collect()
 }
 
@@ -24,7 +24,7 @@ fn paused() -> Host {
     let mut a = Host::primary();
     a.command(Command::Pause(true));
     a.settle();
-    assert_eq!(a.take_events(), [Event::LetGoOfFence]);
+    assert_eq!(a.take_events(), [Event::FencingDisabled]);
     a
 }
 
@@ -32,7 +32,7 @@ fn paused() -> Host {
 fn paused_standby() -> Host {
     let mut b = Host::standby();
     b.command(Command::Pause(true));
-    b.write_watched([Record::Reign(infinite_lease()), heartbeat(2, 200)]);
+    b.write_watched([Record::Lease(infinite_lease()), heartbeat(2, 200)]);
     b.settle();
     b
 }
@@ -79,7 +79,7 @@ fn finite_lease_is_written_only_after_guard_is_armed() {
     assert!(a.node.is_paused(), "paused until the lease is written");
     a.respond(&heartbeat);
     assert!(!a.node.is_paused());
-    assert_eq!(a.take_events(), [Event::FencedAgain]);
+    assert_eq!(a.take_events(), [Event::FencingEnabled]);
     assert_eq!(a.lease_deadline(), heartbeat.sent + ms(4_990));
 }
 
@@ -88,10 +88,10 @@ fn resume_restores_early_failover() {
     let mut a = Host::primary_with(primacy_core::Config { suspect_after: ms(900), ..config("a") });
     a.command(Command::Pause(true));
     a.settle();
-    assert_eq!(a.store.reign.as_ref().unwrap().suspect_after, Span::ZERO);
+    assert_eq!(a.store.lease.as_ref().unwrap().suspect_after, Span::ZERO);
     a.command(Command::Pause(false));
     a.settle();
-    assert_eq!(a.store.reign.as_ref().unwrap().suspect_after, ms(900));
+    assert_eq!(a.store.lease.as_ref().unwrap().suspect_after, ms(900));
 }
 
 #[test]
@@ -101,7 +101,7 @@ fn resume_completes_before_next_pause() {
     a.command(Command::Pause(true));
     assert_eq!(a.lease_deadline(), a.now + ms(4_990));
     a.settle();
-    assert_eq!(a.take_events(), [Event::FencedAgain, Event::LetGoOfFence]);
+    assert_eq!(a.take_events(), [Event::FencingEnabled, Event::FencingDisabled]);
 }
 
 #[test]
@@ -115,8 +115,8 @@ fn paused_shutdown_leaves_primary_running() {
     assert!(!a.exited, "the guard must acknowledge first");
     a.acknowledge_arms();
     assert!(a.exited && a.op().is_none());
-    assert_eq!(a.take_events(), [Event::LetGoOfFence, Event::Went]);
-    assert_eq!(a.store.reign.as_ref().unwrap().released, None);
+    assert_eq!(a.take_events(), [Event::FencingDisabled, Event::Detached]);
+    assert_eq!(a.store.lease.as_ref().unwrap().released, None);
 }
 
 #[test]
@@ -142,26 +142,26 @@ fn paused_shutdown_leaves_standby_running() {
 #[test]
 fn restarted_agent_stays_unfenced() {
     let mut store = store_led_by_a(2);
-    write(&mut store, [Record::Reign(infinite_lease())]);
+    write(&mut store, [Record::Lease(infinite_lease())]);
     let config = primacy_core::Config { paused: true, ..config("a") };
     let mut a = Host::new(config, persistent_state("a", &[1, 2]), store, writable(at(2, 234), &[("b", 200)]));
     a.input(Input::Guard(Guard::Armed { epoch: Epoch(2), until: NEVER }));
     a.settle();
     assert_eq!((a.role(), a.lease_deadline()), ("primary", NEVER));
-    assert_eq!(a.store.reign.as_ref().unwrap().ttl, FOREVER);
+    assert_eq!(a.store.lease.as_ref().unwrap().ttl, FOREVER);
     a.command(Command::Pause(false));
     a.settle();
-    assert_eq!(a.store.reign.as_ref().unwrap().ttl, secs(5));
+    assert_eq!(a.store.lease.as_ref().unwrap().ttl, secs(5));
 }
 
 #[test]
 fn renamed_agent_resumes_only_the_lease_of_its_own_data_directory() {
     for (owner, resumes) in [("a", true), ("d", false)] {
         let mut store = store_led_by_a(2);
-        write(&mut store, [Record::Reign(infinite_lease())]);
+        write(&mut store, [Record::Lease(infinite_lease())]);
         let renamed = rename::records(&store, &"a".into(), &"x".into(), data_dir_id(owner)).unwrap();
         write(&mut store, renamed);
-        assert_eq!(store.reign.as_ref().unwrap().holder.as_str(), if resumes { "x" } else { "a" });
+        assert_eq!(store.lease.as_ref().unwrap().holder.as_str(), if resumes { "x" } else { "a" });
         let config = primacy_core::Config { me: "x".into(), paused: true, ..config("a") };
         let mut x = Host::new(config, persistent_state(owner, &[1, 2]), store, writable(at(2, 234), &[]));
         x.input(Input::Guard(Guard::Armed { epoch: Epoch(2), until: NEVER }));
@@ -173,12 +173,12 @@ fn renamed_agent_resumes_only_the_lease_of_its_own_data_directory() {
 #[test]
 fn agent_that_missed_resume_restores_fencing() {
     let mut store = store_led_by_a(2);
-    write(&mut store, [Record::Reign(infinite_lease())]);
+    write(&mut store, [Record::Lease(infinite_lease())]);
     let mut a =
         Host::new(config("a"), persistent_state("a", &[1, 2]), store, writable(at(2, 234), &[("b", 200)]));
     a.input(Input::Guard(Guard::Armed { epoch: Epoch(2), until: NEVER }));
     a.settle();
-    assert_eq!((a.role(), a.store.reign.as_ref().unwrap().ttl), ("primary", secs(5)));
+    assert_eq!((a.role(), a.store.lease.as_ref().unwrap().ttl), ("primary", secs(5)));
     assert!(a.lease_deadline() < NEVER);
 }
 
@@ -203,7 +203,7 @@ fn paused_member_claims_only_released_lease() {
     b.input(Input::Wake);
     assert_eq!((b.role(), b.node.deadline(b.now)), ("standby", None));
     let released = Some(Released { end: Some(primacy_core::Lsn(200)), to: Some("b".into()) });
-    b.write_watched([Record::Reign(LeaseRecord { released, ..infinite_lease() })]);
+    b.write_watched([Record::Lease(LeaseRecord { released, ..infinite_lease() })]);
     b.settle();
     assert_eq!(b.role(), "primary", "a switchover must be able to complete");
 }
@@ -228,7 +228,7 @@ fn unfenced_leader_is_replaced_only_by_manual_failover() {
     b.take_events();
     b.wake_for(Timer::Election);
     let reported_at = b.now;
-    assert_eq!(b.take_events(), [Event::Deserted { holder: "a".into() }]);
+    assert_eq!(b.take_events(), [Event::LeaderMissing { holder: "a".into() }]);
     assert_eq!(b.node.needs_operator(), Some(NeedsOperator::Deserted));
     b.advance(secs(1_000));
     b.input(Input::Wake);
@@ -241,7 +241,7 @@ fn unfenced_leader_is_replaced_only_by_manual_failover() {
     b.wake_for(Timer::Election);
     b.settle();
     let eligibilities = b.take_events().into_iter().filter_map(|event| match event {
-        Event::Stands { right, .. } => Some(right),
+        Event::ClaimsLease { right, .. } => Some(right),
         _ => None,
     });
     assert_eq!(eligibilities.collect::<Vec<_>>(), [Eligibility::Consented]);
@@ -257,7 +257,7 @@ fn manual_failover_is_refused_while_leader_heartbeats() {
     b.write_watched([heartbeat(2, 300)]);
     assert_eq!(
         b.take_replies().into_iter().map(|(_, reply)| reply).collect::<Vec<_>>(),
-        [Reply::HolderLives]
+        [Reply::LeaderAlive]
     );
 }
 
@@ -265,10 +265,10 @@ fn manual_failover_is_refused_while_leader_heartbeats() {
 fn earlier_failover_request_is_void_once_leader_is_unfenced() {
     let mut b = Host::standby();
     b.command(Command::Failover { consent: true });
-    b.write_watched([Record::Reign(infinite_lease()), heartbeat(2, 200)]);
+    b.write_watched([Record::Lease(infinite_lease()), heartbeat(2, 200)]);
     assert_eq!(
         b.take_replies().into_iter().map(|(_, reply)| reply).collect::<Vec<_>>(),
-        [Reply::HolderLives]
+        [Reply::LeaderAlive]
     );
 }
 
@@ -302,7 +302,7 @@ fn postgres_stopped_by_agent_restarts_while_paused() {
     a.settle();
     a.switchover(Some("b"));
     a.settle();
-    assert_eq!(a.store.reign.as_ref().unwrap().released.as_ref().unwrap().to, Some("b".into()));
+    assert_eq!(a.store.lease.as_ref().unwrap().released.as_ref().unwrap().to, Some("b".into()));
     assert!(matches!(a.postgres, Instance::Standby { .. }), "{:?}", a.postgres);
     a.observe(stopped(at(2, 200)));
     assert_eq!(a.op(), None, "a later manual stop is respected");
@@ -312,7 +312,7 @@ fn postgres_stopped_by_agent_restarts_while_paused() {
 fn stop_begun_before_pause_is_followed_by_start() {
     let mut b = Host::standby();
     b.write_watched([
-        Record::Reign(lease_record(3, "c")),
+        Record::Lease(lease_record(3, "c")),
         Record::Epoch(epoch_record(3, "c", Some(at(2, 150)))),
     ]);
     let stop = b.take_operation();
@@ -328,7 +328,7 @@ fn stop_begun_before_pause_is_followed_by_start() {
 fn diverged_standby_rejoins_while_paused() {
     let mut b = paused_standby();
     b.write_watched([
-        Record::Reign(lease_record(3, "c")),
+        Record::Lease(lease_record(3, "c")),
         Record::Epoch(epoch_record(3, "c", Some(at(2, 150)))),
     ]);
     assert_eq!(b.op(), Some(&Op::Stop), "an operator caused this epoch and may need this standby");
@@ -385,12 +385,12 @@ fn primary_survives_store_wipe_only_while_paused() {
     for pauses in [true, false] {
         let mut a = if pauses { paused() } else { Host::primary() };
         a.store = View { as_of: a.store.as_of, ..View::default() };
-        a.input(Input::News(primacy_core::store::WatchEvent::Interrupted));
+        a.input(Input::Watch(primacy_core::store::WatchEvent::Interrupted));
         let read = a.take_read();
         a.respond(&read);
         a.input(Input::Wake);
         assert_eq!(a.op(), (!pauses).then_some(&Op::Kill));
-        assert_eq!(a.take_events().first() == Some(&Event::LeftAlone), pauses);
+        assert_eq!(a.take_events().first() == Some(&Event::LeaseLostInMaintenance), pauses);
         if pauses {
             assert_eq!(a.role(), "frozen");
             a.command(Command::Shutdown);
@@ -402,7 +402,7 @@ fn primary_survives_store_wipe_only_while_paused() {
 #[test]
 fn unfenced_primary_is_killed_after_manual_failover() {
     let mut a = paused();
-    a.write_watched([Record::Reign(lease_record(3, "b")), Record::Epoch(epoch_record(3, "b", None))]);
+    a.write_watched([Record::Lease(lease_record(3, "b")), Record::Epoch(epoch_record(3, "b", None))]);
     assert_eq!(a.op(), Some(&Op::Kill));
 }
 
@@ -442,7 +442,7 @@ fn restarted_paused(mut config: primacy_core::Config, store: View, postgres: Ins
 
 pub fn paused_store() -> View {
     let mut store = store_led_by_a(2);
-    write(&mut store, [Record::Reign(infinite_lease())]);
+    write(&mut store, [Record::Lease(infinite_lease())]);
     store
 }
 
@@ -467,8 +467,8 @@ fn infinite_lease_is_rewritten_after_store_restore() {
 #[test]
 fn restored_finite_lease_rearms_guard_immediately() {
     let mut a = paused();
-    let effects = a.write_watched([Record::Reign(LeaseRecord {
-        boot: a.node.view().reign.as_ref().unwrap().boot,
+    let effects = a.write_watched([Record::Lease(LeaseRecord {
+        boot: a.node.view().lease.as_ref().unwrap().boot,
         ..lease_before_pause(&a)
     })]);
     assert_eq!(armed_deadlines(&effects), [a.now + ms(4_490)]);
@@ -476,7 +476,7 @@ fn restored_finite_lease_rearms_guard_immediately() {
 
 /// The leader's lease record as it was before maintenance mode.
 fn lease_before_pause(a: &Host) -> LeaseRecord {
-    LeaseRecord { ttl: secs(5), ..LeaseRecord::clone(&a.node.view().reign.as_ref().unwrap().value) }
+    LeaseRecord { ttl: secs(5), ..LeaseRecord::clone(&a.node.view().lease.as_ref().unwrap().value) }
 }
 
 #[test]
@@ -525,7 +525,7 @@ fn leader_stopped_by_agent_leads_again_while_paused() {
     let mut a = paused();
     a.input(Input::Guard(Guard::Lost));
     let kill = a.take_operation();
-    a.write_watched([Record::Reign(LeaseRecord { boot: primacy_core::Incarnation(8), ..infinite_lease() })]);
+    a.write_watched([Record::Lease(LeaseRecord { boot: primacy_core::Incarnation(8), ..infinite_lease() })]);
     a.complete(&kill);
     a.settle();
     a.advance(secs(6));
@@ -548,10 +548,10 @@ fn finite_lease_waits_until_it_covers_guard_deadline() {
     for _ in 0..30 {
         a.pending_arms.clear();
         if a.requests.is_empty() {
-            a.wake_for(Timer::Beat);
+            a.wake_for(Timer::Heartbeat);
         }
         let heartbeat = a.take_heartbeat();
-        let written = heartbeat.txn().put.iter().any(|record| matches!(record, Record::Reign(_)));
+        let written = heartbeat.txn().put.iter().any(|record| matches!(record, Record::Lease(_)));
         assert_eq!(written, a.kill_deadline() >= late, "at {:?}", a.now);
         if written {
             return;
@@ -629,7 +629,7 @@ fn unfenced_leader_that_fails_to_start_releases_lease() {
 fn last_leader_never_replaces_unfenced_leader() {
     let mut store = store_led_by_a(2);
     let infinite_lease = LeaseRecord { ttl: FOREVER, ..lease_record(3, "b") };
-    write(&mut store, [Record::Epoch(epoch_record(3, "b", Some(at(2, 200)))), Record::Reign(infinite_lease)]);
+    write(&mut store, [Record::Epoch(epoch_record(3, "b", Some(at(2, 200)))), Record::Lease(infinite_lease)]);
     let mut a = Host::new(config("a"), persistent_state("a", &[1, 2]), store, in_recovery(at(2, 200)));
     a.input(Input::Guard(Guard::Idle));
     a.complete_startup();
@@ -683,7 +683,7 @@ fn stopped_primary_switches_over_on_request() {
     assert_eq!(a.requests, [], "a stopped primary sends no heartbeats, so a manual failover is possible too");
     a.switchover(Some("b"));
     a.settle();
-    let released = a.store.reign.as_ref().unwrap().released.clone();
+    let released = a.store.lease.as_ref().unwrap().released.clone();
     assert_eq!(released, Some(Released { end: Some(primacy_core::Lsn(240)), to: Some("b".into()) }));
     assert!(matches!(a.postgres, Instance::Standby { .. }), "PostgreSQL restarts as a standby");
 }
@@ -699,7 +699,7 @@ fn crashed_primary_recovers_for_a_switchover_and_awaits_the_target() {
     assert!(matches!(a.postgres, Instance::Primary { .. }), "only a clean shutdown sends b the last commits");
     a.observe(writable(at(2, 241), &[("b", 241)]));
     a.settle();
-    let released = a.store.reign.as_ref().unwrap().released.clone().unwrap();
+    let released = a.store.lease.as_ref().unwrap().released.clone().unwrap();
     assert_eq!((released.end.is_some(), released.to), (true, Some("b".into())));
 }
 
@@ -708,7 +708,7 @@ fn epoch_begun_while_agent_was_down_is_followed_while_paused() {
     let mut store = store_led_by_a(3);
     write(
         &mut store,
-        [Record::Epoch(epoch_record(3, "c", Some(at(2, 150)))), Record::Reign(lease_record(3, "c"))],
+        [Record::Epoch(epoch_record(3, "c", Some(at(2, 150)))), Record::Lease(lease_record(3, "c"))],
     );
     let config = primacy_core::Config { paused: true, ..config("b") };
     let mut b = Host::new(config, persistent_state("b", &[1, 2]), store, in_recovery(at(2, 200)));
@@ -730,7 +730,7 @@ fn manual_start_after_reboot_needs_infinite_lease() {
 fn keeps_running(paused: bool, guard: Guard, lease_record: LeaseRecord) -> bool {
     let config = primacy_core::Config { machine: primacy_core::MachineId(9), ..config("a") };
     let mut store = store_led_by_a(2);
-    write(&mut store, [Record::Reign(lease_record)]);
+    write(&mut store, [Record::Lease(lease_record)]);
     let mut a = restarted_paused(config, store, writable(at(2, 201), &[]), guard);
     if !paused {
         a.command(Command::Pause(false));
@@ -788,7 +788,7 @@ fn restarted_agent_stays_fenced_until_pause_is_confirmed() {
 #[test]
 fn store_outage_is_silent_while_paused() {
     let mut a = paused();
-    a.wake_for(Timer::Beat);
+    a.wake_for(Timer::Heartbeat);
     let heartbeat = a.take_heartbeat();
     a.time_out(&heartbeat);
     for _ in 0..50 {
@@ -804,7 +804,7 @@ fn manually_stopped_standby_stays_down_under_new_leader() {
     let mut b = paused_standby();
     b.observe(stopped(at(2, 200)));
     b.write_watched([
-        Record::Reign(lease_record(3, "c")),
+        Record::Lease(lease_record(3, "c")),
         Record::Epoch(epoch_record(3, "c", Some(at(2, 200)))),
     ]);
     assert_eq!(b.op(), None);
@@ -814,7 +814,7 @@ fn manually_stopped_standby_stays_down_under_new_leader() {
 fn reclone_request_survives_running_operation() {
     let mut b = paused_standby();
     b.write_watched([
-        Record::Reign(lease_record(3, "c")),
+        Record::Lease(lease_record(3, "c")),
         Record::Epoch(epoch_record(3, "c", Some(at(2, 200)))),
     ]);
     let follow = b.take_operation();

@@ -1,16 +1,16 @@
 //! Manual failover, in which an operator accepts possible data loss.
 
 use crate::host::*;
-use primacy_core::effect::Reply;
 use primacy_core::event::Eligibility;
 use primacy_core::instance::{Op, PersistentState};
+use primacy_core::output::Reply;
 use primacy_core::store::{LeaseRecord, Record, Refusal, Released, Switchover, View};
 use primacy_core::{Command, Config, Epoch, Event, Nonce, Obstacle, Position, Strict, Timer};
 
 /// A store in which no standby is electable and leader `a` has published a position far ahead of `b`.
 fn empty_quorum() -> View {
     let mut store = store_led_by_a(2);
-    write(&mut store, [Record::Rule(quorum_record(2, "a", &[])), heartbeat(2, 900)]);
+    write(&mut store, [Record::Quorum(quorum_record(2, "a", &[])), heartbeat(2, 900)]);
     store
 }
 
@@ -45,10 +45,10 @@ fn unlisted_member_is_promoted_after_lease_expiry() {
     b.wake_for(Timer::Election);
     assert!(b.now >= before + secs(5), "not before the lease expires");
     b.settle();
-    let candidacy = b.take_events().into_iter().find(|event| matches!(event, Event::Stands { .. }));
+    let candidacy = b.take_events().into_iter().find(|event| matches!(event, Event::ClaimsLease { .. }));
     assert_eq!(
         candidacy,
-        Some(Event::Stands { epoch: Epoch(3), right: Eligibility::Consented, position: ours })
+        Some(Event::ClaimsLease { epoch: Epoch(3), right: Eligibility::Consented, position: ours })
     );
     assert_eq!(b.role(), "primary");
     let replies: Vec<_> = b.take_replies().into_iter().map(|(_, reply)| reply).collect();
@@ -77,7 +77,7 @@ fn live_leader_is_not_replaced() {
     }
     assert_eq!(b.role(), "standby");
     let replies: Vec<_> = b.take_replies().into_iter().map(|(_, reply)| reply).collect();
-    assert_eq!(replies, [Reply::HolderLives]);
+    assert_eq!(replies, [Reply::LeaderAlive]);
     b.advance(secs(30));
     b.input(primacy_core::Input::Wake);
     b.settle();
@@ -92,7 +92,7 @@ fn acceptance_covers_only_known_loss() {
     assert_eq!(b.take_replies(), [], "nothing was written since");
     b.write_watched([heartbeat(2, 901)]);
     let replies: Vec<_> = b.take_replies().into_iter().map(|(_, reply)| reply).collect();
-    assert_eq!(replies, [Reply::HolderLives]);
+    assert_eq!(replies, [Reply::LeaderAlive]);
     b.advance(secs(6));
     b.input(primacy_core::Input::Wake);
     b.settle();
@@ -102,7 +102,7 @@ fn acceptance_covers_only_known_loss() {
 #[test]
 fn acceptance_lasts_two_long_leases() {
     let mut store = empty_quorum();
-    write(&mut store, [Record::Reign(LeaseRecord { ttl: secs(15), ..lease_record(2, "a") })]);
+    write(&mut store, [Record::Lease(LeaseRecord { ttl: secs(15), ..lease_record(2, "a") })]);
     let mut b = Host::started(config("b"), persistent_state("b", &[1, 2]), store, in_recovery(at(2, 200)));
     b.settle();
     request_failover(&mut b, true);
@@ -115,7 +115,7 @@ fn acceptance_lasts_two_long_leases() {
     b.advance(secs(4));
     b.input(primacy_core::Input::Wake);
     let replies: Vec<_> = b.take_replies().into_iter().map(|(_, reply)| reply).collect();
-    assert_eq!(replies, [Reply::HolderLives]);
+    assert_eq!(replies, [Reply::LeaderAlive]);
 }
 
 #[test]
@@ -138,7 +138,7 @@ fn acceptance_applies_to_one_epoch() {
     let mut b = lagging();
     request_failover(&mut b, true);
     b.write_watched([
-        Record::Reign(lease_record(3, "c")),
+        Record::Lease(lease_record(3, "c")),
         Record::Epoch(epoch_record(3, "c", Some(fork_of(3)))),
         heartbeat(3, 950),
     ]);
@@ -188,7 +188,7 @@ fn an_accepted_loss_outlasts_the_release_by_a_hung_leader_and_a_slow_election() 
     request_failover(&mut b, true);
     assert!(b.node.candidacy(0).is_some_and(|own| own.loss_accepted));
     let released = Some(Released { end: None, to: None });
-    b.write_watched([Record::Reign(LeaseRecord { released, ..lease_record(2, "a") }), heartbeat(2, 950)]);
+    b.write_watched([Record::Lease(LeaseRecord { released, ..lease_record(2, "a") }), heartbeat(2, 950)]);
     b.settle_until("candidate");
     assert_eq!(b.op(), Some(&Op::CloseSources));
     b.wake_at(b.now + secs(90));
@@ -213,7 +213,7 @@ fn claim_leaves_only_the_chosen_member_electable() {
     write(&mut store, [heartbeat(2, 9_000_000)]);
     for position in [at(2, 200), at(1, fork_of(2).lsn.0)] {
         let store = claimed(config("b"), store.clone(), position).store;
-        assert_eq!(store.rule.as_deref(), Some(&quorum_record(position.epoch.0, "b", &[])));
+        assert_eq!(store.quorum_record.as_deref(), Some(&quorum_record(position.epoch.0, "b", &[])));
         let grounds = |name: &str, position: Position| {
             let saved = persistent_state(name, &Vec::from_iter(1..=position.epoch.0));
             let host = Host::started(config(name), saved, store.clone(), in_recovery(position));
@@ -240,7 +240,7 @@ fn another_member_can_be_forced_if_the_chosen_one_is_lost() {
 fn claim_publishes_the_switch_point_of_an_unactivated_timeline() {
     let mut store = store_led_by_a(2);
     let claim =
-        [Record::Reign(lease_record(3, "a")), Record::Epoch(epoch_record(3, "a", None)), heartbeat(3, 200)];
+        [Record::Lease(lease_record(3, "a")), Record::Epoch(epoch_record(3, "a", None)), heartbeat(3, 200)];
     write(&mut store, claim);
     let store = claimed(config("b"), store, at(3, 400)).store;
     assert_eq!(store.epochs[&Epoch(3)].fork, Some(fork_of(3)));
@@ -250,11 +250,11 @@ fn claim_publishes_the_switch_point_of_an_unactivated_timeline() {
 fn strict_mode_still_counts_the_former_leader() {
     let (mut store, mut record) = (store_led_by_a(2), quorum_record(2, "a", &["b", "c"]));
     record.quorum.acks = 1;
-    write(&mut store, [Record::Rule(record)]);
+    write(&mut store, [Record::Quorum(record)]);
     let mut b = claimed(Config { acks: 1, strict: Strict::On, ..config("b") }, store, at(2, 200));
     b.settle();
     b.wake_at(b.now + secs(1));
     b.settle();
     assert_eq!(b.role(), "primary");
-    assert!(b.store.rule.unwrap().quorum.members.contains_key(&"a".into()));
+    assert!(b.store.quorum_record.unwrap().quorum.members.contains_key(&"a".into()));
 }

@@ -54,10 +54,10 @@ fn invalid_setting_error_names_key_and_rule() {
 fn settings_at_their_bounds_are_valid() {
     let good = |config: Config| assert_eq!(config.validate(), Ok(()));
     good(Config { demote_lead: ms(500), ..Config::new("a".into(), secs(3)) });
-    good(Config { stop_budget: us(2_489_999), beat_every: us(1), demote_lead: us(1), ..config("a") });
-    good(Config { beat_every: us(1_666_666), ..config("a") });
-    good(Config { store_patience: ms(1_120), ..config("a") });
-    good(Config { retry_after: us(1), beat_every: us(1), ..config("a") });
+    good(Config { stop_budget: us(2_489_999), heartbeat_interval: us(1), demote_lead: us(1), ..config("a") });
+    good(Config { heartbeat_interval: us(1_666_666), ..config("a") });
+    good(Config { store_timeout: ms(1_120), ..config("a") });
+    good(Config { retry_after: us(1), heartbeat_interval: us(1), ..config("a") });
 }
 
 #[test]
@@ -73,7 +73,7 @@ fn config_hash_depends_only_on_name() {
 
 #[test]
 fn candidacy_message_states_eligibility() {
-    let candidacy = |right| Event::Stands { epoch: Epoch(3), right, position: at(2, 255) };
+    let candidacy = |right| Event::ClaimsLease { epoch: Epoch(3), right, position: at(2, 255) };
     assert_eq!(
         lines([Eligibility::Leader, Eligibility::Listed, Eligibility::HandedOver].map(candidacy)),
         [
@@ -134,7 +134,7 @@ fn needs_operator_messages_give_cause_and_remedy() {
         "reinit requested; quarantining the data directory (WAL ends at 0/10 on timeline 2) and re-cloning \
          from a"
     );
-    let blocked = Event::Froze { why: NeedsOperator::ForeignCluster };
+    let blocked = Event::Halted { why: NeedsOperator::ForeignCluster };
     assert_eq!(blocked.to_string(), format!("needs an operator: {}", NeedsOperator::ForeignCluster));
 }
 
@@ -166,10 +166,10 @@ fn rejoin_messages_give_positions() {
     let (epoch, to, source): (_, Name, Name) = (Epoch(3), "a".into(), "a".into());
     let (position, left) = (at(2, 0x300), at(1, 0x200));
     let texts = lines([
-        Event::NotContained { epoch, position, left: Some(left) },
-        Event::NotContained { epoch, position, left: None },
+        Event::CannotRewind { epoch, position, left: Some(left) },
+        Event::CannotRewind { epoch, position, left: None },
         Event::Rewinds { to, left, position },
-        Event::Starved { source: source.clone(), position },
+        Event::WalMissing { source: source.clone(), position },
         Event::Reinitializes { source, position },
         Event::Rewound { epoch },
     ]);
@@ -192,9 +192,9 @@ fn rejoin_messages_give_positions() {
 #[test]
 fn lease_messages_give_durations() {
     let texts = [
-        Event::Lapsed { holder: "a".into(), after: secs(5) },
-        Event::Took { epoch: Epoch(2), fence_in: ms(4_490) },
-        Event::BeatMissed { authority_left: ms(900) },
+        Event::LeaseExpired { holder: "a".into(), after: secs(5) },
+        Event::Elected { epoch: Epoch(2), fence_in: ms(4_490) },
+        Event::HeartbeatMissed { authority_left: ms(900) },
         Event::LeaseEnds { fence_in: secs(1) },
     ];
     assert_eq!(

@@ -3,7 +3,7 @@
 use crate::host::*;
 use primacy_core::instance::{Failure, Instance, Observation, Op, PersistentState};
 use primacy_core::store::Record;
-use primacy_core::{Config, Effect, Epoch, Event, Input, Timer};
+use primacy_core::{Config, Epoch, Event, Input, Output, Timer};
 
 #[test]
 fn operation_carries_deadlines_and_persistent_state() {
@@ -18,7 +18,7 @@ fn operation_carries_deadlines_and_persistent_state() {
         saved: persistent_state("b", &[1, 2]),
         left: None,
     };
-    assert_eq!(effects, [Effect::Postgres(start.id, operation)]);
+    assert_eq!(effects, [Output::Postgres(start.id, operation)]);
 }
 
 #[test]
@@ -66,7 +66,7 @@ fn one_operation_in_flight_and_result_counts_once() {
 fn effect_ids_are_unique() {
     let mut b = Host::standby();
     b.observe(stopped(at(2, 200)));
-    b.input(Input::News(primacy_core::store::WatchEvent::Interrupted));
+    b.input(Input::Watch(primacy_core::store::WatchEvent::Interrupted));
     let (start, read) = (b.take_operation(), b.take_read());
     assert_ne!(start.id, read.id);
 }
@@ -91,8 +91,8 @@ fn failed_operation_is_reported_and_retried() {
     let start = b.take_operation();
     let why = Failure::TimedOut;
     let events = Event::Failed { op: Op::StartStandby, why: why.clone() };
-    assert_eq!(b.fail(&start, why), [Effect::Tell(events)]);
-    assert_eq!(b.node.deadline(b.now), Some((b.now + ms(100), Timer::Again)));
+    assert_eq!(b.fail(&start, why), [Output::Event(events)]);
+    assert_eq!(b.node.deadline(b.now), Some((b.now + ms(100), Timer::Retry)));
     b.wake_at(b.now + ms(100) - us(1));
     assert_eq!(b.op(), None);
     b.wake_at(b.now + us(1));
@@ -122,7 +122,7 @@ fn repeated_failures_back_off() {
     let failing = b.take_operation();
     b.fail(&failing, Failure::TimedOut);
     b.write_watched([
-        Record::Reign(lease_record(3, "c")),
+        Record::Lease(lease_record(3, "c")),
         Record::Epoch(epoch_record(3, "c", Some(fork_of(3)))),
     ]);
     b.pass_retry_delay();
@@ -137,7 +137,7 @@ fn new_epoch_resets_backoff() {
     let failing = b.take_operation();
     b.fail(&failing, Failure::TimedOut);
     b.write_watched([
-        Record::Reign(lease_record(3, "a")),
+        Record::Lease(lease_record(3, "a")),
         Record::Epoch(epoch_record(3, "a", Some(fork_of(3)))),
     ]);
     b.pass_retry_delay();
@@ -163,7 +163,7 @@ fn probes_do_not_back_off() {
     b.input(Input::Guard(primacy_core::Guard::Idle));
     let read = b.take_read();
     b.respond(&read);
-    let delays: Vec<_> = (0..4).map(|_| retry_delay(&mut b, &Op::Look)).collect();
+    let delays: Vec<_> = (0..4).map(|_| retry_delay(&mut b, &Op::Probe)).collect();
     assert_eq!(delays, [100; 4]);
 }
 
@@ -187,7 +187,7 @@ fn other_successful_operation_keeps_backoff() {
     let before = b.now;
     b.pass_retry_delay();
     let quarantine = b.take_operation();
-    assert_eq!(quarantine.operation.op, Op::SetAside);
+    assert_eq!(quarantine.operation.op, Op::Quarantine);
     b.postgres = Instance::Absent;
     b.complete(&quarantine);
     assert_eq!(b.op(), None);
@@ -199,18 +199,18 @@ fn other_successful_operation_keeps_backoff() {
 fn stops_and_promotions_never_back_off() {
     let backs_off = |op: Op| op.is_deferrable();
     let (a, urgent) =
-        (|| "a".into(), [Op::Look, Op::CloseSources, Op::Promote, Op::StartInPlace, Op::Stop, Op::Kill]);
+        (|| "a".into(), [Op::Probe, Op::CloseSources, Op::Promote, Op::StartInPlace, Op::Stop, Op::Kill]);
     assert!(!urgent.into_iter().any(backs_off) && !backs_off(Op::Checkpoint));
     let deferrable =
-        [Op::Initdb, Op::Clone(a()), Op::Rewind(a()), Op::SetAside, Op::StartStandby, Op::Follow(a())];
-    assert!(deferrable.into_iter().all(backs_off) && backs_off(Op::Settle));
+        [Op::Initdb, Op::Clone(a()), Op::Rewind(a()), Op::Quarantine, Op::StartStandby, Op::Follow(a())];
+    assert!(deferrable.into_iter().all(backs_off) && backs_off(Op::FinishPromotion));
 }
 
 #[test]
 fn kill_preempts_operation_and_is_issued_once() {
     let mut a = Host::primary();
     assert_eq!(a.shut_down().operation.op, Op::Stop);
-    a.write_watched([Record::Reign(lease_record(3, "b"))]);
+    a.write_watched([Record::Lease(lease_record(3, "b"))]);
     assert_eq!(a.op(), Some(&Op::Kill), "the kill replaces the stop");
     a.in_flight = None;
     a.input(Input::Wake);
@@ -272,19 +272,25 @@ fn failed_probe_is_retried_after_delay() {
     let mut b = Host::standby();
     b.observe(Instance::Unknown);
     let probe = b.take_operation();
-    assert_eq!(probe.operation.op, Op::Look);
+    assert_eq!(probe.operation.op, Op::Probe);
     b.complete(&probe);
     assert_eq!(b.op(), None);
     b.pass_retry_delay();
-    assert_eq!(b.op(), Some(&Op::Look));
+    assert_eq!(b.op(), Some(&Op::Probe));
 }
 
 #[test]
 fn only_sql_operations_need_running_server() {
     let from: primacy_core::Name = "a".into();
-    let by_statements =
-        [Op::Follow(from.clone()), Op::CloseSources, Op::Promote, Op::Settle, Op::Checkpoint, Op::Stop];
+    let by_statements = [
+        Op::Follow(from.clone()),
+        Op::CloseSources,
+        Op::Promote,
+        Op::FinishPromotion,
+        Op::Checkpoint,
+        Op::Stop,
+    ];
     assert!(by_statements.iter().all(Op::needs_running_server));
-    let others = [Op::Look, Op::Initdb, Op::Clone(from), Op::SetAside, Op::StartStandby, Op::Kill];
+    let others = [Op::Probe, Op::Initdb, Op::Clone(from), Op::Quarantine, Op::StartStandby, Op::Kill];
     assert!(!others.iter().any(Op::needs_running_server));
 }

@@ -6,7 +6,7 @@ use crate::health::{expire_health_timeout, heartbeat_until, primary};
 use crate::host::*;
 use primacy_core::inquiry::Answer;
 use primacy_core::successor::{BACKLOG_MARGIN, Candidacy};
-use primacy_core::{Input, Lsn, Message, Notice, Span};
+use primacy_core::{Event, Input, Lsn, Span};
 
 fn asked(host: &Host) -> Vec<&str> {
     host.node.inquiries().filter_map(|inquiry| Some(inquiry.question.peer()?.as_str())).collect()
@@ -43,7 +43,7 @@ fn only_a_probe_that_has_failed_starts_an_early_failover() {
 #[test]
 fn a_grant_counts_from_its_request_and_a_failure_is_retried() {
     let mut a = failsafe_leader(0).answering_by_hand();
-    let interval = Span(a.node.config().beat_every.0 * 5 / 4);
+    let interval = Span(a.node.config().heartbeat_interval.0 * 5 / 4);
     assert_eq!(time_to_inquiry(&mut a), interval + ms(25));
     let first = a.now;
     a.advance(ms(10));
@@ -61,7 +61,7 @@ fn a_grant_counts_from_its_request_and_a_failure_is_retried() {
 fn a_successor_is_accepted_without_waiting_for_other_members() {
     let mut a = expire_health_timeout(primary(&["b"]).answering_by_hand());
     assert_eq!(a.answer(Answer::Candidacy(None)), []);
-    assert_eq!(a.answer(Answer::Unknown), [Notice::NoSuccessor { live_standbys: vec![] }]);
+    assert_eq!(a.answer(Answer::Unknown), [Event::NoSuccessor { live_standbys: vec![] }]);
     assert_eq!((time_to_inquiry(&mut a), asked(&a)), (ms(500), vec!["b", "c"]));
     a.answer(Answer::Candidacy(Some(Candidacy::new(Lsn(200)))));
     assert_eq!((a.role(), asked(&a)), ("leaving", vec![]));
@@ -86,8 +86,8 @@ fn an_unreachable_member_is_a_successor_once_its_registration_has_lasted_two_ttl
 #[test]
 fn a_standby_asks_only_while_its_backlog_is_large() {
     let mut b = Host::standby().answering_by_hand();
-    b.step(Message::ReplayBacklog(BACKLOG_MARGIN + 1));
+    b.step(Input::ReplayBacklog(BACKLOG_MARGIN + 1));
     assert_eq!(asked(&b), ["a", "c"]);
-    b.step(Message::ReplayBacklog(BACKLOG_MARGIN));
+    b.step(Input::ReplayBacklog(BACKLOG_MARGIN));
     assert!(asked(&b).is_empty());
 }

@@ -3,13 +3,11 @@
 use crate::host::*;
 use crate::maintenance::paused_store;
 use crate::sync_replication::{restarted_leader, sync_config, sync_primary, sync_quorum, sync_standbys};
-use primacy_core::effect::Reply;
 use primacy_core::instance::{Failure, Instance, Op};
+use primacy_core::output::Reply;
 use primacy_core::pause::NEVER;
 use primacy_core::store::{EpochRecord, Record, Refusal, Switchover};
-use primacy_core::{
-    Command, Config, Epoch, Event, Guard, Input, MachineId, Message, Name, Nonce, Notice, RequestId, Timer,
-};
+use primacy_core::{Command, Config, Epoch, Event, Guard, Input, MachineId, Name, Nonce, RequestId, Timer};
 
 fn restarting(mut host: Host) -> Host {
     host.command(Command::Restart);
@@ -108,19 +106,19 @@ fn paused_primary_is_fenced_during_restart() {
     assert_eq!((heartbeat.lease_record().ttl, a.op()), (secs(5), None), "the lease is finite again");
     a.respond(&heartbeat);
     assert!(a.kill_deadline() < NEVER);
-    assert_eq!(a.take_events(), [Event::Restarts, Event::FencedAgain]);
+    assert_eq!(a.take_events(), [Event::Restarts, Event::FencingEnabled]);
     for op in [Op::Stop, Op::StartInPlace] {
         complete_op(&mut a, &op);
     }
     assert_eq!(final_reply(&mut a), Reply::Restarted);
-    assert_eq!((a.take_events(), a.lease_deadline()), (vec![Event::LetGoOfFence], NEVER));
+    assert_eq!((a.take_events(), a.lease_deadline()), (vec![Event::FencingDisabled], NEVER));
 }
 
 #[test]
 fn paused_restart_is_cancelled_by_store_outage() {
     let mut a = restarting(paused(Host::primary()));
     let checkpoint = a.take_operation();
-    a.wake_for(Timer::Beat);
+    a.wake_for(Timer::Heartbeat);
     let heartbeat = a.take_heartbeat();
     a.time_out(&heartbeat);
     a.complete(&checkpoint);
@@ -182,7 +180,7 @@ fn sync_mode_restart_causes_no_failover() {
     }
     let long = a.now + secs(10);
     while a.now < long {
-        a.wake_for(Timer::Beat);
+        a.wake_for(Timer::Heartbeat);
         let heartbeat = a.take_heartbeat();
         a.respond(&heartbeat);
         a.acknowledge_arms();
@@ -193,7 +191,7 @@ fn sync_mode_restart_causes_no_failover() {
 #[test]
 fn paused_primary_refuses_restart_without_store() {
     let mut a = paused(Host::primary());
-    a.wake_for(Timer::Beat);
+    a.wake_for(Timer::Heartbeat);
     let heartbeat = a.take_heartbeat();
     a.time_out(&heartbeat);
     a.command(Command::Restart);
@@ -268,7 +266,7 @@ fn running_restart_does_not_expire() {
     let wait_30_seconds = |a: &mut Host| {
         let long = a.now + secs(30);
         while a.now < long {
-            a.wake_for(Timer::Beat);
+            a.wake_for(Timer::Heartbeat);
             let heartbeat = a.take_heartbeat();
             a.respond(&heartbeat);
             a.acknowledge_arms();
@@ -298,7 +296,7 @@ fn paused_switchover_takes_precedence_over_restart() {
     })]);
     assert_eq!(final_reply(&mut a), Reply::Unknown);
     a.write_watched([
-        Record::Reign(lease_record(3, "b")),
+        Record::Lease(lease_record(3, "b")),
         Record::Epoch(epoch_record(3, "b", Some(at(2, 200)))),
     ]);
     a.settle();
@@ -372,7 +370,7 @@ fn paused_shutdown_proceeds_if_start_fails() {
 
 #[test]
 fn crash_during_restart_allows_failover() {
-    let config = Config { health_age: secs(3), start_patience: secs(3), acks: 1, ..sync_config() };
+    let config = Config { health_age: secs(3), start_timeout: secs(3), acks: 1, ..sync_config() };
     let unclean = Instance::Stopped { data: data(at(2, 200)), clean: false, signal: false };
     for stops in [false, true] {
         let instance = sync_primary(200, &[("b", 200)], sync_standbys(1, &["b"]));
@@ -393,7 +391,7 @@ fn crash_during_restart_allows_failover() {
         assert_eq!(a.op(), Some(&Op::StartInPlace));
         let until = a.now + secs(4);
         while a.now < until && a.role() == "primary" {
-            a.wake_for(Timer::Beat);
+            a.wake_for(Timer::Heartbeat);
             let heartbeat = a.take_heartbeat();
             a.respond(&heartbeat);
             a.acknowledge_arms();
@@ -406,7 +404,7 @@ fn crash_during_restart_allows_failover() {
 fn paused_rejoin_completes_after_restart_expires() {
     let mut b = paused(Host::standby());
     let unready = EpochRecord { checkpointed: false, ..epoch_record(3, "c", Some(at(2, 150))) };
-    b.write_watched([Record::Reign(lease_record(3, "c")), Record::Epoch(unready)]);
+    b.write_watched([Record::Lease(lease_record(3, "c")), Record::Epoch(unready)]);
     complete_op(&mut b, &Op::Stop);
     b.command(Command::Restart);
     for _ in 0..21 {
@@ -454,13 +452,13 @@ fn paused_shutdown_restarts_primary_after_guard_loss() {
     a.complete(&kill);
     a.settle();
     assert!(a.exited && a.postgres.is_running());
-    assert_eq!(a.store.reign.as_ref().expect("a lease record").released, None);
+    assert_eq!(a.store.lease.as_ref().expect("a lease record").released, None);
 }
 
 #[test]
 fn paused_restart_succeeds_after_brief_store_outage() {
     let mut a = paused(Host::primary());
-    a.wake_for(Timer::Beat);
+    a.wake_for(Timer::Heartbeat);
     let heartbeat = a.take_heartbeat();
     a.time_out(&heartbeat);
     a.observe(stopped(at(2, 200)));
@@ -484,7 +482,7 @@ fn paused_shutdown_without_store_proceeds_if_start_fails() {
     while let Some(pending) = a.requests.pop() {
         a.respond(&pending);
     }
-    a.wake_for(Timer::Beat);
+    a.wake_for(Timer::Heartbeat);
     let heartbeat = a.take_heartbeat();
     a.fail(&start, Failure::Other("no such setting".into()));
     a.time_out(&heartbeat);
@@ -531,10 +529,10 @@ fn paused_guard_loss_does_not_start_stopped_postgres() {
 #[test]
 fn paused_shutdown_without_store_proceeds_after_guard_loss() {
     let mut a = Host::primary_with(Config { failsafe: true, ..config("a") });
-    a.write_watched([Record::Rule(quorum_record(2, "a", &[]))]);
+    a.write_watched([Record::Quorum(quorum_record(2, "a", &[]))]);
     let mut a = paused(a);
     a.input(Input::Guard(Guard::Lost));
-    a.wake_for(Timer::Beat);
+    a.wake_for(Timer::Heartbeat);
     let heartbeat = a.take_heartbeat();
     a.time_out(&heartbeat);
     let kill = a.take_operation();
@@ -551,7 +549,7 @@ fn paused_stopped_primary_is_not_released_without_store() {
     let until = a.now + secs(6);
     while a.now < until {
         for pending in std::mem::take(&mut a.requests) {
-            let releases = |record: &Record| matches!(record, Record::Reign(lease_record) if lease_record.released.is_some());
+            let releases = |record: &Record| matches!(record, Record::Lease(lease_record) if lease_record.released.is_some());
             assert!(!pending.put().iter().any(releases));
             a.time_out(&pending);
         }
@@ -641,7 +639,7 @@ fn restart_request_skips_start_backoff() {
 #[test]
 fn slow_stop_leaves_time_for_start() {
     let mut b = restarting(Host::standby());
-    b.advance(b.node.config().stop_patience);
+    b.advance(b.node.config().stop_timeout);
     let stop = b.take_operation();
     b.complete_but_time_out(&stop);
     assert!(b.op().is_none() && b.node.is_restarting());
@@ -661,7 +659,7 @@ fn paused_standby_shutdown_skips_start_after_guard_loss() {
 /// Standby b is the only synchronous one, and c could replace it.
 fn synchronous_standby() -> Host {
     let mut b = Host::standby_with(Config { acks: 1, chosen: true, ..config("b") });
-    b.write_watched([Record::Rule(sync_quorum(1, &["b"])), Record::Member(member("c", 1))]);
+    b.write_watched([Record::Quorum(sync_quorum(1, &["b"])), Record::Member(member("c", 1))]);
     let Instance::Standby { data, source, .. } = b.postgres.clone() else { panic!("{:?}", b.postgres) };
     b.observe(Instance::Standby { data, source, streaming: true, ready: true, starved: false });
     b.settle();
@@ -678,7 +676,7 @@ fn synchronous_standby_hands_its_role_over_before_a_restart() {
     let request = b.take_write();
     b.respond(&request);
     assert_eq!((sync_priority(&b), b.op()), (0, None));
-    b.write_watched([Record::Rule(sync_quorum(1, &["c"]))]);
+    b.write_watched([Record::Quorum(sync_quorum(1, &["c"]))]);
     assert_eq!(b.op(), Some(&Op::Stop));
     assert_eq!((final_reply(&mut b), sync_priority(&b)), (Reply::Restarted, 1));
 }
@@ -687,8 +685,8 @@ fn synchronous_standby_hands_its_role_over_before_a_restart() {
 fn only_a_requested_restart_proceeds_if_the_leader_keeps_the_standby() {
     for is_requested in [true, false] {
         let mut b = synchronous_standby();
-        let restart = Input::Operator(RequestId(1), Command::Restart).into();
-        b.step(if is_requested { restart } else { Message::SlotCopyAwaitsRestart });
+        let restart = Input::Command(RequestId(1), Command::Restart);
+        b.step(if is_requested { restart } else { Input::SlotCopyAwaitsRestart });
         assert!(b.node.is_restarting());
         for _ in 0..5 {
             b.settle();
@@ -702,7 +700,7 @@ fn only_a_requested_restart_proceeds_if_the_leader_keeps_the_standby() {
 #[test]
 fn low_limits_restart_only_a_standby() {
     let (mut a, mut b) = (Host::primary(), Host::standby());
-    assert_eq!((a.step(Message::LimitsTooLow), a.op()), (vec![], None));
-    assert_eq!((b.step(Message::LimitsTooLow), b.op()), (vec![Notice::LimitsRestart], Some(&Op::Stop)));
-    assert_eq!(b.step(Message::LimitsTooLow), [], "the agent repeats its report");
+    assert_eq!((a.step(Input::LimitsTooLow), a.op()), (vec![], None));
+    assert_eq!((b.step(Input::LimitsTooLow), b.op()), (vec![Event::LimitsRestart], Some(&Op::Stop)));
+    assert_eq!(b.step(Input::LimitsTooLow), [], "the agent repeats its report");
 }

@@ -8,10 +8,10 @@ use primacy_core::{Command, DataDirId, Lsn, Span};
 /// How long standby `b`, which has priority 1 and all WAL, waits after a clean release to `successor`.
 fn wait_of_b(others: &[Member], successor: Option<&str>) -> Span {
     let mut b = Host::standby();
-    b.write_watched([Record::Rule(quorum_record(2, "a", &["b", "c", "d", "e"]))]);
+    b.write_watched([Record::Quorum(quorum_record(2, "a", &["b", "c", "d", "e"]))]);
     b.write_watched(others.iter().cloned().map(Record::Member));
     let released = Some(Released { end: Some(Lsn(200)), to: successor.map(Into::into) });
-    b.write_watched([Record::Reign(LeaseRecord { released, ..lease_record(2, "a") })]);
+    b.write_watched([Record::Lease(LeaseRecord { released, ..lease_record(2, "a") })]);
     b.node.eligibility().expect("b has all WAL").1.since(b.now)
 }
 
@@ -44,8 +44,8 @@ fn returning_leader_waits_only_if_a_standby_could_take_over() {
     for (standbys, wait) in [(&["b"][..], secs(2)), (&[], Span::ZERO)] {
         let mut store = store_led_by_a(1);
         let released = Some(Released { end: Some(Lsn(100)), to: None });
-        write(&mut store, [Record::Rule(quorum_record(1, "a", standbys))]);
-        write(&mut store, [Record::Reign(LeaseRecord { released, ..lease_record(1, "a") })]);
+        write(&mut store, [Record::Quorum(quorum_record(1, "a", standbys))]);
+        write(&mut store, [Record::Lease(LeaseRecord { released, ..lease_record(1, "a") })]);
         let a = Host::started(config("a"), persistent_state("a", &[1]), store, in_recovery(at(1, 100)));
         assert_eq!(a.node.eligibility().map(|(_, from)| from.since(START)), Some(wait));
     }
@@ -61,7 +61,7 @@ fn exiting_leader_lists_a_standby_that_it_first_sees_after_its_checkpoint() {
         a.postgres = writable(at(2, 200), &[("b", 200), ("c", 200), ("d", 200)]);
         a.complete(&checkpoint);
         let heartbeat = a.take_heartbeat();
-        assert!(heartbeat.put().contains(&Record::Rule(quorum_record(2, "a", &["b", "c", "d"]))));
+        assert!(heartbeat.put().contains(&Record::Quorum(quorum_record(2, "a", &["b", "c", "d"]))));
         if store_answers {
             a.respond(&heartbeat);
         }

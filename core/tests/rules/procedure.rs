@@ -5,7 +5,7 @@ use primacy_core::instance::Data;
 use primacy_core::policy::procedure::{
     Cleanup, Facts, Goal, Procedure, Report, Restart, Restore, Stage, Step, Upgrade, next, switch,
 };
-use primacy_core::{DataDirId, Lsn, Message, Name, Position, Revision, Span, SystemId};
+use primacy_core::{DataDirId, Input, Lsn, Name, Position, Revision, Span, SystemId};
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
@@ -81,21 +81,21 @@ fn failure_or_loss_of_the_source_aborts_only_before_the_switch() {
 fn held_standby_is_not_elected_and_waits_for_the_lease() {
     let mut b = Host::standby();
     assert!(b.node.eligibility().is_some());
-    b.step(Message::Hold(true));
+    b.step(Input::Hold(true));
     assert_eq!(b.node.eligibility(), None);
     assert_eq!(step(&in_stage(restore(), Stage::Stop), &b, &["b"], secs(0)), Step::Wait);
-    b.step(Message::Hold(false));
+    b.step(Input::Hold(false));
     assert!(b.node.eligibility().is_some());
 }
 
 #[test]
 fn held_primary_releases_its_lease_and_leads_again_after_an_abort() {
     let mut a = Host::primary();
-    a.step(Message::Hold(true));
+    a.step(Input::Hold(true));
     a.settle();
     assert!(a.node.has_stood_down(a.now), "{}", a.role());
-    assert!(a.node.view().reign.as_ref().unwrap().released.is_some());
-    a.step(Message::Hold(false));
+    assert!(a.node.view().lease.as_ref().unwrap().released.is_some());
+    a.step(Input::Hold(false));
     crate::sync_replication::run_until(&mut a, |a| a.role() == "primary");
 }
 
@@ -106,7 +106,7 @@ fn upgrade(source: &str) -> Goal {
 /// A primary that has stopped for an upgrade, in the stage in which the members link their files, and the upgraded data.
 fn stopped_for_upgrade() -> (Host, Procedure, Data) {
     let mut a = Host::primary();
-    a.step(Message::Hold(true));
+    a.step(Input::Hold(true));
     a.settle();
     let stopped = step(&in_stage(upgrade("a"), Stage::Stop), &a, &["a", "b", "c"], secs(0));
     let Step::Enter(Stage::Convert { lease, end }) = stopped else { panic!("{stopped:?}") };
@@ -164,7 +164,7 @@ fn source_without_a_verified_directory_resumes_before_the_upgrade_ends() {
     assert!(
         is_abort(&step(&procedure, &a, &["a"], secs(16))) && is_abort(&step(&procedure, &a, &["b"], secs(0)))
     );
-    a.step(Message::Hold(false));
+    a.step(Input::Hold(false));
     crate::sync_replication::run_until(&mut a, |a| a.role() == "primary");
     assert!(is_abort(&step(&procedure, &a, &["a"], secs(0))));
 }

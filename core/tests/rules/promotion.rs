@@ -15,7 +15,7 @@ fn promoting() -> Host {
 
 /// The release information in the stored lease record.
 fn released(a: &Host) -> Released {
-    let lease_record: &LeaseRecord = a.store.reign.as_ref().expect("a lease record");
+    let lease_record: &LeaseRecord = a.store.lease.as_ref().expect("a lease record");
     lease_record.released.clone().expect("the lease is released")
 }
 
@@ -44,10 +44,10 @@ fn promotion_completes_with_quorum_and_epoch_records() {
     assert!(!a.node.is_primary(a.now), "the epoch is not activated yet");
     let heartbeat = a.take_heartbeat();
     let keys: Vec<_> = heartbeat.txn().put.iter().map(Record::key).collect();
-    assert_eq!(keys, [Key::Beat, Key::Rule, Key::Epoch(Epoch(2))]);
+    assert_eq!(keys, [Key::Heartbeat, Key::Quorum, Key::Epoch(Epoch(2))]);
     a.respond(&heartbeat);
     assert_eq!(a.store.epochs[&Epoch(2)].fork, Some(at(1, 100)));
-    assert_eq!(a.take_events(), [Event::Leads { epoch: Epoch(2), fork: at(1, 100) }]);
+    assert_eq!(a.take_events(), [Event::BecamePrimary { epoch: Epoch(2), fork: at(1, 100) }]);
     assert!(a.node.is_primary(a.now));
 }
 
@@ -168,7 +168,7 @@ fn foreign_data_dir_is_not_promoted() {
 fn elected_member_probes_unknown_postgres() {
     let mut a = Host::elected();
     a.observe(Instance::Unknown);
-    assert_eq!(a.op(), Some(&Op::Look));
+    assert_eq!(a.op(), Some(&Op::Probe));
 }
 
 #[test]
@@ -216,7 +216,7 @@ fn old_crashes_do_not_count() {
         a.settle();
         let long = a.now + secs(600);
         while a.now < long {
-            a.wake_for(Timer::Beat);
+            a.wake_for(Timer::Heartbeat);
             a.settle();
         }
     }
@@ -227,7 +227,7 @@ fn failing_restarts_release_lease_despite_long_uptime() {
     let mut a = Host::primary();
     let long = a.now + secs(601);
     while a.now < long {
-        a.wake_for(Timer::Beat);
+        a.wake_for(Timer::Heartbeat);
         a.settle();
     }
     a.observe(stopped(at(2, 100)));
@@ -242,7 +242,7 @@ fn failing_restarts_release_lease_despite_long_uptime() {
 
 #[test]
 fn start_timeout_applies_only_with_successor() {
-    let mut a = Host::primary_with(Config { start_patience: secs(70), ..config("a") });
+    let mut a = Host::primary_with(Config { start_timeout: secs(70), ..config("a") });
     a.observe(stopped(at(2, 100)));
     let start = a.take_operation();
     assert_eq!(start.operation.until, a.now + secs(70));
@@ -250,7 +250,7 @@ fn start_timeout_applies_only_with_successor() {
     assert_eq!((a.role(), a.take_events().last()), ("leaving", Some(&Event::PrimaryGivenUp)));
 
     let mut alone = Host::primary();
-    alone.write_watched([Record::Rule(quorum_record(2, "a", &[]))]);
+    alone.write_watched([Record::Quorum(quorum_record(2, "a", &[]))]);
     alone.observe(stopped(at(2, 100)));
     assert_eq!(
         alone.take_operation().operation.until,
@@ -289,14 +289,14 @@ fn primary_in_unexpected_state_gives_up() {
 fn primary_probes_unknown_postgres() {
     let mut a = Host::primary();
     a.observe(Instance::Unknown);
-    assert_eq!((a.role(), a.op()), ("primary", Some(&Op::Look)));
+    assert_eq!((a.role(), a.op()), ("primary", Some(&Op::Probe)));
 }
 
 #[test]
 fn heartbeat_publishes_wal_end_of_stopped_primary() {
     let mut a = Host::primary();
     a.observe(stopped(at(2, 123)));
-    a.wake_for(Timer::Beat);
+    a.wake_for(Timer::Heartbeat);
     assert_eq!(a.take_heartbeat().put(), [heartbeat(2, 123)]);
 }
 

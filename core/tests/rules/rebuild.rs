@@ -1,9 +1,9 @@
 //! Rebuilding the store's records from one member's data directory.
 
 use crate::host::*;
-use primacy_core::effect::Reply;
 use primacy_core::event::{Eligibility, NeedsOperator};
 use primacy_core::instance::{Op, PersistentState};
+use primacy_core::output::Reply;
 use primacy_core::rebuild::{MARGIN, adopted, corrects_last, records};
 use primacy_core::store::{Record, View};
 use primacy_core::{Command, Epoch, Event, Nonce, Options, Position};
@@ -24,9 +24,9 @@ fn rebuild_source_leads_beyond_all_possible_epochs() {
     assert_eq!(a.op(), None);
     a.wake_for(primacy_core::Timer::Election);
     a.settle();
-    let stood = a.take_events().into_iter().find(|event| matches!(event, Event::Stands { .. }));
+    let stood = a.take_events().into_iter().find(|event| matches!(event, Event::ClaimsLease { .. }));
     let epoch = Epoch(2 + MARGIN + 1);
-    assert_eq!(stood, Some(Event::Stands { epoch, right: Eligibility::Leader, position: at(2, 250) }));
+    assert_eq!(stood, Some(Event::ClaimsLease { epoch, right: Eligibility::Leader, position: at(2, 250) }));
     assert_eq!(a.role(), "primary");
 }
 
@@ -39,7 +39,7 @@ fn other_members_wait_for_rebuild_source() {
     assert_eq!((b.role(), b.node.needs_operator()), ("standby", None));
     let (next, fork) = (2 + MARGIN + 1, at(2, 250));
     b.write_watched([
-        Record::Reign(lease_record(next, "a")),
+        Record::Lease(lease_record(next, "a")),
         Record::Epoch(epoch_record(next, "a", Some(fork))),
     ]);
     assert_eq!(b.op(), Some(&Op::Follow("a".into())));
@@ -61,7 +61,7 @@ const REBUILT: u32 = 2 + MARGIN + 1;
 fn led_after_rebuild() -> View {
     let mut store = rebuilt(&persistent_state("a", &[1, 2]), at(2, 250)).unwrap();
     let epoch = epoch_record(REBUILT, "a", Some(at(2, 250)));
-    write(&mut store, [Record::Reign(lease_record(REBUILT, "a")), Record::Epoch(epoch)]);
+    write(&mut store, [Record::Lease(lease_record(REBUILT, "a")), Record::Epoch(epoch)]);
     store
 }
 
@@ -81,7 +81,7 @@ fn wal_that_a_rebuild_left_out_is_discarded_only_with_consent() {
         b.command(Command::Reinit { consent: false });
         assert!(matches!(b.take_replies()[..], [(_, Reply::MayLose { .. })]) && b.op().is_none());
         b.command(Command::Reinit { consent: true });
-        assert_eq!((b.op(), b.node.status(b.now).kept_wal), (Some(&Op::SetAside), None));
+        assert_eq!((b.op(), b.node.status(b.now).kept_wal), (Some(&Op::Quarantine), None));
     }
 }
 
@@ -90,7 +90,7 @@ fn left_out_wal_without_commits_needs_no_consent() {
     let is_kept = |commit_free| {
         let mut b = returns_after_rebuild(&[1, 2], at(2, 260));
         let options = Options { commit_free_wal: Some(commit_free), ..Options::default() };
-        let effects = b.effects(primacy_core::Message::Configure(config("b").into(), Some(options)));
+        let effects = b.effects(primacy_core::Input::Configure(config("b").into(), Some(options)));
         assert_eq!(b.node.status(b.now).kept_wal.is_some(), effects.is_empty(), "{effects:?}");
         effects.is_empty()
     };
@@ -111,7 +111,7 @@ fn only_left_out_wal_justifies_another_rebuild() {
 fn failover_after_a_rebuild_needs_no_consent() {
     let mut store = led_after_rebuild();
     let next = epoch_record(REBUILT + 1, "c", Some(at(2, 250)));
-    write(&mut store, [Record::Reign(lease_record(REBUILT + 1, "c")), Record::Epoch(next)]);
+    write(&mut store, [Record::Lease(lease_record(REBUILT + 1, "c")), Record::Epoch(next)]);
     let mut own = data(at(2, 250));
     std::sync::Arc::make_mut(&mut own.forks).insert(Epoch(REBUILT), at(2, 250));
     own.position = at(REBUILT, 300);
@@ -165,7 +165,7 @@ fn rebuild_respects_epochs_left_in_store() {
     let epoch = |store: &View| {
         let records = records(store, &"a".into(), &copy, &data(at(2, 250)), secs(5), Nonce(9));
         records.unwrap().into_iter().find_map(|record| match record {
-            Record::Reign(lease_record) => Some(lease_record.epoch),
+            Record::Lease(lease_record) => Some(lease_record.epoch),
             _ => None,
         })
     };
@@ -181,7 +181,7 @@ fn adoption_skips_only_timeline_numbers_that_are_in_use() {
         let (copy, position, mut store) = (persistent_state("a", &[1, 2]), at(2, 250), View::default());
         let records = adopted(Epoch(used), &"a".into(), &copy, &data(position), secs(5), Nonce(9));
         write(&mut store, records.unwrap());
-        write(&mut store, [Record::Pledge(primacy_core::archive::reservation(Epoch(reserved)))]);
+        write(&mut store, [Record::WalSeal(primacy_core::archive::reservation(Epoch(reserved)))]);
         let mut a = Host::started(config("a"), copy, store, stopped(position));
         a.settle();
         a.wake_for(primacy_core::Timer::Election);

@@ -4,20 +4,18 @@ use crate::host::*;
 use primacy_core::instance::Op;
 use primacy_core::pause::{FOREVER, NEVER};
 use primacy_core::store::{LeaseRecord, Record};
-use primacy_core::{
-    Command, Config, Epoch, Event, Guard, Input, MachineId, Message, Notice, Span, Time, Timer,
-};
+use primacy_core::{Command, Config, Epoch, Event, Guard, Input, MachineId, Span, Timer};
 
 fn with_ttl(name: &str, ttl: u64) -> Config {
     Config { health_age: Span::ZERO, machine: config(name).machine, ..Config::new(name.into(), secs(ttl)) }
 }
 
 fn stored_lease(host: &Host) -> &LeaseRecord {
-    host.store.reign.as_ref().expect("a lease record")
+    host.store.lease.as_ref().expect("a lease record")
 }
 
 fn heartbeat_once(host: &mut Host) {
-    host.wake_for(Timer::Beat);
+    host.wake_for(Timer::Heartbeat);
     host.settle();
 }
 
@@ -86,7 +84,7 @@ fn a_shorter_ttl_is_published_only_after_the_guard_has_caught_up() {
 
 #[test]
 fn a_slow_heartbeat_does_not_switch_to_a_shorter_ttl() {
-    let mut a = Host::primary_with(Config { store_patience: secs(5), ..with_ttl("a", 30) });
+    let mut a = Host::primary_with(Config { store_timeout: secs(5), ..with_ttl("a", 30) });
     a.reconfigure(with_ttl("a", 5));
     let slow = a.take_heartbeat();
     a.advance(secs(4));
@@ -109,7 +107,7 @@ fn a_reverted_ttl_change_restores_the_lease_record() {
 fn a_grant_requested_with_the_old_ttl_does_not_extend_the_lease() {
     let failsafe = |ttl| Config { failsafe: true, ..with_ttl("a", ttl) };
     let mut a = Host::primary_with(failsafe(5));
-    a.write_watched([Record::Rule(quorum_record(2, "a", &["b"]))]);
+    a.write_watched([Record::Quorum(quorum_record(2, "a", &["b"]))]);
     a.settle();
     a.reconfigure(failsafe(30));
     let heartbeat = a.take_heartbeat();
@@ -143,7 +141,7 @@ fn early_failover_is_published_after_the_leader_applies_it_and_withdrawn_before(
 fn a_standby_assumes_an_earlier_grant_when_early_failover_is_turned_on() {
     let mut b = Host::standby();
     let record = LeaseRecord { suspect_after: ms(900), ..stored_lease(&b).clone() };
-    b.write_watched([Record::Reign(record)]);
+    b.write_watched([Record::Lease(record)]);
     assert_eq!(b.node.granted_until(), b.now + secs(5));
 }
 
@@ -151,7 +149,7 @@ fn a_standby_assumes_an_earlier_grant_when_early_failover_is_turned_on() {
 fn a_standby_that_starts_in_maintenance_mode_assumes_an_earlier_grant() {
     let mut before = Host::standby();
     let record = LeaseRecord { ttl: FOREVER, ..stored_lease(&before).clone() };
-    before.write_watched([Record::Reign(record)]);
+    before.write_watched([Record::Lease(record)]);
     let config = Config { suspect_after: ms(900), ..config("b") };
     let mut b = Host::started(config, before.node.persistent_state().clone(), before.store, before.postgres);
     b.settle();
@@ -175,10 +173,10 @@ fn a_ttl_changed_in_maintenance_mode_is_pending_until_it_ends() {
     let mut a = Host::primary();
     a.command(Command::Pause(true));
     a.settle();
-    let notices = a.step(Message::Configure(with_ttl("a", 30).into(), None));
-    assert_eq!(notices, [Notice::TtlPending { current: secs(5), pending: secs(30) }]);
+    let notices = a.step(Input::Configure(with_ttl("a", 30).into(), None));
+    assert_eq!(notices, [Event::TtlPending { current: secs(5), pending: secs(30) }]);
     a.settle();
-    assert_eq!(a.step(Input::Wake.into()), []);
+    assert_eq!(a.step(Input::Wake), []);
     assert_eq!((stored_lease(&a).ttl, a.lease_deadline(), a.node.config().ttl), (FOREVER, NEVER, secs(5)));
     assert!(a.node.status(a.now).is_config_pending);
     a.command(Command::Pause(false));
@@ -202,13 +200,13 @@ fn heartbeats_in_maintenance_mode_suit_a_lower_pending_ttl() {
 fn a_standby_never_shortens_the_timeout_of_a_lease_that_never_expires() {
     let mut b = Host::standby();
     let normal = stored_lease(&b).clone();
-    b.write_watched([Record::Reign(LeaseRecord { ttl: FOREVER, ..normal.clone() })]);
+    b.write_watched([Record::Lease(LeaseRecord { ttl: FOREVER, ..normal.clone() })]);
     let expiry = b.now + secs(30);
-    assert_eq!(b.step(Message::Configure(with_ttl("b", 30).into(), None)), []);
-    let notices = b.step(Message::Configure(with_ttl("b", 10).into(), None));
-    assert_eq!(notices, [Notice::TtlPending { current: secs(30), pending: secs(10) }]);
+    assert_eq!(b.step(Input::Configure(with_ttl("b", 30).into(), None)), []);
+    let notices = b.step(Input::Configure(with_ttl("b", 10).into(), None));
+    assert_eq!(notices, [Event::TtlPending { current: secs(30), pending: secs(10) }]);
     assert_eq!(b.node.lease_expiry(stored_lease(&b)), expiry);
-    b.write_watched([Record::Reign(normal)]);
+    b.write_watched([Record::Lease(normal)]);
     assert_eq!(b.node.config().ttl, secs(10));
 }
 
@@ -242,7 +240,7 @@ fn synchronous_mode_is_turned_on_in_place() {
     a.reconfigure(Config { acks: 1, ..config("a") });
     assert!(matches!(a.in_flight.as_ref().map(|pending| &pending.operation.op), Some(Op::Require(_))));
     a.settle();
-    let quorum = &a.store.rule.as_ref().expect("a quorum record").quorum;
+    let quorum = &a.store.quorum_record.as_ref().expect("a quorum record").quorum;
     assert_eq!((a.role(), quorum.acks, quorum.members.len()), ("primary", 1, 1));
 }
 
@@ -289,10 +287,10 @@ fn adjustments_survive_a_reload_and_end_with_the_reloaded_settings() {
     };
     let timings = |b: &Host| (b.node.config().ttl, b.node.config().suspect_after, b.node.config().health_age);
     let mut b = Host::standby_with(early(5));
-    b.step(Message::Absence(Some(secs(10))));
+    b.step(Input::Absence(Some(secs(10))));
     b.reconfigure(early(8));
     assert_eq!((timings(&b), b.node.config().validate()), ((secs(15), Span::ZERO, secs(3)), Ok(())));
     assert_eq!(b.node.config().drift, Span(early(8).drift.0 * 15 / 8));
-    b.step(Message::Absence(None));
+    b.step(Input::Absence(None));
     assert_eq!(*b.node.config(), early(8));
 }

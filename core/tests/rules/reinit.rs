@@ -1,8 +1,8 @@
 //! Re-cloning a standby at an operator's request.
 
 use crate::host::*;
-use primacy_core::effect::Reply;
 use primacy_core::instance::{Failure, Foreign, Instance, Op};
+use primacy_core::output::Reply;
 use primacy_core::store::{EpochRecord, LeaseRecord, Record, Refusal};
 use primacy_core::{Command, Epoch, Event, Options};
 
@@ -39,7 +39,7 @@ fn reinit_without_loss_needs_no_acceptance() {
     let quarantine = b.take_operation();
     assert_eq!(
         (&quarantine.operation.op, quarantine.operation.left),
-        (&Op::SetAside, None),
+        (&Op::Quarantine, None),
         "no WAL is lost"
     );
     b.complete(&quarantine);
@@ -74,10 +74,10 @@ fn quarantine_is_cancelled_by_new_leader() {
     let stop = b.take_operation();
     b.complete(&stop);
     let quarantine = b.take_operation().operation;
-    assert_eq!(quarantine.op, Op::SetAside);
+    assert_eq!(quarantine.op, Op::Quarantine);
     assert!(b.node.may_quarantine(&quarantine, b.now));
     b.write_watched([
-        Record::Reign(lease_record(3, "c")),
+        Record::Lease(lease_record(3, "c")),
         Record::Epoch(epoch_record(3, "c", Some(at(2, 160)))),
     ]);
     assert!(!b.node.may_quarantine(&quarantine, b.now));
@@ -103,7 +103,7 @@ fn reinit_with_unique_wal_requires_acceptance() {
     let quarantine = b.take_operation();
     assert_eq!(
         (&quarantine.operation.op, quarantine.operation.left),
-        (&Op::SetAside, Some(at(2, 200))),
+        (&Op::Quarantine, Some(at(2, 200))),
         "the loss is reported"
     );
 }
@@ -112,7 +112,7 @@ fn reinit_with_unique_wal_requires_acceptance() {
 fn unlisted_member_of_a_demoted_cluster_requires_acceptance() {
     let reply = |listed: &[&str]| {
         let mut store = store_led_by_a(3);
-        write(&mut store, [Record::Rule(quorum_record(0, "a", listed))]);
+        write(&mut store, [Record::Quorum(quorum_record(0, "a", listed))]);
         let mut b =
             Host::started(config("b"), persistent_state("b", &[1, 2]), store, in_recovery(at(2, 300)));
         request_reinit(&mut b, false)
@@ -125,7 +125,7 @@ fn unlisted_member_of_a_demoted_cluster_requires_acceptance() {
 fn diverged_member_of_a_demoted_cluster_keeps_its_commits() {
     let diverged = || {
         let mut store = store_led_by_a(3);
-        write(&mut store, [Record::Rule(quorum_record(0, "a", &[]))]);
+        write(&mut store, [Record::Quorum(quorum_record(0, "a", &[]))]);
         let (data, source) = (data(at(2, 300)), Some(("a".into(), Epoch(3))));
         let instance = Instance::Standby { data, source, streaming: false, ready: true, starved: true };
         Host::started(config("b"), persistent_state("b", &[1, 2]), store, instance)
@@ -136,7 +136,7 @@ fn diverged_member_of_a_demoted_cluster_keeps_its_commits() {
     let is_kept = |examined_to| {
         let (mut b, mut options) = (diverged(), Options::default());
         options.commit_free_wal = Some((at(2, 100), at(2, examined_to)));
-        b.effects(primacy_core::Message::Configure(config("b").into(), Some(options))).is_empty()
+        b.effects(primacy_core::Input::Configure(config("b").into(), Some(options))).is_empty()
     };
     assert_eq!([is_kept(299), is_kept(300)], [true, false]);
 }
@@ -145,12 +145,12 @@ fn diverged_member_of_a_demoted_cluster_keeps_its_commits() {
 fn commits_from_before_a_demotion_are_kept_after_the_next_promotion() {
     let is_kept = |timeline| {
         let mut store = store_led_by_a(2);
-        let (lease, record) = (store.reign.as_ref().expect("a lease"), &store.epochs[&Epoch(2)]);
+        let (lease, record) = (store.lease.as_ref().expect("a lease"), &store.epochs[&Epoch(2)]);
         let lease = LeaseRecord { epoch: Epoch(timeline), ..LeaseRecord::clone(lease) };
         let record =
             EpochRecord { epoch: Epoch(timeline), fork: Some(at(2, 250)), ..EpochRecord::clone(record) };
-        let quorum = Record::Rule(quorum_record(timeline, "a", &[]));
-        write(&mut store, [Record::Reign(lease), Record::Epoch(record), quorum, heartbeat(timeline, 400)]);
+        let quorum = Record::Quorum(quorum_record(timeline, "a", &[]));
+        write(&mut store, [Record::Lease(lease), Record::Epoch(record), quorum, heartbeat(timeline, 400)]);
         let instance = Instance::Stopped { data: data(at(2, 300)), clean: true, signal: false };
         let b = Host::started(config("b"), persistent_state("b", &[1, 2]), store, instance);
         assert_eq!(b.node.status(b.now).kept_wal.is_some(), b.op().is_none());
@@ -183,7 +183,7 @@ fn reinit_request_ends_with_epoch() {
     request_reinit(&mut b, false);
     let stop = b.take_operation();
     b.write_watched([
-        Record::Reign(lease_record(3, "c")),
+        Record::Lease(lease_record(3, "c")),
         Record::Epoch(epoch_record(3, "c", Some(fork_of(3)))),
     ]);
     b.complete(&stop);

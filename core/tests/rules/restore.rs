@@ -39,7 +39,7 @@ fn backup_of(source: &str, lineage: &[u32]) -> PersistentState {
 /// A store whose leader `a` has shut down cleanly at this LSN of epoch 2.
 fn released_at(end: u64) -> View {
     let (mut store, released) = (store_led_by_a(2), Some(Released { end: Some(Lsn(end)), to: None }));
-    write(&mut store, [Record::Reign(LeaseRecord { released, ..lease_record(2, "a") })]);
+    write(&mut store, [Record::Lease(LeaseRecord { released, ..lease_record(2, "a") })]);
     store
 }
 
@@ -69,9 +69,9 @@ fn interrupted_first_epoch_of_a_restored_cluster_is_resumed() {
     let mut store = a.store.clone();
     let lease = LeaseRecord {
         boot: primacy_core::Incarnation(1),
-        ..LeaseRecord::clone(store.reign.as_ref().unwrap())
+        ..LeaseRecord::clone(store.lease.as_ref().unwrap())
     };
-    write(&mut store, [Record::Reign(lease)]);
+    write(&mut store, [Record::Lease(lease)]);
     let mut again = Host::started(config("a"), a.durable.clone(), store, a.postgres.clone());
     again.settle();
     assert_eq!((again.role(), again.store.epoch()), ("primary", Epoch(3)));
@@ -117,7 +117,7 @@ fn copy_follows_the_leader_under_an_id_of_its_own() {
     for (saved, acks) in copies.into_iter().flat_map(|saved| [(saved.clone(), 0), (saved, 1)]) {
         let mut b =
             Host::started(Config { acks, ..config("b") }, saved, store_led_by_a(2), stopped(at(1, 90)));
-        assert_eq!(b.op(), Some(&Op::Look), "the new ID is saved first");
+        assert_eq!(b.op(), Some(&Op::Probe), "the new ID is saved first");
         b.settle();
         assert!(matches!(b.postgres, Instance::Standby { streaming: true, .. }));
         assert_eq!(b.postgres.data().unwrap().position, at(1, 90), "it was not re-cloned");
@@ -141,12 +141,12 @@ fn copy_is_not_quarantined_once_a_leader_has_all_its_wal() {
     let mut b =
         Host::started(config("b"), PersistentState::default(), store_led_by_a(2), stopped(at(1, 101)));
     let operation = b.take_operation().operation;
-    assert!(operation.op == Op::SetAside && b.node.may_quarantine(&operation, b.now));
+    assert!(operation.op == Op::Quarantine && b.node.may_quarantine(&operation, b.now));
     let (epoch, quorum) = (epoch_record(3, "c", Some(at(1, 101))), quorum_record(3, "c", &[]));
     b.write_watched([
         Record::Epoch(epoch),
-        Record::Rule(quorum),
-        Record::Reign(lease_record(3, "c")),
+        Record::Quorum(quorum),
+        Record::Lease(lease_record(3, "c")),
         heartbeat(3, 101),
     ]);
     assert!(!b.node.may_quarantine(&operation, b.now));
@@ -157,7 +157,7 @@ fn copy_without_a_lineage_is_quarantined_unless_it_is_a_standby_of_this_history(
     let former_primary = Instance::Stopped { data: data(at(2, 150)), clean: true, signal: false };
     for postgres in [stopped(at(1, 101)), former_primary] {
         let b = Host::started(config("b"), PersistentState::default(), store_led_by_a(2), postgres);
-        assert_eq!(b.op(), Some(&Op::SetAside));
+        assert_eq!(b.op(), Some(&Op::Quarantine));
     }
 }
 
@@ -194,7 +194,8 @@ fn backup_of_the_previous_cluster_is_usable_up_to_the_recovery_target() {
 fn leader_does_not_list_a_copy_for_the_position_of_its_predecessor() {
     let mut a = Host::primary_of(&[("b", 250)]);
     let (probed, copy) = (a.postgres.clone(), DataDirId(999));
-    let is_listed = |a: &Host| a.store.rule.as_ref().unwrap().quorum.members.get(&"b".into()) == Some(&copy);
+    let is_listed =
+        |a: &Host| a.store.quorum_record.as_ref().unwrap().quorum.members.get(&"b".into()) == Some(&copy);
     a.write_watched([Record::Member(Member { copy, ..member("b", 1) })]);
     a.settle();
     assert!(!is_listed(&a));

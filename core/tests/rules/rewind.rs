@@ -1,8 +1,8 @@
 //! Rejoining a diverged standby with `pg_rewind`, and falling back to a re-clone.
 
 use crate::host::*;
-use primacy_core::effect::Reply;
 use primacy_core::instance::{Data, Failure, Instance, Op, PersistentState};
+use primacy_core::output::Reply;
 use primacy_core::store::{EpochRecord, Record, View, WatchEvent};
 use primacy_core::{Command, Config, DataDirId, Epoch, Event, Input, Nonce, Position, RequestId};
 use std::sync::Arc;
@@ -29,7 +29,7 @@ fn diverged_data_dir_is_rewound_and_gets_new_id() {
     assert_eq!(rewind.operation.op, Op::Rewind("a".into()));
     assert_eq!(rewind.operation.left, Some(at(1, 100)), "needed for the loss report");
     let new = rewind.operation.saved.clone();
-    assert!(new.mending, "the marker identifies an interrupted rewind");
+    assert!(new.rewinding, "the marker identifies an interrupted rewind");
     assert!(
         new.copy != DataDirId(0) && new.copy != data_dir_id("b"),
         "a rewound data directory has a new ID"
@@ -41,7 +41,7 @@ fn diverged_data_dir_is_rewound_and_gets_new_id() {
     assert_eq!(b.take_events(), [Event::Rewound { epoch: Epoch(2) }]);
     assert_eq!(b.op(), Some(&Op::StartStandby));
     b.settle();
-    assert_eq!(b.node.persistent_state(), &PersistentState { mending: false, ..new.clone() });
+    assert_eq!(b.node.persistent_state(), &PersistentState { rewinding: false, ..new.clone() });
     assert_eq!(b.store.members[&"b".into()].copy, new.copy, "the new ID is published");
     assert!(matches!(b.postgres, Instance::Standby { streaming: true, .. }));
 }
@@ -77,17 +77,17 @@ fn ambiguous_timelines_are_recloned() {
     assert_eq!(op(&[(1, 10), (2, 20)], at(2, 250), store_led_by_a(3)), rewind);
     assert_eq!(
         op(&[(1, 10), (2, 21)], at(2, 250), store_led_by_a(3)),
-        Op::SetAside,
+        Op::Quarantine,
         "the same epoch number with another nonce"
     );
     assert_eq!(
         op(&[(1, 10), (2, 21)], at(1, 150), store_led_by_a(3)),
-        Op::SetAside,
+        Op::Quarantine,
         "WAL of that epoch may be present"
     );
-    assert_eq!(op(&[(1, 10), (2, 0)], at(2, 150), store_led_by_a(3)), Op::SetAside, "manually promoted");
-    assert_eq!(op(&[(1, 11)], at(1, 50), store_led_by_a(3)), Op::SetAside, "nothing in common");
-    assert_eq!(op(&[(1, 10), (9, 90)], at(1, 150), store_led_by_a(3)), Op::SetAside, "an unknown epoch");
+    assert_eq!(op(&[(1, 10), (2, 0)], at(2, 150), store_led_by_a(3)), Op::Quarantine, "manually promoted");
+    assert_eq!(op(&[(1, 11)], at(1, 50), store_led_by_a(3)), Op::Quarantine, "nothing in common");
+    assert_eq!(op(&[(1, 10), (9, 90)], at(1, 150), store_led_by_a(3)), Op::Quarantine, "an unknown epoch");
 }
 
 /// `pg_rewind` would see the same timeline on both servers, and change nothing.
@@ -103,7 +103,7 @@ fn unlisted_timeline_with_the_leaders_number_is_recloned() {
         write(&mut store, [Record::Epoch(epoch_record(3, "a", Some(at(1, 100))))]);
         Host::started(config("b"), persistent_state("b", &[1]), store, postgres).take_operation().operation.op
     };
-    assert_eq!(op(3), Op::SetAside);
+    assert_eq!(op(3), Op::Quarantine);
     assert_eq!(op(2), Op::Rewind("a".into()));
 }
 
@@ -114,7 +114,7 @@ fn timeline_that_precedes_its_epoch_is_not_the_leaders() {
         let forks = Arc::new([(Epoch(1), fork_of(1)), (Epoch(2), fork_of(2)), (Epoch(3), fork_of(3))].into());
         let data = Data { position: at(3, 350), forks, ..data(at(2, 150)) };
         let ahead = Instance::Standby { data, source: None, streaming: false, ready: true, starved: false };
-        b.input(Input::News(WatchEvent::Interrupted));
+        b.input(Input::Watch(WatchEvent::Interrupted));
         let mut read = b.take_read();
         b.observe(ahead);
         if is_seen_before_the_read {
@@ -125,7 +125,7 @@ fn timeline_that_precedes_its_epoch_is_not_the_leaders() {
         b.respond(&read);
         let record = epoch_record(3, "c", Some(fork_of(3)));
         let elected = (record.epoch, record.nonce);
-        b.write_watched([Record::Epoch(record), Record::Reign(lease_record(3, "c"))]);
+        b.write_watched([Record::Epoch(record), Record::Lease(lease_record(3, "c"))]);
         if b.node.is_store_stale() {
             let read = b.take_read();
             b.respond(&read);
@@ -144,7 +144,7 @@ fn loss_of_unactivated_epoch_starts_at_its_switch_point() {
     write(&mut store, [Record::Epoch(EpochRecord { fork: None, ..epoch_record(3, "b", None) })]);
     write(
         &mut store,
-        [Record::Epoch(epoch_record(4, "a", Some(at(2, 260)))), Record::Reign(lease_record(4, "a"))],
+        [Record::Epoch(epoch_record(4, "a", Some(at(2, 260)))), Record::Lease(lease_record(4, "a"))],
     );
     let b = Host::started(config("b"), persistent_state("b", &[1, 2, 3]), store, stopped(at(3, 300)));
     let rewind = b.in_flight.expect("an operation").operation;
@@ -159,9 +159,9 @@ fn unrecoverable_rewind_leads_to_quarantine() {
     b.take_events();
     b.pass_retry_delay();
     let quarantine = b.take_operation();
-    assert_eq!((&quarantine.operation.op, quarantine.operation.left), (&Op::SetAside, Some(at(1, 100))));
+    assert_eq!((&quarantine.operation.op, quarantine.operation.left), (&Op::Quarantine, Some(at(1, 100))));
     let left = Some(at(1, 100));
-    assert_eq!(b.take_events(), [Event::NotContained { epoch: Epoch(2), position: at(1, 101), left }]);
+    assert_eq!(b.take_events(), [Event::CannotRewind { epoch: Epoch(2), position: at(1, 101), left }]);
 }
 
 #[test]
@@ -184,12 +184,12 @@ fn interrupted_rewind_leads_to_quarantine() {
     b.fail(&rewind, Failure::TimedOut);
     assert_eq!(b.node.instance(), &Instance::Incomplete);
     b.pass_retry_delay();
-    assert_eq!(b.op(), Some(&Op::SetAside), "by the agent that began it");
+    assert_eq!(b.op(), Some(&Op::Quarantine), "by the agent that began it");
 
     let mut later =
         Host::started(config("b"), rewind.operation.saved, store_led_by_a(2), stopped(at(2, 150)));
     let quarantine = later.take_operation();
-    assert_eq!(quarantine.operation.op, Op::SetAside, "by a restarted agent");
+    assert_eq!(quarantine.operation.op, Op::Quarantine, "by a restarted agent");
     assert_eq!(
         quarantine.operation.saved,
         PersistentState { highest: Epoch(2), ..PersistentState::default() }
@@ -200,7 +200,7 @@ fn interrupted_rewind_leads_to_quarantine() {
 
 #[test]
 fn stale_rewind_marker_does_not_block_clone() {
-    let marked = PersistentState { mending: true, copy: DataDirId(9), ..persistent_state("b", &[1, 2]) };
+    let marked = PersistentState { rewinding: true, copy: DataDirId(9), ..persistent_state("b", &[1, 2]) };
     let b = Host::started(config("b"), marked, store_led_by_a(2), Instance::Absent);
     assert_eq!(b.op(), Some(&Op::Clone("a".into())));
 }
@@ -209,7 +209,7 @@ fn stale_rewind_marker_does_not_block_clone() {
 fn disabled_rewind_leads_to_reclone() {
     let without = Config { rewind: false, ..config("b") };
     let mut b = Host::started(without, persistent_state("b", &[1]), store_led_by_a(2), stopped(at(1, 101)));
-    assert_eq!(b.take_operation().operation.op, Op::SetAside);
+    assert_eq!(b.take_operation().operation.op, Op::Quarantine);
 }
 
 #[test]
@@ -241,13 +241,13 @@ fn new_primary_finishes_promotion_once_and_publishes_checkpoint() {
     let mut a = Host::last_leader(config("a"));
     a.settle_until("primary");
     let settle = a.take_operation();
-    assert_eq!(settle.operation.op, Op::Settle);
+    assert_eq!(settle.operation.op, Op::FinishPromotion);
     assert!(!a.store.epochs[&Epoch(2)].checkpointed);
     assert_eq!(a.store.epochs[&Epoch(2)].fork, Some(at(1, 100)));
     a.fail(&settle, Failure::TimedOut);
     a.pass_retry_delay();
     let again = a.take_operation();
-    assert_eq!(again.operation.op, Op::Settle, "until it has been done");
+    assert_eq!(again.operation.op, Op::FinishPromotion, "until it has been done");
     let postgres = a.postgres.clone();
     a.complete(&again);
     a.observe(postgres);
@@ -266,7 +266,7 @@ fn restart_in_place_finishes_promotion_again() {
     let restart = a.take_operation();
     assert_eq!(restart.operation.op, Op::StartInPlace);
     a.complete(&restart);
-    assert_eq!(a.op(), Some(&Op::Settle));
+    assert_eq!(a.op(), Some(&Op::FinishPromotion));
 }
 
 #[test]
@@ -300,14 +300,14 @@ fn missing_wal_leads_to_reclone() {
     };
     let mut b = Host::standby();
     b.observe(starved(("a", 2)));
-    assert_eq!(b.take_events(), [Event::Starved { source: "a".into(), position: at(2, 150) }]);
+    assert_eq!(b.take_events(), [Event::WalMissing { source: "a".into(), position: at(2, 150) }]);
     let stop = b.take_operation();
     assert_eq!(stop.operation.op, Op::Stop);
     b.complete(&stop);
     let quarantine = b.take_operation();
     assert_eq!(
         (&quarantine.operation.op, quarantine.operation.left),
-        (&Op::SetAside, None),
+        (&Op::Quarantine, None),
         "no WAL is lost"
     );
     b.complete(&quarantine);
@@ -328,7 +328,7 @@ fn recovered_wal_shortage_does_not_reclone() {
     };
     b.advance(secs(6));
     observe(&mut b, 150, true);
-    assert!(!b.take_events().iter().any(|event| matches!(event, Event::Starved { .. })));
+    assert!(!b.take_events().iter().any(|event| matches!(event, Event::WalMissing { .. })));
     observe(&mut b, 200, false);
     b.write_watched([heartbeat(2, 260)]);
     assert_ne!(b.op(), Some(&Op::Stop), "the archive supplied the WAL");
@@ -341,7 +341,7 @@ fn new_leader_cancels_reclone_for_missing_wal() {
     b.observe(Instance::Standby { data, source, streaming: false, ready: true, starved: true });
     let stop = b.take_operation();
     b.write_watched([
-        Record::Reign(lease_record(3, "c")),
+        Record::Lease(lease_record(3, "c")),
         Record::Epoch(epoch_record(3, "c", Some(fork_of(3)))),
     ]);
     b.complete(&stop);

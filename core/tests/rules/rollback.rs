@@ -4,7 +4,7 @@ use crate::host::*;
 use primacy_core::event::NeedsOperator;
 use primacy_core::instance::Op;
 use primacy_core::store::{Key, Record, View};
-use primacy_core::{Command, Epoch, Guard, Input, Message, Notice, Options, Timer};
+use primacy_core::{Command, Epoch, Event, Guard, Input, Options, Timer};
 
 const WENT_BACK: NeedsOperator = NeedsOperator::StoreWentBack { seen: Epoch(2), found: Epoch(2) };
 
@@ -47,9 +47,9 @@ fn wal_is_kept_only_if_the_leader_was_elected_from_a_restored_store() {
         write(
             &mut store,
             [
-                Record::Reign(lease_record(3, "c")),
+                Record::Lease(lease_record(3, "c")),
                 Record::Epoch(epoch_record(3, "c", Some(at(2, 200)))),
-                Record::Rule(quorum_record(3, "c", &[])),
+                Record::Quorum(quorum_record(3, "c", &[])),
             ],
         );
         let b = restart(&restart(&before, store.clone()), store);
@@ -63,7 +63,7 @@ fn epoch_record_is_rewritten_only_for_new_wal_and_not_by_every_heartbeat() {
     let mut rewrites = |end| {
         a.observe(writable(at(2, end), &[]));
         let before = a.store.revision(&Key::Epoch(Epoch(2)));
-        a.wake_for(Timer::Beat);
+        a.wake_for(Timer::Heartbeat);
         a.settle();
         a.store.revision(&Key::Epoch(Epoch(2))) > before
     };
@@ -81,13 +81,13 @@ fn reverted_primary_is_killed_and_releases_the_lease_after_maintenance() {
         a.observe(stopped(at(2, 250)));
         a.observe(writable(at(2, if has_overtaken { 400 } else { 251 }), &[]));
         if has_overtaken {
-            assert_eq!(a.step(Message::Reverted(data_dir_id("a"))), [Notice::RevertedPrimary]);
+            assert_eq!(a.step(Input::Reverted(data_dir_id("a"))), [Event::RevertedPrimary]);
         }
         assert_eq!(a.op(), Some(&Op::Kill));
         a.settle();
         a.advance(secs(10));
         a.settle();
-        let is_released = |a: &Host| a.store.reign.as_ref().is_some_and(|lease| lease.released.is_some());
+        let is_released = |a: &Host| a.store.lease.as_ref().is_some_and(|lease| lease.released.is_some());
         assert!(!is_released(&a) && a.node.needs_operator().is_some());
         a.command(Command::Pause(false));
         a.settle();
@@ -99,7 +99,7 @@ fn reverted_primary_is_killed_and_releases_the_lease_after_maintenance() {
 fn reverted_standby_runs_until_maintenance_ends() {
     let mut b = Host::standby();
     b.command(Command::Pause(true));
-    b.step(Message::Reverted(data_dir_id("b")));
+    b.step(Input::Reverted(data_dir_id("b")));
     assert_eq!(b.op(), None);
     b.command(Command::Pause(false));
     assert_eq!((b.op(), b.node.eligibility()), (Some(&Op::Stop), None));

@@ -5,7 +5,7 @@ use primacy_core::instance::{Failure, Foreign, Instance, Op};
 use primacy_core::store::{
     Key, Record, Refusal, Released, Response, Switchover, TxnResult, View, WatchEvent,
 };
-use primacy_core::{Command, Effect, Epoch, Event, Input, Lsn, Message, Timer};
+use primacy_core::{Command, Epoch, Event, Input, Lsn, Output, Timer};
 
 #[test]
 fn primary_stops_releases_lease_and_exits() {
@@ -26,10 +26,10 @@ fn primary_stops_releases_lease_and_exits() {
         "no successor is named"
     );
     let compared: Vec<_> = release.txn().compare.iter().map(|(key, _)| key).collect();
-    assert!(compared.contains(&&Key::Rule), "the release must compare the quorum record: {compared:?}");
+    assert!(compared.contains(&&Key::Quorum), "the release must compare the quorum record: {compared:?}");
     let effects = a.respond(&release);
-    let events = [Event::Released { clean: true }, Event::Stopped].map(Effect::Tell);
-    assert_eq!(effects[1..], [events[0].clone(), events[1].clone(), Effect::Exit]);
+    let events = [Event::Released { clean: true }, Event::Stopped].map(Output::Event);
+    assert_eq!(effects[1..], [events[0].clone(), events[1].clone(), Output::Exit]);
     assert_eq!(a.role(), "stopped");
 }
 
@@ -37,7 +37,7 @@ fn primary_stops_releases_lease_and_exits() {
 fn lease_is_kept_while_postgres_may_run() {
     let mut a = Host::primary();
     let stop = a.shut_down();
-    a.wake_for(Timer::Beat);
+    a.wake_for(Timer::Heartbeat);
     let heartbeat = a.take_heartbeat();
     assert_eq!(heartbeat.txn().put.len(), 1, "the lease is still renewed");
     a.respond(&heartbeat);
@@ -52,7 +52,7 @@ fn only_latest_operation_proves_postgres_is_down() {
     let mut a = Host::primary();
     a.observe(stopped(at(2, 100)));
     let start = a.take_operation();
-    a.write_watched([Record::Reign(lease_record(3, "b")), Record::Epoch(epoch_record(3, "b", None))]);
+    a.write_watched([Record::Lease(lease_record(3, "b")), Record::Epoch(epoch_record(3, "b", None))]);
     let kill = a.take_operation();
     assert_eq!(kill.operation.op, Op::Kill);
     a.postgres = writable(at(2, 100), &[]);
@@ -103,8 +103,8 @@ fn released() -> (Host, PendingRequest, Input) {
     a.complete(&stop);
     let release = a.take_heartbeat();
     let revision = a.apply(&release).expect("applied");
-    let watch_event = WatchEvent::Changed(revision, vec![Record::Reign(release.lease_record().clone())]);
-    (a, release, Input::News(watch_event))
+    let watch_event = WatchEvent::Changed(revision, vec![Record::Lease(release.lease_record().clone())]);
+    (a, release, Input::Watch(watch_event))
 }
 
 #[test]
@@ -130,7 +130,7 @@ fn restored_before_release(a: &Host) -> View {
     let mut store = a.store.clone();
     write(
         &mut store,
-        [Record::Epoch(epoch_record(3, "", None)), Record::Rule(quorum_record(2, "a", &["b", "c"]))],
+        [Record::Epoch(epoch_record(3, "", None)), Record::Quorum(quorum_record(2, "a", &["b", "c"]))],
     );
     store
 }
@@ -151,10 +151,10 @@ fn possibly_released() -> (Host, View) {
 fn possibly_released_lease_is_dropped_after_store_rollback() {
     let (mut a, restored) = possibly_released();
     a.store = restored.clone();
-    a.wake_for(Timer::Beat);
+    a.wake_for(Timer::Heartbeat);
     let again = a.take_heartbeat();
     assert!(a.apply(&again).is_none(), "the quorum record was rewritten with the epoch record");
-    a.input(Input::Answered(again.id, Response::Transact(TxnResult::Refused(restored))));
+    a.input(Input::Response(again.id, Response::Transact(TxnResult::Refused(restored))));
     assert_eq!(a.take_events(), [Event::LostLease { to: None }]);
     assert_eq!(a.requests, [], "a heartbeat would contradict the record of the later epoch");
 }
@@ -164,7 +164,7 @@ fn possibly_released_lease_is_dropped_on_watch_of_later_epoch() {
     let (mut a, _) = possibly_released();
     a.write_watched([
         Record::Epoch(epoch_record(3, "", None)),
-        Record::Rule(quorum_record(2, "a", &["b", "c"])),
+        Record::Quorum(quorum_record(2, "a", &["b", "c"])),
     ]);
     assert_eq!(a.take_events(), [Event::LostLease { to: None }]);
     a.pass_retry_delay();
@@ -176,7 +176,7 @@ fn possibly_released_lease_is_not_renewed_after_rollback() {
     let (mut a, restored) = possibly_released();
     a.observe(Instance::Unknown);
     a.store = restored;
-    a.wake_for(Timer::Beat);
+    a.wake_for(Timer::Heartbeat);
     let heartbeat = a.take_heartbeat();
     assert_eq!(heartbeat.txn().put.len(), 1, "the lease cannot be released in this state");
     assert!(a.apply(&heartbeat).is_none());
@@ -189,7 +189,7 @@ fn rejected_release_is_retried_despite_later_epoch() {
     let restored = restored_before_release(&a);
     a.complete(&stop);
     let release = a.take_heartbeat();
-    a.input(Input::Answered(release.id, Response::Transact(TxnResult::Refused(restored))));
+    a.input(Input::Response(release.id, Response::Transact(TxnResult::Refused(restored))));
     assert!(a.take_heartbeat().lease_record().released.is_some(), "no other member can have taken the lease");
 }
 
@@ -223,7 +223,7 @@ fn shutdown_honors_earlier_switchover_request() {
     let checkpoint = a.take_operation();
     a.complete(&checkpoint);
     a.settle();
-    let to = a.store.reign.as_ref().and_then(|lease_record| lease_record.released.as_ref()?.to.clone());
+    let to = a.store.lease.as_ref().and_then(|lease_record| lease_record.released.as_ref()?.to.clone());
     assert_eq!(to, Some("b".into()));
     assert!(a.exited);
 }
@@ -243,7 +243,7 @@ fn standby_stops_cleanly_and_exits() {
     let stop = b.take_operation();
     assert_eq!(effects.len(), 1);
     assert_eq!(stop.operation.op, Op::Stop);
-    assert_eq!(b.complete(&stop), [Effect::Tell(Event::Stopped), Effect::Exit]);
+    assert_eq!(b.complete(&stop), [Output::Event(Event::Stopped), Output::Exit]);
     assert_eq!(b.input(primacy_core::Input::Wake), [], "no effects after the exit");
 }
 
@@ -313,7 +313,7 @@ fn empty_member_exits_immediately() {
 fn blocked_member_keeps_standby_until_shutdown() {
     let mut b = Host::standby();
     b.store = Default::default();
-    b.input(primacy_core::Input::News(primacy_core::store::WatchEvent::Interrupted));
+    b.input(primacy_core::Input::Watch(primacy_core::store::WatchEvent::Interrupted));
     b.settle();
     assert_eq!(b.role(), "frozen");
     assert!(b.postgres.is_running());
@@ -329,7 +329,7 @@ fn blocked_member_keeps_standby_until_shutdown() {
 fn blocked_member_kills_writable_postgres() {
     let mut b = Host::standby();
     b.store = Default::default();
-    b.input(primacy_core::Input::News(primacy_core::store::WatchEvent::Interrupted));
+    b.input(primacy_core::Input::Watch(primacy_core::store::WatchEvent::Interrupted));
     b.settle();
     b.observe(writable(at(2, 200), &[]));
     assert_eq!(b.op(), Some(&Op::Kill));
@@ -358,7 +358,7 @@ fn unobservable_standby() -> Host {
 fn unobservable_postgres_is_killed_before_exit() {
     let mut b = unobservable_standby();
     let probe = b.take_operation();
-    assert_eq!(probe.operation.op, Op::Look);
+    assert_eq!(probe.operation.op, Op::Probe);
     b.postgres = Instance::Unknown;
     b.complete(&probe);
     assert!(!b.exited);
@@ -385,7 +385,7 @@ fn successful_probe_allows_clean_stop() {
 #[test]
 fn deposed_leader_becomes_standby_after_confirmed_kill() {
     let mut a = Host::primary();
-    a.write_watched([Record::Reign(lease_record(3, "b"))]);
+    a.write_watched([Record::Lease(lease_record(3, "b"))]);
     let kill = a.take_operation();
     assert_eq!(kill.operation.op, Op::Kill);
     a.postgres = Instance::Unknown;
@@ -435,7 +435,7 @@ fn confirmed_kill_allows_exit_without_probe() {
 fn exit_waits_for_a_running_standby_that_a_backend_crash_has_disconnected() {
     for (running, stops) in [("b", false), ("x", true)] {
         let mut a = Host::primary_of(&[("b", 190)]);
-        a.step(Message::RunningMembers(vec![running.into()]));
+        a.step(Input::RunningMembers(vec![running.into()]));
         a.command(Command::Shutdown);
         let checkpoint = a.take_operation();
         a.postgres = writable(at(2, 200), &[]);
@@ -444,7 +444,7 @@ fn exit_waits_for_a_running_standby_that_a_backend_crash_has_disconnected() {
         if !stops {
             let replayed = a.now + secs(31);
             while a.now < replayed {
-                a.wake_for(Timer::Beat);
+                a.wake_for(Timer::Heartbeat);
                 a.settle();
                 a.observe(writable(at(2, 200), &[]));
                 assert_eq!((a.role(), a.op()), ("primary", None));

@@ -3,12 +3,12 @@
 use crate::host::*;
 use primacy_core::instance::{Op, PersistentState};
 use primacy_core::store::{Record, View};
-use primacy_core::{Epoch, Finding, Guard, Input, Message, Options, Span, Time};
+use primacy_core::{Epoch, Finding, Guard, Input, Options, Span, Time};
 
 #[test]
 fn member_on_a_later_timeline_follows_once_the_leader_has_its_wal() {
     let mut store = store_led_by_a(2);
-    write(&mut store, [Record::Rule(quorum_record(0, "a", &[])), heartbeat(2, 200)]);
+    write(&mut store, [Record::Quorum(quorum_record(0, "a", &[])), heartbeat(2, 200)]);
     let mut b = Host::started(config("b"), persistent_state("b", &[1, 2]), store, in_recovery(at(3, 250)));
     let read = b.take_read();
     b.respond(&read);
@@ -58,7 +58,7 @@ fn election_skips_a_timeline_that_the_member_has_found_in_the_archive() {
 fn timeline_from_before_the_promotion_of_the_cluster_is_not_a_newer_one() {
     let (mut store, mut record) = (store_led_by_a(3), quorum_record(2, "a", &["c"]));
     record.quorum.acks = 1;
-    write(&mut store, [Record::Rule(record)]);
+    write(&mut store, [Record::Quorum(record)]);
     let is_eligible = |store: &View| {
         let b = Host::started(
             config("b"),
@@ -72,7 +72,7 @@ fn timeline_from_before_the_promotion_of_the_cluster_is_not_a_newer_one() {
     write(
         &mut store,
         [
-            Record::Reign(lease_record(300, "a")),
+            Record::Lease(lease_record(300, "a")),
             Record::Epoch(epoch_record(300, "a", None)),
             heartbeat(300, 400),
         ],
@@ -85,12 +85,12 @@ fn findings_postpone_an_election_and_raise_its_timeline() {
     for finding in [Finding::DemotionPending, Finding::OtherSitePromoted] {
         let options = Options { awaits_configuration: true, ..Options::default() };
         let mut host = returning_leader(options);
-        host.step(Message::Found(finding(true)));
-        host.step(Message::Found(Finding::ArchivedTimeline(Epoch(3))));
-        host.step(Message::Configure(config("a").into(), Some(Options::default())));
+        host.step(Input::Found(finding(true)));
+        host.step(Input::Found(Finding::ArchivedTimeline(Epoch(3))));
+        host.step(Input::Configure(config("a").into(), Some(Options::default())));
         host.settle();
         assert_eq!(host.role(), "standby");
-        host.step(Message::Found(finding(false)));
+        host.step(Input::Found(finding(false)));
         host.settle_until("claiming");
         assert_eq!(host.take_claim().lease_record().epoch, Epoch(4));
     }

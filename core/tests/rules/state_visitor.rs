@@ -174,7 +174,7 @@ fn normalizes_standby_with_pending_read_or_switchover() {
     assert_equivalent("b", &[1, 2], 2, |b| {
         b.settle();
         b.advance(secs(1));
-        b.input(Input::News(WatchEvent::Interrupted));
+        b.input(Input::Watch(WatchEvent::Interrupted));
     });
     assert_equivalent("b", &[1, 2], 2, |b| {
         b.settle();
@@ -190,7 +190,7 @@ fn normalizes_member_awaiting_quarantine() {
         let rewind = b.take_operation();
         b.fail(&rewind, Failure::Hopeless);
         b.pass_retry_delay();
-        assert_eq!(b.op(), Some(&Op::SetAside));
+        assert_eq!(b.op(), Some(&Op::Quarantine));
     });
 }
 
@@ -218,10 +218,10 @@ fn normalizes_primary_with_unknown_heartbeats() {
     assert_equivalent("a", &[1], 1, |a| {
         a.settle();
         assert_eq!(a.role(), "primary");
-        a.wake_for(Timer::Beat);
+        a.wake_for(Timer::Heartbeat);
         let heartbeat = a.take_heartbeat();
         a.time_out(&heartbeat);
-        a.wake_for(Timer::Beat);
+        a.wake_for(Timer::Heartbeat);
         a.observe(stopped(at(2, 100)));
         assert!(a.in_flight.is_some());
     });
@@ -241,10 +241,10 @@ fn normalizes_cloning_member() {
 #[test]
 fn reports_relevance_of_heartbeat_and_election_times() {
     let mut a = Host::primary();
-    a.wake_for(Timer::Beat);
+    a.wake_for(Timer::Heartbeat);
     let heartbeat = a.take_heartbeat();
     a.time_out(&heartbeat);
-    a.wake_for(Timer::Beat);
+    a.wake_for(Timer::Heartbeat);
     let worth = ms(4_490);
     assert_eq!(normalized(&a.node).1.spans, [worth, worth], "until the kill deadline");
 
@@ -271,10 +271,10 @@ fn reports_election_offsets() {
     assert_eq!(moments(&Host::empty("a")), [secs(30)], "the expiry of a bootstrap claim");
     let mut b = Host::standby();
     assert_eq!(moments(&b), [secs(0), secs(5)], "immediately, or when the lease expires");
-    b.write_watched([Record::Reign(LeaseRecord { suspect_after: secs(1), ..lease_record(2, "a") })]);
+    b.write_watched([Record::Lease(LeaseRecord { suspect_after: secs(1), ..lease_record(2, "a") })]);
     assert_eq!(moments(&b), [secs(0), secs(1), secs(5)], "also when the leader becomes suspect");
     assert_eq!(normalized(&b.node).1.spans, [secs(10)], "the grace period of a new leader");
-    b.write_watched([Record::Reign(LeaseRecord {
+    b.write_watched([Record::Lease(LeaseRecord {
         released: Some(Released { end: None, to: None }),
         ..lease_record(2, "a")
     })]);
@@ -291,10 +291,10 @@ fn records() -> (Vec<Record>, Vec<Record>) {
     };
     let with_ids = vec![
         Record::Initialize(initialize),
-        Record::Reign(lease_record(2, "a")),
-        Record::Rule(quorum_record(2, "a", &["b"])),
+        Record::Lease(lease_record(2, "a")),
+        Record::Quorum(quorum_record(2, "a", &["b"])),
         Record::Epoch(epoch_record(2, "a", None)),
-        Record::Pledge(wal_seal("b", 2, at(2, 1))),
+        Record::WalSeal(wal_seal("b", 2, at(2, 1))),
         Record::Member(member("b", 1)),
     ];
     let switchover_request = Record::Switchover(Switchover { epoch: Epoch(2), to: None, refused: None });
@@ -313,7 +313,7 @@ fn visits_ids_in_records() {
     let (with_ids, without_ids) = records();
     assert!(with_ids.iter().all(|record| shifted(record) != *record));
     assert!(without_ids.iter().all(|record| shifted(record) == *record));
-    let Record::Rule(quorum_record) = shifted(&with_ids[2]) else { panic!("expected a quorum record") };
+    let Record::Quorum(quorum_record) = shifted(&with_ids[2]) else { panic!("expected a quorum record") };
     assert_eq!(quorum_record.leader_copy, DataDirId(data_dir_id("a").0 + 1));
     assert_eq!(quorum_record.quorum.members[&"b".into()], DataDirId(data_dir_id("b").0 + 1));
 }
@@ -334,9 +334,9 @@ fn visits_ids_and_revisions_in_views() {
 
 #[test]
 fn visits_records_in_messages() {
-    let record = Record::Reign(lease_record(2, "a"));
+    let record = Record::Lease(lease_record(2, "a"));
     let txn = |revision, record| {
-        Request::Transact(Txn { compare: vec![(Key::Reign, Revision(revision))], put: vec![record] })
+        Request::Transact(Txn { compare: vec![(Key::Lease, Revision(revision))], put: vec![record] })
     };
     let mut request = txn(5, record.clone());
     visit_request(&mut request, &mut Shift);
@@ -391,7 +391,7 @@ fn reports_relevance_of_grant_times() {
     }
     assert_eq!(normalized(&a.node).1.spans, [ms(4_990); 3], "one per grantor, plus the combined deadline");
     let mut b = Host::standby();
-    b.command(Command::Promise { epoch: Epoch(2), nonce: nonce_of(2), ttl: secs(5), end: Lsn(0) });
+    b.command(Command::FailsafeRequest { epoch: Epoch(2), nonce: nonce_of(2), ttl: secs(5), end: Lsn(0) });
     assert!(b.node.granted_until() > b.now);
     assert_eq!(normalized(&b.node).0.granted_until(), Time(0));
     let pruning = Config { forget_after: secs(60), ..config("a") };

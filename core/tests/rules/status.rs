@@ -17,7 +17,7 @@ fn a_primary_is_demoted_by_time_alone() {
 #[test]
 fn callbacks_wait_for_a_heartbeat_in_flight() {
     let mut a = Host::primary();
-    a.wake_for(Timer::Beat);
+    a.wake_for(Timer::Heartbeat);
     assert_eq!(a.node.status(a.lease_deadline()).service_role, None);
 }
 
@@ -26,7 +26,7 @@ fn lag_and_sync_role_are_unknown_once_the_lease_has_expired() {
     let mut b = Host::standby();
     let mut record = quorum_record(2, "a", &["b", "c"]);
     record.quorum.acks = 1;
-    b.write_watched([Record::Rule(record), heartbeat(2, 260)]);
+    b.write_watched([Record::Quorum(record), heartbeat(2, 260)]);
     let status = b.node.status(b.now);
     assert_eq!((status.member_role, status.service_role), (MemberRole::Replica, Some(ServiceRole::Replica)));
     assert_eq!((status.leader_wal_end, status.lag_bytes), (Some(Lsn(260)), Some(60)));
@@ -40,7 +40,7 @@ fn a_stalled_election_names_the_missing_members() {
     let mut b = Host::standby_with(Config { acks: 1, ..config("b") });
     let mut record = quorum_record(2, "a", &["b", "c"]);
     record.quorum.acks = 1;
-    b.write_watched([Record::Rule(record)]);
+    b.write_watched([Record::Quorum(record)]);
     b.wake_for(Timer::Election);
     b.settle();
     assert_eq!(b.node.status(b.now + secs(9)).blocked, None);

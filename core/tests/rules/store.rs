@@ -7,31 +7,31 @@ use primacy_core::store::{
     Heartbeat, Initialize, Key, Leader, LeaseRecord, Record, Released, Request, Response, Switchover,
     TxnResult, Versioned, View, WatchEvent,
 };
-use primacy_core::{Effect, Epoch, Event, Incarnation, Input, Lsn, OpId, Revision, Timer};
+use primacy_core::{Epoch, Event, Incarnation, Input, Lsn, OpId, Output, Revision, Timer};
 
 /// A view at revision `as_of` in which `a` leads `epoch`.
 fn view(as_of: u64, epoch: u32) -> View {
     let mut view = View { as_of: Revision(as_of - 1), ..View::default() };
-    write(&mut view, [Record::Reign(lease_record(epoch, "a"))]);
+    write(&mut view, [Record::Lease(lease_record(epoch, "a"))]);
     view
 }
 
-fn respond_with(host: &mut Host, pending: &PendingRequest, view: View) -> Vec<Effect> {
-    host.input(Input::Answered(pending.id, Response::Read(Some(view))))
+fn respond_with(host: &mut Host, pending: &PendingRequest, view: View) -> Vec<Output> {
+    host.input(Input::Response(pending.id, Response::Read(Some(view))))
 }
 
 fn interrupted(host: &mut Host) -> PendingRequest {
-    host.input(Input::News(WatchEvent::Interrupted));
+    host.input(Input::Watch(WatchEvent::Interrupted));
     host.take_read()
 }
 
 #[test]
 fn interrupted_watch_triggers_full_read() {
     let mut b = Host::standby();
-    let effects = b.input(Input::News(WatchEvent::Interrupted));
+    let effects = b.input(Input::Watch(WatchEvent::Interrupted));
     let read = b.take_read();
     let until = b.now + ms(2_500);
-    assert_eq!(effects, [Effect::Store { id: read.id, until, request: Request::Read }]);
+    assert_eq!(effects, [Output::Store { id: read.id, until, request: Request::Read }]);
     assert!(b.node.awaits_store());
     b.respond(&read);
     assert_eq!(b.requests, []);
@@ -45,7 +45,7 @@ fn timed_out_read_is_retried_after_delay() {
     b.advance(ms(400));
     assert_eq!(b.time_out(&read), []);
     assert!(b.node.awaits_store(), "a retry is pending");
-    assert_eq!(b.node.deadline(b.now), Some((b.now + ms(100), Timer::Again)));
+    assert_eq!(b.node.deadline(b.now), Some((b.now + ms(100), Timer::Retry)));
     b.wake_at(b.now + ms(100) - us(1));
     assert_eq!(b.requests, []);
     b.wake_at(b.now + us(1));
@@ -61,7 +61,7 @@ fn response_to_other_request_is_ignored() {
     b.pass_retry_delay();
     let again = b.take_read();
     assert_eq!(respond_with(&mut b, &read, view(99, 9)), [], "late");
-    assert_eq!(b.node.view().reign.as_ref().map(|lease_record| lease_record.epoch), Some(Epoch(2)));
+    assert_eq!(b.node.view().lease.as_ref().map(|lease_record| lease_record.epoch), Some(Epoch(2)));
     assert_eq!(respond_with(&mut b, &PendingRequest { id: OpId(9_999), ..again.clone() }, view(99, 9)), []);
     b.respond(&again);
     assert_eq!(b.requests, []);
@@ -70,18 +70,18 @@ fn response_to_other_request_is_ignored() {
 #[test]
 fn outdated_watch_event_is_ignored() {
     let mut b = Host::standby();
-    let known = b.store.revision(&Key::Beat);
+    let known = b.store.revision(&Key::Heartbeat);
     b.advance(secs(1));
-    b.input(Input::News(WatchEvent::Changed(Revision(known.0 - 1), vec![heartbeat(2, 999)])));
-    assert_eq!(b.node.view().beat, b.store.beat);
+    b.input(Input::Watch(WatchEvent::Changed(Revision(known.0 - 1), vec![heartbeat(2, 999)])));
+    assert_eq!(b.node.view().heartbeat, b.store.heartbeat);
     assert_eq!(
         b.node.deadline(b.now),
         Some((START + secs(5), Timer::Election)),
         "an outdated heartbeat does not reset the expiry"
     );
     let next = Revision(known.0 + 1);
-    b.input(Input::News(WatchEvent::Changed(next, vec![heartbeat(2, 999)])));
-    assert_eq!(b.node.view().revision(&Key::Beat), next);
+    b.input(Input::Watch(WatchEvent::Changed(next, vec![heartbeat(2, 999)])));
+    assert_eq!(b.node.view().revision(&Key::Heartbeat), next);
 }
 
 #[test]
@@ -102,11 +102,11 @@ fn read_keeps_newer_watch_events() {
 #[test]
 fn restored_record_at_known_revision_is_accepted() {
     let mut b = Host::standby();
-    let known = b.store.revision(&Key::Reign);
+    let known = b.store.revision(&Key::Lease);
     b.advance(secs(1));
-    b.input(Input::News(WatchEvent::Changed(known, vec![Record::Reign(lease_record(2, "c"))])));
+    b.input(Input::Watch(WatchEvent::Changed(known, vec![Record::Lease(lease_record(2, "c"))])));
     assert_eq!(
-        b.node.view().reign.as_ref().map(|lease_record| lease_record.holder.clone()),
+        b.node.view().lease.as_ref().map(|lease_record| lease_record.holder.clone()),
         Some("c".into()),
         "by the watch"
     );
@@ -115,13 +115,13 @@ fn restored_record_at_known_revision_is_accepted() {
     let mut b = Host::standby();
     let read = interrupted(&mut b);
     let mut restored = b.store.clone();
-    std::sync::Arc::make_mut(&mut restored.reign.as_mut().unwrap().value).holder = "c".into();
+    std::sync::Arc::make_mut(&mut restored.lease.as_mut().unwrap().value).holder = "c".into();
     b.advance(secs(1));
     b.write_watched([Record::Member(member("d", 1))]);
     b.advance(secs(1));
     respond_with(&mut b, &read, restored);
     assert_eq!(
-        b.node.view().reign.as_ref().map(|lease_record| lease_record.holder.clone()),
+        b.node.view().lease.as_ref().map(|lease_record| lease_record.holder.clone()),
         Some("c".into()),
         "by the read"
     );
@@ -187,10 +187,10 @@ fn read_overtaken_by_watch_is_not_a_rollback() {
     let mut b = Host::standby();
     let read = interrupted(&mut b);
     let before = b.store.clone();
-    b.write_watched([Record::Reign(lease_record(3, "c"))]);
+    b.write_watched([Record::Lease(lease_record(3, "c"))]);
     respond_with(&mut b, &read, before);
     assert_eq!(b.node.needs_operator(), None);
-    assert_eq!(b.node.view().reign.as_ref().map(|lease_record| lease_record.epoch), Some(Epoch(3)));
+    assert_eq!(b.node.view().lease.as_ref().map(|lease_record| lease_record.epoch), Some(Epoch(3)));
 }
 
 #[test]
@@ -204,9 +204,9 @@ fn member_records_epoch_lost_by_store() {
     let written = b.take_write();
     let Record::Epoch(record) = &written.txn().put[0] else { panic!("{written:?}") };
     assert_eq!((record.epoch, record.nonce, record.fork), (Epoch(2), nonce_of(2), None));
-    let revision = b.store.revision(&Key::Reign);
+    let revision = b.store.revision(&Key::Lease);
     assert!(
-        written.txn().compare.contains(&(Key::Reign, revision)),
+        written.txn().compare.contains(&(Key::Lease, revision)),
         "the write must fail if the store has been rebuilt"
     );
     b.respond(&written);
@@ -235,10 +235,10 @@ fn recording_rollback_invalidates_pending_claims() {
     assert!(!is_unchanged(&store, &Key::Initialize), "a claim for the first epoch compares this record");
     write(
         &mut store,
-        [Record::Reign(lease_record(1, "a")), Record::Rule(quorum_record(1, "a", &["b", "c"]))],
+        [Record::Lease(lease_record(1, "a")), Record::Quorum(quorum_record(1, "a", &["b", "c"]))],
     );
-    assert!(!is_unchanged(&store, &Key::Rule), "every later claim compares the quorum record");
-    assert!(is_unchanged(&store, &Key::Reign), "only the leader writes the lease record");
+    assert!(!is_unchanged(&store, &Key::Quorum), "every later claim compares the quorum record");
+    assert!(is_unchanged(&store, &Key::Lease), "only the leader writes the lease record");
 }
 
 /// A store restored from an old backup, in which a member has recorded that epoch 4 existed.
@@ -254,7 +254,7 @@ fn report_is_repeated_after_a_second_rollback() {
     let mut b = Host::started(config("b"), state, rolled_back_store(), in_recovery(at(2, 200)));
     b.settle();
     b.store = store_led_by_a(2);
-    b.input(Input::News(WatchEvent::Interrupted));
+    b.input(Input::Watch(WatchEvent::Interrupted));
     b.settle();
     assert!(b.store.epochs.contains_key(&Epoch(4)));
 }
@@ -273,7 +273,7 @@ fn recorded_rollback_prevents_candidacy() {
     assert_eq!(b.node.deadline(b.now), None, "no election to wait for");
 
     let mut store = rolled_back_store();
-    store.reign = None;
+    store.lease = None;
     store.initialize = None;
     let empty = Host::started(config("c"), PersistentState::default(), store, Instance::Absent);
     assert_eq!((empty.role(), &empty.requests[..]), ("vacant", &[][..]), "no second cluster is bootstrapped");
@@ -290,7 +290,7 @@ fn epoch_record_before_the_first_read_is_not_a_rollback() {
 #[test]
 fn later_heartbeat_overrides_recorded_rollback() {
     let mut store = rolled_back_store();
-    write(&mut store, [Record::Beat(Heartbeat::new(Epoch(2), Lsn(210), nonce_of(2)))]);
+    write(&mut store, [Record::Heartbeat(Heartbeat::new(Epoch(2), Lsn(210), nonce_of(2)))]);
     let b = Host::started(config("b"), persistent_state("b", &[1, 2]), store, in_recovery(at(2, 200)));
     assert_eq!(b.node.needs_operator(), None);
     assert!(b.node.deadline(b.now).is_some(), "the election timer runs as usual");
@@ -336,7 +336,7 @@ fn persisted_highest_epoch_detects_rollback() {
     b.start();
     let why = NeedsOperator::StoreWentBack { seen: Epoch(3), found: Epoch(2) };
     assert_eq!(b.node.needs_operator(), Some(why));
-    assert_eq!(b.take_events(), [Event::Froze { why }]);
+    assert_eq!(b.take_events(), [Event::Halted { why }]);
 }
 
 #[test]
@@ -344,7 +344,7 @@ fn rejection_is_checked_for_rollback() {
     let mut b = Host::standby();
     b.switchover(None);
     let write = b.take_write();
-    b.input(Input::Answered(write.id, Response::Transact(TxnResult::Refused(view(1, 1)))));
+    b.input(Input::Response(write.id, Response::Transact(TxnResult::Refused(view(1, 1)))));
     assert_eq!(b.role(), "frozen");
 }
 
@@ -394,11 +394,11 @@ fn stopping_leader_finishes_stop_after_rollback() {
 #[test]
 fn heartbeat_rejected_by_rolled_back_store_ends_lease() {
     let mut a = Host::primary();
-    a.wake_for(Timer::Beat);
+    a.wake_for(Timer::Heartbeat);
     let heartbeat = a.take_heartbeat();
     let mut restored = a.store.clone();
     restored.as_of = Revision(restored.as_of.0 - 1);
-    a.input(Input::Answered(heartbeat.id, Response::Transact(TxnResult::Refused(restored))));
+    a.input(Input::Response(heartbeat.id, Response::Transact(TxnResult::Refused(restored))));
     assert_eq!(a.take_events(), [Event::LostLease { to: None }]);
     assert_eq!(a.node.lease(), None);
 }
@@ -406,7 +406,7 @@ fn heartbeat_rejected_by_rolled_back_store_ends_lease() {
 #[test]
 fn mismatched_heartbeat_response_is_ignored() {
     let mut a = Host::primary();
-    a.wake_for(Timer::Beat);
+    a.wake_for(Timer::Heartbeat);
     let heartbeat = a.take_heartbeat();
     let store = a.store.clone();
     assert_eq!(respond_with(&mut a, &heartbeat, store), []);
@@ -429,13 +429,13 @@ fn each_kind() -> Vec<Record> {
     let initialize = Initialize { by: "a".into(), boot: Incarnation(1), system: None, foreign: false };
     vec![
         Record::Initialize(initialize),
-        Record::Reign(lease_record(2, "a")),
+        Record::Lease(lease_record(2, "a")),
         heartbeat(2, 1),
-        Record::Rule(quorum_record(2, "a", &["b"])),
+        Record::Quorum(quorum_record(2, "a", &["b"])),
         Record::Switchover(Switchover { epoch: Epoch(2), to: None, refused: None }),
         Record::Leader(Leader { name: Some("a".into()) }),
         Record::Epoch(epoch_record(2, "a", None)),
-        Record::Pledge(wal_seal("b", 2, at(2, 1))),
+        Record::WalSeal(wal_seal("b", 2, at(2, 1))),
         Record::Member(member("b", 1)),
     ]
 }
@@ -473,7 +473,7 @@ fn view_merge_prefers_newer_records() {
     let changed = Versioned { revision: Revision(5), value: std::sync::Arc::new(member("b", 9)) };
     other.members.insert("b".into(), changed);
     let same = Versioned { revision: Revision(5), value: std::sync::Arc::new(lease_record(9, "x")) };
-    other.reign = Some(same);
+    other.lease = Some(same);
     assert_eq!(merged(old, other.clone()), other, "at equal revisions the read wins");
 }
 
@@ -482,18 +482,18 @@ fn only_release_triggers_probe() {
     let mut b = Host::standby();
     b.write_watched([heartbeat(2, 201)]);
     assert_eq!(b.op(), None);
-    b.write_watched([Record::Reign(LeaseRecord {
+    b.write_watched([Record::Lease(LeaseRecord {
         released: Some(Released { end: None, to: None }),
         ..lease_record(2, "a")
     })]);
-    assert_eq!(b.op(), Some(&Op::Look));
+    assert_eq!(b.op(), Some(&Op::Probe));
 }
 
 #[test]
 fn read_sent_before_interruption_is_repeated() {
     let mut b = Host::standby();
     let first = interrupted(&mut b);
-    assert_eq!(b.input(Input::News(WatchEvent::Interrupted)), [], "one at a time");
+    assert_eq!(b.input(Input::Watch(WatchEvent::Interrupted)), [], "one at a time");
     b.respond(&first);
     let second = b.take_read();
     b.respond(&second);
@@ -508,7 +508,7 @@ fn read_sent_before_newer_wal_is_repeated() {
     b.respond(&first);
     let second = b.take_read();
     assert_eq!(b.op(), None, "no decision is made meanwhile");
-    write(&mut b.store, [Record::Reign(lease_record(3, "c"))]);
+    write(&mut b.store, [Record::Lease(lease_record(3, "c"))]);
     b.respond(&second);
     assert_eq!(b.requests, []);
 }

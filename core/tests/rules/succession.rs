@@ -11,13 +11,13 @@ use primacy_core::{DataDirId, Epoch, Event, Input, Lsn, Nonce, Position, Span};
 fn position_is_probed_after_release() {
     let mut b = Host::standby();
     b.write_watched([release(Some(250), Some("b"))]);
-    assert_eq!(b.op(), Some(&Op::Look));
+    assert_eq!(b.op(), Some(&Op::Probe));
     assert_eq!(b.role(), "standby");
     let probe = b.take_operation();
     b.postgres = at_position(at(2, 250));
     b.complete(&probe);
     assert_eq!(b.role(), "claiming");
-    assert!(b.take_events().contains(&Event::Stands {
+    assert!(b.take_events().contains(&Event::ClaimsLease {
         epoch: Epoch(3),
         right: Eligibility::HandedOver,
         position: at(2, 250)
@@ -99,7 +99,7 @@ fn other_complete_standby_claims_in_its_turn() {
 /// Member `a` running as a standby at 2/200. It wrote the current quorum record.
 fn old_leader(lease_record: LeaseRecord) -> Host {
     let mut store = store_led_by_a(2);
-    write(&mut store, [Record::Reign(lease_record)]);
+    write(&mut store, [Record::Lease(lease_record)]);
     let mut a = Host::started(config("a"), persistent_state("a", &[1, 2]), store, in_recovery(at(2, 200)));
     if let Some(again) = a.in_flight.take() {
         a.complete(&again);
@@ -121,7 +121,7 @@ fn last_leader_yields_to_switchover_target() {
     let read = a.take_read();
     a.respond(&read);
     assert_eq!(a.role(), "claiming");
-    assert!(a.take_events().contains(&Event::Stands {
+    assert!(a.take_events().contains(&Event::ClaimsLease {
         epoch: Epoch(3),
         right: Eligibility::Leader,
         position: at(2, 200)
@@ -146,7 +146,7 @@ fn last_leader_goes_first_after_successor_gives_up() {
     let released_lease = LeaseRecord { released, ..lease_record(3, "b") };
     assert_eq!(old_leader(released_lease.clone()).role(), "claiming");
     let mut store = store_led_by_a(2);
-    write(&mut store, [Record::Reign(released_lease)]);
+    write(&mut store, [Record::Lease(released_lease)]);
     let c = Host::started(config("c"), persistent_state("c", &[1, 2]), store, in_recovery(at(2, 199)));
     assert_eq!(election_at(&c), Some(START + secs(1)));
 }
@@ -183,7 +183,7 @@ fn last_leader_that_lost_wal_competes_normally() {
 fn reelected_leader_that_lost_wal_may_retry() {
     let mut store = store_led_by_a(2);
     let again = Record::Epoch(epoch_record(3, "a", None));
-    write(&mut store, [Record::Reign(lease_record(3, "a")), again, heartbeat(3, 900_000_000)]);
+    write(&mut store, [Record::Lease(lease_record(3, "a")), again, heartbeat(3, 900_000_000)]);
     let mut a = Host::started(config("a"), persistent_state("a", &[1, 2, 3]), store, in_recovery(at(3, 210)));
     a.settle_until("claiming");
     assert_eq!(a.role(), "claiming");
@@ -203,7 +203,7 @@ fn wal_written_before_activation_is_not_published() {
     b.pass_retry_delay();
     b.settle();
     assert!(
-        b.store.reign.as_ref().is_some_and(|lease_record| lease_record.released.is_some()),
+        b.store.lease.as_ref().is_some_and(|lease_record| lease_record.released.is_some()),
         "the lease is released"
     );
     assert_eq!(published(&b.store), 200);
@@ -213,7 +213,7 @@ fn wal_written_before_activation_is_not_published() {
 fn unactivated_leader_republishes_its_switch_point() {
     let mut store = store_led_by_a(2);
     let again = Record::Epoch(epoch_record(3, "a", None));
-    write(&mut store, [Record::Reign(lease_record(3, "a")), again, heartbeat(3, 150)]);
+    write(&mut store, [Record::Lease(lease_record(3, "a")), again, heartbeat(3, 150)]);
     let mut a = Host::started(config("a"), persistent_state("a", &[1, 2, 3]), store, in_recovery(at(3, 250)));
     a.settle_until("claiming");
     assert_eq!(a.take_claim().put()[1], heartbeat(4, 200), "timeline 3 began at this position");
@@ -226,9 +226,9 @@ fn promoted_without_activation(lineage: &[u32]) -> Host {
     let released = Some(Released { end: None, to: None });
     write(
         &mut store,
-        [Record::Rule(quorum_record(2, "a", &["b"])), Record::Epoch(epoch_record(3, "b", None))],
+        [Record::Quorum(quorum_record(2, "a", &["b"])), Record::Epoch(epoch_record(3, "b", None))],
     );
-    write(&mut store, [Record::Reign(LeaseRecord { released, ..lease_record(3, "b") }), heartbeat(3, 200)]);
+    write(&mut store, [Record::Lease(LeaseRecord { released, ..lease_record(3, "b") }), heartbeat(3, 200)]);
     Host::new(config("b"), persistent_state("b", lineage), store, in_recovery(at(3, 250)))
 }
 
@@ -240,7 +240,7 @@ fn unactivated_promoted_member_can_be_reelected() {
     b.settle_until("candidate");
     b.wake_at(b.now + secs(2));
     b.settle_until("claiming");
-    let pledged = b.store.pledges[&"b".into()].position;
+    let pledged = b.store.wal_seals[&"b".into()].position;
     assert_eq!(pledged, at(2, 200), "WAL written before activation does not improve the rank");
     b.settle();
     assert_eq!(b.role(), "primary");
@@ -254,7 +254,7 @@ fn advanced_since_last_probe() -> Host {
     let mut store = store_led_by_a(2);
     write(
         &mut store,
-        [Record::Reign(lease_record(3, "a")), Record::Epoch(epoch_record(3, "a", None)), heartbeat(3, 200)],
+        [Record::Lease(lease_record(3, "a")), Record::Epoch(epoch_record(3, "a", None)), heartbeat(3, 200)],
     );
     let mut b = Host::new(config("b"), persistent_state("b", &[1, 2]), store, in_recovery(at(2, 200)));
     b.start();
@@ -277,7 +277,7 @@ fn new_leader_records_switch_points_it_followed_unobserved() {
     let mut b = advanced_since_last_probe();
     b.acknowledge_arms();
     let promote = b.take_operation();
-    b.input(Input::News(WatchEvent::Interrupted));
+    b.input(Input::Watch(WatchEvent::Interrupted));
     let read = b.take_read();
     b.complete(&promote);
     let activation = b.take_heartbeat();
@@ -300,7 +300,7 @@ fn last_leader_needs_its_original_data_dir() {
     let mut store = store_led_by_a(2);
     let mut state = quorum_record(2, "a", &["b"]);
     state.leader_copy = DataDirId(1);
-    write(&mut store, [Record::Rule(state)]);
+    write(&mut store, [Record::Quorum(state)]);
     let mut a = Host::new(config("a"), persistent_state("a", &[1, 2]), store, in_recovery(at(2, 200)));
     a.start();
     assert_eq!((a.role(), election_at(&a)), ("standby", None));
@@ -310,7 +310,7 @@ fn last_leader_needs_its_original_data_dir() {
 fn heartbeat_of_any_epoch_resets_expiry() {
     let mut b = Host::standby();
     b.advance(secs(4));
-    b.write_watched([Record::Beat(Heartbeat::new(Epoch(1), Lsn(1), Nonce(0)))]);
+    b.write_watched([Record::Heartbeat(Heartbeat::new(Epoch(1), Lsn(1), Nonce(0)))]);
     assert_eq!(election_at(&b), Some(START + secs(4) + TTL), "any change of the record counts");
 }
 
@@ -321,9 +321,9 @@ fn switchover_target_needs_leaders_epoch_in_lineage() {
     let released = Some(Released { end: Some(Lsn(200)), to: Some("b".into()) });
     write(
         &mut store,
-        [Record::Epoch(epoch_record(2, "c", None)), Record::Rule(quorum_record(2, "c", &["a", "b"]))],
+        [Record::Epoch(epoch_record(2, "c", None)), Record::Quorum(quorum_record(2, "c", &["a", "b"]))],
     );
-    write(&mut store, [Record::Reign(LeaseRecord { released, ..lease_record(2, "c") })]);
+    write(&mut store, [Record::Lease(LeaseRecord { released, ..lease_record(2, "c") })]);
     let then = |lineage: &[u32]| {
         let mut b = Host::started(
             config("b"),

@@ -7,7 +7,7 @@ use crate::sync_replication::{restarted_leader, sync_config, sync_primary, sync_
 use primacy_core::inquiry::{Answer, Question};
 use primacy_core::store::{Member, Record, WatchEvent};
 use primacy_core::successor::{ANSWER_LIFETIME, BACKLOG_MARGIN, Candidacy};
-use primacy_core::{Command, Config, DataDirId, Input, Lsn, Span, Timer};
+use primacy_core::{Command, Config, DataDirId, Input, Lsn, Span};
 
 /// Lets the health timeout expire while no other member answers.
 fn hung(mut a: Host) -> Host {
@@ -101,7 +101,7 @@ fn only_a_running_standby_with_access_to_the_store_is_a_candidate() {
     assert_eq!(Host::standby().node.candidacy(0), Some(Candidacy::new(Lsn(200))));
     let changes: [fn(&mut Host) -> Vec<_>; 3] = [
         |b| b.observe(stopped(at(2, 200))),
-        |b| b.input(Input::News(WatchEvent::Interrupted)),
+        |b| b.input(Input::Watch(WatchEvent::Interrupted)),
         |b| b.command(Command::Shutdown),
     ];
     for change in changes {
@@ -115,8 +115,8 @@ fn only_a_running_standby_with_access_to_the_store_is_a_candidate() {
 fn a_large_replay_backlog_yields_only_to_an_equal_position() {
     let delay = |backlog: u64, rival_end: u64| {
         let mut b = Host::standby();
-        b.step(primacy_core::Message::ReplayBacklog(backlog));
-        b.write_watched([Record::Pledge(wal_seal("c", 2, at(2, rival_end)))]);
+        b.step(primacy_core::Input::ReplayBacklog(backlog));
+        b.write_watched([Record::WalSeal(wal_seal("c", 2, at(2, rival_end)))]);
         b.wake_at(b.node.unchanged_since() + secs(5));
         let started = b.now;
         b.settle();

@@ -3,14 +3,14 @@
 use crate::host::*;
 use primacy_core::instance::Op;
 use primacy_core::store::Record;
-use primacy_core::{Action, Config, Epoch, Input, Notice, Span, Timer};
+use primacy_core::{Config, Epoch, Event, Input, Output, Span, Timer};
 
 const TIMEOUT: Span = secs(30);
 
 /// The asynchronous primary `a` with these electable standbys, and failsafe mode.
 fn leader(standbys: &[&str]) -> Host {
     let mut a = Host::primary_with(Config { failsafe: true, health_age: Span::ZERO, ..config("a") });
-    a.write_watched([Record::Rule(quorum_record(2, "a", standbys))]);
+    a.write_watched([Record::Quorum(quorum_record(2, "a", standbys))]);
     a.with_options(|options| options.suspend_timeout = Some(TIMEOUT))
 }
 
@@ -26,9 +26,9 @@ fn suspend(a: &mut Host) {
 fn guard_is_asked_to_keep_the_suspension_for_the_timeout() {
     let mut a = leader(&["b"]);
     let kill_deadline = a.kill_deadline();
-    let actions = a.node.step(kill_deadline, Input::Wake.into());
-    assert!(actions.contains(&Action::Suspend { epoch: Epoch(2), until: kill_deadline + TIMEOUT }));
-    assert!(actions.contains(&Action::Report(Notice::PrimarySuspended { timeout: TIMEOUT })));
+    let actions = a.node.step(kill_deadline, Input::Wake);
+    assert!(actions.contains(&Output::Suspend { epoch: Epoch(2), until: kill_deadline + TIMEOUT }));
+    assert!(actions.contains(&Output::Event(Event::PrimarySuspended { timeout: TIMEOUT })));
     a.wake_at(kill_deadline + TIMEOUT);
     assert_eq!((a.node.lease(), a.op()), (None, Some(&Op::Kill)));
 }
@@ -48,7 +48,7 @@ fn heartbeat_after_a_claim_kills() {
     let mut a = leader(&["b"]);
     suspend(&mut a);
     let heartbeat = a.take_heartbeat();
-    a.write_unwatched([Record::Reign(lease_record(3, "b"))]);
+    a.write_unwatched([Record::Lease(lease_record(3, "b"))]);
     a.respond(&heartbeat);
     assert_eq!((a.node.lease(), a.op()), (None, Some(&Op::Kill)));
 }

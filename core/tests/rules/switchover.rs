@@ -1,8 +1,8 @@
 //! Switchover: a planned move of the primary to another member.
 
 use crate::host::*;
-use primacy_core::effect::Reply;
 use primacy_core::instance::{Failure, Instance, Op};
+use primacy_core::output::Reply;
 use primacy_core::store::{Key, LeaseRecord, Member, Record, Refusal, Released, Switchover, Txn, WatchEvent};
 use primacy_core::{DataDirId, Epoch, Event, Input, RequestId, Timer};
 
@@ -18,7 +18,7 @@ fn replied(reply: Reply) -> [(RequestId, Reply); 1] {
 fn any_member_stores_request_for_current_epoch() {
     let mut b = Host::standby();
     b.switchover(Some("c"));
-    let revisions = [Key::Switchover, Key::Reign].map(|key| (key.clone(), b.store.revision(&key)));
+    let revisions = [Key::Switchover, Key::Lease].map(|key| (key.clone(), b.store.revision(&key)));
     let put = vec![Record::Switchover(switchover_request(Some("c")))];
     assert_eq!(b.take_write().txn(), &Txn { compare: revisions.to_vec(), put });
     assert_eq!(b.take_replies(), [], "there is no result yet");
@@ -27,7 +27,7 @@ fn any_member_stores_request_for_current_epoch() {
 #[test]
 fn request_is_not_written_from_stale_view() {
     let mut b = Host::standby();
-    b.input(Input::News(WatchEvent::Interrupted));
+    b.input(Input::Watch(WatchEvent::Interrupted));
     b.switchover(None);
     let read = b.take_read();
     assert_eq!(b.requests, []);
@@ -41,7 +41,7 @@ fn request_with_unknown_outcome_is_verified_and_resent() {
     b.switchover(None);
     let lost = b.take_write();
     b.time_out(&lost);
-    b.wake_for(Timer::Again);
+    b.wake_for(Timer::Retry);
     let read = b.take_read();
     b.respond(&read);
     let again = b.take_write();
@@ -55,9 +55,9 @@ fn replies_when_successor_is_activated() {
     let mut b = Host::standby();
     b.switchover(None);
     b.settle();
-    b.write_watched([Record::Reign(lease_record(3, "c")), heartbeat(3, 1)]);
+    b.write_watched([Record::Lease(lease_record(3, "c")), heartbeat(3, 1)]);
     assert_eq!(b.take_replies(), [], "elected, but not activated");
-    b.write_watched([Record::Rule(quorum_record(3, "c", &["a", "b"]))]);
+    b.write_watched([Record::Quorum(quorum_record(3, "c", &["a", "b"]))]);
     assert_eq!(b.take_replies(), replied(Reply::SwitchedTo("c".into())));
 }
 
@@ -138,9 +138,9 @@ fn switchover_needs_a_primary() {
     };
     let released = Some(Released { end: None, to: None });
     assert!(!no_primary(vec![heartbeat(2, 1)]));
-    assert!(no_primary(vec![Record::Reign(lease_record(3, "c"))]), "not activated yet");
+    assert!(no_primary(vec![Record::Lease(lease_record(3, "c"))]), "not activated yet");
     assert!(
-        no_primary(vec![Record::Reign(LeaseRecord { released, ..lease_record(2, "a") })]),
+        no_primary(vec![Record::Lease(LeaseRecord { released, ..lease_record(2, "a") })]),
         "the lease is released"
     );
     let mut a = Host::empty("a");
@@ -228,10 +228,10 @@ fn under_heavy_writes_the_target_only_has_to_reach_the_position_of_the_request()
 #[test]
 fn lag_does_not_remove_a_standby_from_the_election_quorum() {
     let mut a = Host::primary_of(&[("b", 200), ("c", 200)]);
-    let before = a.store.rule.clone();
+    let before = a.store.quorum_record.clone();
     a.observe(writable(at(2, 1 << 30), &[("b", 200), ("c", 1 << 30)]));
     a.settle();
-    assert_eq!(a.store.rule, before);
+    assert_eq!(a.store.quorum_record, before);
 }
 
 #[test]
@@ -253,7 +253,7 @@ fn ineligible_target_is_refused() {
 #[test]
 fn recloned_target_is_listed_before_evaluation() {
     let mut a = Host::primary_of(&[("b", 200)]);
-    a.wake_for(Timer::Beat);
+    a.wake_for(Timer::Heartbeat);
     let heartbeat = a.take_heartbeat();
     a.write_watched([
         Record::Member(Member { copy: DataDirId(1), ..member("b", 1) }),
@@ -332,7 +332,10 @@ fn switchover_is_checkpoint_stop_and_release() {
     assert!(events.contains(&Event::HandsOver { to: Some("b".into()) }), "{events:?}");
     assert!(events.contains(&Event::Released { clean: true }), "{events:?}");
     assert_eq!(a.take_replies(), [], "no member has taken the lease yet");
-    a.write_watched([Record::Reign(lease_record(3, "b")), Record::Rule(quorum_record(3, "b", &["a", "c"]))]);
+    a.write_watched([
+        Record::Lease(lease_record(3, "b")),
+        Record::Quorum(quorum_record(3, "b", &["a", "c"])),
+    ]);
     assert_eq!(a.take_replies(), replied(Reply::SwitchedTo("b".into())));
 }
 
@@ -374,7 +377,7 @@ fn target_lost_during_checkpoint_is_refused() {
 #[test]
 fn postponed_switchover_is_refused_and_can_be_requested_again() {
     let (mut a, checkpoint) = checkpointing();
-    a.step(primacy_core::Message::PostponeSwitchover);
+    a.step(primacy_core::Input::PostponeSwitchover);
     assert!(!a.node.is_preparing_switchover());
     a.complete(&checkpoint);
     a.settle();
@@ -390,7 +393,7 @@ fn postponed_switchover_is_refused_and_can_be_requested_again() {
 fn exit_is_not_postponed() {
     let (mut a, checkpoint) = checkpointing();
     a.command(primacy_core::Command::Shutdown);
-    a.step(primacy_core::Message::PostponeSwitchover);
+    a.step(primacy_core::Input::PostponeSwitchover);
     a.complete(&checkpoint);
     assert!(a.take_events().contains(&Event::HandsOver { to: Some("b".into()) }));
 }
@@ -413,7 +416,7 @@ fn switchover_waits_for_known_postgres_state() {
     a.postgres = before;
     a.pass_retry_delay();
     let probe = a.take_operation();
-    assert_eq!(probe.operation.op, Op::Look);
+    assert_eq!(probe.operation.op, Op::Probe);
     a.complete(&probe);
     let again = a.take_operation();
     a.complete(&again);
@@ -432,7 +435,7 @@ fn crash_during_checkpoint_restarts_before_switchover() {
 #[test]
 fn switchover_waits_for_pending_quorum_write() {
     let mut a = Host::primary_of(&[("b", 200), ("c", 200)]);
-    a.wake_for(Timer::Beat);
+    a.wake_for(Timer::Heartbeat);
     let before = a.take_heartbeat();
     a.write_watched([Record::Member(Member { copy: DataDirId(1), ..member("c", 1) })]);
     a.respond(&before);
@@ -441,7 +444,7 @@ fn switchover_waits_for_pending_quorum_write() {
     let listing = a.take_heartbeat();
     a.time_out(&listing);
     assert_eq!(a.op(), None, "its outcome is unknown");
-    a.wake_for(Timer::Beat);
+    a.wake_for(Timer::Heartbeat);
     let again = a.take_heartbeat();
     a.respond(&again);
     assert_eq!(a.op(), Some(&Op::Checkpoint));

@@ -5,7 +5,7 @@ use primacy_core::event::Eligibility;
 use primacy_core::instance::{Failure, Instance, Op, PersistentState};
 use primacy_core::quorum::SyncStandbys;
 use primacy_core::store::{Key, Member, QuorumRecord, Record, WalSeal};
-use primacy_core::{Command, Config, DataDirId, Effect, Epoch, Event, Strict, Timer};
+use primacy_core::{Command, Config, DataDirId, Epoch, Event, Output, Strict, Timer};
 
 /// The configuration of `a` with one synchronous standby.
 pub fn sync_config() -> Config {
@@ -52,12 +52,12 @@ fn active_primary() -> Host {
 /// A restarted agent of leader `a` that finds this quorum record and this PostgreSQL.
 pub fn restarted_leader(config: Config, quorum_record: QuorumRecord, instance: Instance) -> Host {
     let mut store = store_led_by_a(2);
-    write(&mut store, [Record::Rule(quorum_record)]);
+    write(&mut store, [Record::Quorum(quorum_record)]);
     Host::started(config, persistent_state("a", &[1, 2]), store, instance)
 }
 
 pub fn stored_quorum(host: &Host) -> QuorumRecord {
-    QuorumRecord::clone(&host.store.rule.as_ref().expect("a quorum record").value)
+    QuorumRecord::clone(&host.store.quorum_record.as_ref().expect("a quorum record").value)
 }
 
 #[test]
@@ -83,7 +83,7 @@ fn turning_synchronous_mode_off_waits_for_an_unconfirmed_activation() {
         let mut a = promoted(sync_config());
         a.observe(sync_primary(100, &[("b", 100)], SyncStandbys::block_commits()));
         let activation = a.take_heartbeat();
-        assert!(activation.put().contains(&Record::Rule(sync_quorum(1, &["b"]))));
+        assert!(activation.put().contains(&Record::Quorum(sync_quorum(1, &["b"]))));
         a.reconfigure(config("a"));
         assert_eq!(a.op(), None, "b could replace a early while a acknowledges commits on its own");
         if is_applied {
@@ -198,7 +198,7 @@ fn restarted_primary_blocks_clients_until_standby_catches_up() {
     assert!(!a.node.is_primary(a.now), "b is electable and may lack the WAL");
     a.observe(sync_primary(120, &[("b", 120)], SyncStandbys::block_commits()));
     let heartbeat = a.take_heartbeat();
-    assert!(heartbeat.txn().put.contains(&Record::Rule(sync_quorum(1, &["b", "c"]))));
+    assert!(heartbeat.txn().put.contains(&Record::Quorum(sync_quorum(1, &["b", "c"]))));
     assert!(!a.node.is_primary(a.now), "c is electable until the record is stored, and may lack the WAL");
     a.respond(&heartbeat);
     a.settle();
@@ -319,7 +319,7 @@ fn quorum_write_compares_member_data_dirs() {
     let mut a = promoted(sync_config());
     a.observe(sync_primary(100, &[("b", 100)], SyncStandbys::block_commits()));
     let heartbeat = a.take_heartbeat();
-    assert!(heartbeat.txn().put.contains(&Record::Rule(sync_quorum(1, &["b"]))));
+    assert!(heartbeat.txn().put.contains(&Record::Quorum(sync_quorum(1, &["b"]))));
     a.write_unwatched([Record::Member(Member { copy: DataDirId(9), ..member("b", 1) })]);
     a.respond(&heartbeat);
     assert_eq!(stored_quorum(&a).epoch, Epoch(1), "the transaction was rejected");
@@ -340,7 +340,7 @@ fn candidate(name: &str, change: impl Fn(Config) -> Config) -> Host {
 
 fn candidate_under(quorum_record: QuorumRecord, name: &str, change: impl Fn(Config) -> Config) -> Host {
     let mut store = store_led_by_a(2);
-    write(&mut store, [Record::Rule(quorum_record)]);
+    write(&mut store, [Record::Quorum(quorum_record)]);
     let config = change(Config { acks: 1, ..config(name) });
     let mut host = Host::new(config, persistent_state(name, &[1, 2]), store, stopped(at(2, 200)));
     host.start();
@@ -358,7 +358,7 @@ fn sealed_candidate(name: &str, change: impl Fn(Config) -> Config) -> Host {
 
 fn store_seal(mut host: Host) -> Host {
     let close = host.take_operation();
-    assert_eq!((close.operation.op.clone(), close.operation.saved.pledged), (Op::CloseSources, Epoch(2)));
+    assert_eq!((close.operation.op.clone(), close.operation.saved.sealed), (Op::CloseSources, Epoch(2)));
     host.complete(&close);
     let write = host.take_write();
     host.take_events();
@@ -371,18 +371,18 @@ fn claim_requires_enough_wal_seals() {
     let mut b = sealed_candidate("b", |config| config);
     b.wake_at(START + secs(60));
     assert!(b.requests.is_empty());
-    b.write_watched([Record::Pledge(wal_seal("c", 2, at(2, 190)))]);
+    b.write_watched([Record::WalSeal(wal_seal("c", 2, at(2, 190)))]);
     let claim = b.take_claim();
     for name in ["b", "c"] {
-        let key = Key::Pledge(name.into());
+        let key = Key::WalSeal(name.into());
         assert!(claim.txn().compare.contains(&(key.clone(), b.store.revision(&key))));
     }
     assert!(matches!(
         b.take_events()[..],
-        [Event::LacksPledges { have: 1, needed: 2 }, Event::Stands { right: Eligibility::Pledged, .. }]
+        [Event::LacksWalSeals { have: 1, needed: 2 }, Event::ClaimsLease { right: Eligibility::Sealed, .. }]
     ));
     // The seal of `c` is withdrawn before the claim reaches the store.
-    b.write_unwatched([Record::Pledge(WalSeal { held: false, ..wal_seal("c", 2, at(2, 190)) })]);
+    b.write_unwatched([Record::WalSeal(WalSeal { held: false, ..wal_seal("c", 2, at(2, 190)) })]);
     b.respond(&claim);
     assert_eq!((b.role(), b.store.epoch()), ("candidate", Epoch(2)));
 }
@@ -390,7 +390,7 @@ fn claim_requires_enough_wal_seals() {
 #[test]
 fn candidate_behind_another_seal_does_not_claim() {
     let mut b = sealed_candidate("b", |config| config);
-    b.write_watched([Record::Pledge(wal_seal("c", 2, at(2, 210)))]);
+    b.write_watched([Record::WalSeal(wal_seal("c", 2, at(2, 210)))]);
     b.wake_at(START + secs(60));
     assert!(b.requests.is_empty());
 }
@@ -398,17 +398,17 @@ fn candidate_behind_another_seal_does_not_claim() {
 #[test]
 fn sufficient_seals_report_no_shortage() {
     let mut b = candidate("b", |config| config);
-    b.write_watched([Record::Pledge(wal_seal("c", 2, at(2, 190)))]);
+    b.write_watched([Record::WalSeal(wal_seal("c", 2, at(2, 190)))]);
     let mut b = store_seal(b);
     b.take_claim();
-    assert!(matches!(b.take_events()[..], [Event::Stands { right: Eligibility::Pledged, .. }]));
+    assert!(matches!(b.take_events()[..], [Event::ClaimsLease { right: Eligibility::Sealed, .. }]));
 }
 
 #[test]
 fn eligible_candidate_waits_for_better_one() {
     let mut b = candidate_under(sync_quorum(2, &["b", "c", "d"]), "b", |config| config);
     b.write_watched(
-        [("c", 210), ("d", 190)].map(|(name, lsn)| Record::Pledge(wal_seal(name, 2, at(2, lsn)))),
+        [("c", 210), ("d", 190)].map(|(name, lsn)| Record::WalSeal(wal_seal(name, 2, at(2, lsn)))),
     );
     let mut b = store_seal(b);
     assert!(b.requests.is_empty());
@@ -429,7 +429,7 @@ fn async_quorum_write_ignores_member_records() {
     a.write_watched([Record::Member(Member { copy: DataDirId(9), ..member("b", 1) })]);
     a.observe(writable(at(2, 200), &[("b", 200)]));
     let heartbeat = a.take_heartbeat();
-    assert!(heartbeat.txn().put.iter().any(|record| matches!(record, Record::Rule(_))));
+    assert!(heartbeat.txn().put.iter().any(|record| matches!(record, Record::Quorum(_))));
     assert!(heartbeat.txn().compare.iter().all(|(key, _)| !matches!(key, Key::Member(_))));
 }
 
@@ -441,7 +441,7 @@ fn unfit_candidate(change: impl Fn(Config) -> Config, full: bool) -> Host {
     b.complete(&close);
     let write = b.take_write();
     b.respond(&write);
-    b.write_watched([Record::Pledge(wal_seal("c", 2, at(2, 190)))]);
+    b.write_watched([Record::WalSeal(wal_seal("c", 2, at(2, 190)))]);
     b
 }
 
@@ -449,7 +449,7 @@ fn unfit_candidate(change: impl Fn(Config) -> Config, full: bool) -> Host {
 fn member_with_full_disk_seals_and_claims_last() {
     let mut b = unfit_candidate(|config| config, true);
     assert!(b.requests.is_empty());
-    b.wake_for(Timer::Again);
+    b.wake_for(Timer::Retry);
     assert_eq!(b.now, START + secs(9));
     b.take_claim();
 }
@@ -464,11 +464,11 @@ fn nofailover_member_still_seals() {
 #[test]
 fn seal_older_than_quorum_record_does_not_count() {
     let mut b = sealed_candidate("b", |config| config);
-    b.write_unwatched([Record::Pledge(wal_seal("c", 2, at(2, 190)))]);
-    let quorum_record = QuorumRecord::clone(&b.store.rule.as_ref().unwrap().value);
-    b.write_watched([Record::Rule(quorum_record)]);
+    b.write_unwatched([Record::WalSeal(wal_seal("c", 2, at(2, 190)))]);
+    let quorum_record = QuorumRecord::clone(&b.store.quorum_record.as_ref().unwrap().value);
+    b.write_watched([Record::Quorum(quorum_record)]);
     assert!(
-        matches!(b.take_write().txn().put[..], [Record::Pledge(_)]),
+        matches!(b.take_write().txn().put[..], [Record::WalSeal(_)]),
         "the candidate writes its own seal again"
     );
 }
@@ -479,7 +479,7 @@ fn seal_older_than_quorum_record_does_not_count() {
 fn seal_of_previous_data_dir_does_not_count() {
     let mut b = sealed_candidate("b", |config| config);
     b.write_watched([Record::Member(Member { copy: DataDirId(9), ..member("c", 1) })]);
-    b.write_watched([Record::Pledge(wal_seal("c", 2, at(2, 190)))]);
+    b.write_watched([Record::WalSeal(wal_seal("c", 2, at(2, 190)))]);
     b.wake_at(START + secs(9));
     assert_eq!((b.role(), b.requests.len()), ("candidate", 0));
 }
@@ -630,7 +630,7 @@ fn async_successor_of_sync_leader_lists_only_complete_standbys() {
     let mut store = store_led_by_a(1);
     let mut quorum_record = sync_quorum(1, &["b", "c"]);
     quorum_record.epoch = Epoch(1);
-    write(&mut store, [Record::Rule(quorum_record)]);
+    write(&mut store, [Record::Quorum(quorum_record)]);
     let strict = Config { strict: Strict::On, ..config("a") };
     let mut a = Host::new(strict, persistent_state("a", &[1]), store, stopped(at(1, 100)));
     a.start();
@@ -675,7 +675,7 @@ fn sync_standbys_are_fixed_while_quorum_write_is_pending() {
     a.complete(&require);
     a.observe(sync_primary(130, &[("c", 130)], sync_standbys(1, &["c"])));
     let heartbeat = a.take_heartbeat();
-    assert!(heartbeat.txn().put.contains(&Record::Rule(sync_quorum(1, &["c"]))));
+    assert!(heartbeat.txn().put.contains(&Record::Quorum(sync_quorum(1, &["c"]))));
     a.observe(sync_primary(140, &[("b", 140), ("c", 140)], sync_standbys(1, &["c"])));
     assert_eq!(a.op(), None);
     a.time_out(&heartbeat);
@@ -713,7 +713,7 @@ fn switchover_defers_sync_standby_changes() {
     a.advance(secs(2));
     let effects = a.respond(&switchover_request);
     let operations = effects.iter().filter_map(|effect| match effect {
-        Effect::Postgres(_, operation) => Some(&operation.op),
+        Output::Postgres(_, operation) => Some(&operation.op),
         _ => None,
     });
     assert!(operations.eq([&Op::Checkpoint]), "{effects:?}");
@@ -739,7 +739,7 @@ fn failing_sync_change_does_not_block_finishing_promotion() {
         a.fail(&require, Failure::TimedOut);
         a.pass_retry_delay();
     }
-    assert_eq!(a.op(), Some(&Op::Settle), "runs during the growing retry delay");
+    assert_eq!(a.op(), Some(&Op::FinishPromotion), "runs during the growing retry delay");
 }
 
 #[test]
@@ -774,7 +774,7 @@ fn settles_for_fewer_sync_standbys_after_grace_period() {
 #[test]
 fn follower_of_unactivated_leader_needs_no_seals() {
     let mut store = store_led_by_a(2);
-    write(&mut store, [Record::Rule(QuorumRecord { epoch: Epoch(1), ..sync_quorum(1, &["c"]) })]);
+    write(&mut store, [Record::Quorum(QuorumRecord { epoch: Epoch(1), ..sync_quorum(1, &["c"]) })]);
     let mut b = Host::new(
         Config { acks: 1, ..config("b") },
         persistent_state("b", &[1, 2]),
@@ -789,14 +789,14 @@ fn follower_of_unactivated_leader_needs_no_seals() {
     assert!(
         b.take_events()
             .iter()
-            .any(|event| matches!(event, Event::Stands { right: Eligibility::Complete, .. }))
+            .any(|event| matches!(event, Event::ClaimsLease { right: Eligibility::Complete, .. }))
     );
 }
 
 #[test]
 fn wal_received_before_sealing_can_make_candidate_complete() {
     let mut store = store_led_by_a(2);
-    write(&mut store, [Record::Rule(QuorumRecord { epoch: Epoch(1), ..sync_quorum(1, &["b", "c"]) })]);
+    write(&mut store, [Record::Quorum(QuorumRecord { epoch: Epoch(1), ..sync_quorum(1, &["b", "c"]) })]);
     let mut b = Host::new(
         Config { acks: 1, ..config("b") },
         persistent_state("b", &[1, 2]),
@@ -816,15 +816,15 @@ fn wal_received_before_sealing_can_make_candidate_complete() {
 
 #[test]
 fn possibly_pending_seal_is_withdrawn_before_following() {
-    let saved = PersistentState { pledged: Epoch(2), ..persistent_state("b", &[1, 2]) };
+    let saved = PersistentState { sealed: Epoch(2), ..persistent_state("b", &[1, 2]) };
     let mut b = Host::started(config("b"), saved, store_led_by_a(2), in_recovery(at(2, 150)));
     assert_eq!(b.op(), None);
     let withdrawal = b.take_write();
     assert!(matches!(
         &withdrawal.txn().put[..],
-        [Record::Pledge(WalSeal { held: false, epoch: Epoch(2), .. })]
+        [Record::WalSeal(WalSeal { held: false, epoch: Epoch(2), .. })]
     ));
-    let lease_record = (Key::Reign, b.store.revision(&Key::Reign));
+    let lease_record = (Key::Lease, b.store.revision(&Key::Lease));
     assert!(
         withdrawal.txn().compare.contains(&lease_record),
         "after a new election the withdrawal must fail"
@@ -837,7 +837,7 @@ fn possibly_pending_seal_is_withdrawn_before_following() {
     let again = b.take_write();
     b.respond(&again);
     assert_eq!(b.op(), Some(&Op::Follow("a".into())));
-    assert_eq!(b.take_operation().operation.saved.pledged, Epoch(0));
+    assert_eq!(b.take_operation().operation.saved.sealed, Epoch(0));
 }
 
 #[test]

@@ -15,7 +15,7 @@ fn strict(acks: usize) -> Config {
 /// A store in which `a` leads epoch 2 and waits for all of these standbys.
 fn store_with(standbys: &[&str]) -> View {
     let mut store = store_led_by_a(2);
-    write(&mut store, [Record::Rule(sync_quorum(standbys.len(), standbys))]);
+    write(&mut store, [Record::Quorum(sync_quorum(standbys.len(), standbys))]);
     store
 }
 
@@ -117,7 +117,7 @@ fn recloned_or_excluded_former_leader_does_not_count() {
 fn former_leader_lacks_wal_of_unactivated_epoch() {
     let mut store = store_with(&["b"]);
     let epoch = Record::Epoch(epoch_record(3, "c", Some(fork_of(3))));
-    write(&mut store, [epoch, Record::Reign(lease_record(3, "c")), heartbeat(3, 300)]);
+    write(&mut store, [epoch, Record::Lease(lease_record(3, "c")), heartbeat(3, 300)]);
     assert_rejects_clients(&mut promoted_from(strict(1), store, &[1, 2, 3], at(3, 300)));
 }
 

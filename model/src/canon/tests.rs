@@ -211,7 +211,7 @@ fn remaining_lease_time_matters() {
 #[test]
 fn leader_and_nonce_matter() {
     let change = |world: &mut World, change: fn(&mut primacy_core::store::LeaseRecord)| {
-        let lease = Arc::make_mut(&mut world.store.view).reign.as_mut().expect("a lease record");
+        let lease = Arc::make_mut(&mut world.store.view).lease.as_mut().expect("a lease record");
         change(Arc::make_mut(&mut lease.value));
     };
     assert!(is_visible(|world| change(world, |lease| lease.holder = "b".into())));
@@ -222,7 +222,7 @@ fn leader_and_nonce_matter() {
 fn unseen_revision_matters() {
     assert!(is_visible(|world| {
         let view = Arc::make_mut(&mut world.store.view);
-        view.beat.as_mut().expect("a heartbeat").revision.0 += 1;
+        view.heartbeat.as_mut().expect("a heartbeat").revision.0 += 1;
     }));
 }
 

@@ -133,7 +133,7 @@ fn times(real: &Config, model: &Config) -> Vec<Time> {
         time("early failover timeout", |config| config.suspect_after),
         time("kill budget", |config| config.stop_budget),
         time("clock drift margin", |config| config.drift),
-        time("etcd request timeout", |config| config.store_patience),
+        time("etcd request timeout", |config| config.store_timeout),
         time("election window", |config| config.election_window),
     ];
     times.into_iter().filter(|time| time.ticks > 0).collect()

@@ -618,7 +618,8 @@ mod tests {
         let events = later.events();
         assert!(!events.contains(&Event::Advance(1)), "the request is due to time out");
         let zombie = after(&later, events.iter().find(gives_up).expect("a timeout is enabled"));
-        let revision = |world: &World| world.store.view.beat.as_ref().map(|heartbeat| heartbeat.revision);
+        let revision =
+            |world: &World| world.store.view.heartbeat.as_ref().map(|heartbeat| heartbeat.revision);
         let old =
             zombie.flights.iter().find(|envelope| envelope.stalled).expect("the request may still arrive");
         assert!(zombie.events().contains(&Event::Deliver(old.id)));

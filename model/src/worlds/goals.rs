@@ -1,8 +1,8 @@
 //! The situations that worlds must reach.
 
 use super::spec::Goal;
-use primacy_core::effect::Reply;
 use primacy_core::instance::Instance;
+use primacy_core::output::Reply;
 use primacy_core::{Epoch, Event as NodeEvent, Name};
 use primacy_sim::world::World;
 use primacy_sim::world::event::{Event, Fault};
@@ -27,7 +27,10 @@ pub(super) const CLUSTER_PROMOTED: Goal = Goal {
 pub(super) const TAKEOVER: Goal = Goal {
     name: "another host acquires the lease",
     is_reached: |step| {
-        step.output.told.iter().any(|(host, emitted)| *host > 0 && matches!(emitted, NodeEvent::Took { .. }))
+        step.output
+            .told
+            .iter()
+            .any(|(host, emitted)| *host > 0 && matches!(emitted, NodeEvent::Elected { .. }))
     },
 };
 
@@ -55,12 +58,16 @@ pub(super) const DEMOTED_EARLY: Goal = Goal {
 
 pub(super) const UNFENCED: Goal = Goal {
     name: "a primary's kill deadline is lifted",
-    is_reached: |step| step.output.told.iter().any(|(_, emitted)| matches!(emitted, NodeEvent::LetGoOfFence)),
+    is_reached: |step| {
+        step.output.told.iter().any(|(_, emitted)| matches!(emitted, NodeEvent::FencingDisabled))
+    },
 };
 
 pub(super) const REFENCED: Goal = Goal {
     name: "a primary gets a kill deadline again",
-    is_reached: |step| step.output.told.iter().any(|(_, emitted)| matches!(emitted, NodeEvent::FencedAgain)),
+    is_reached: |step| {
+        step.output.told.iter().any(|(_, emitted)| matches!(emitted, NodeEvent::FencingEnabled))
+    },
 };
 
 pub(super) const RESTARTED: Goal = Goal {
@@ -88,7 +95,7 @@ pub(super) const SWITCHED_OVER: Goal = Goal {
 pub(super) const TOO_SHORT: Goal = Goal {
     name: "a standby lacks the final WAL of a released lease",
     is_reached: |step| {
-        let lease = step.after.store.view.reign.as_ref();
+        let lease = step.after.store.view.lease.as_ref();
         let end = lease.and_then(|lease| lease.released.as_ref()?.end);
         let lacks =
             step.after.hosts[1].postgres.data.as_ref().zip(end).is_some_and(|(data, end)| data.end < end);
@@ -182,7 +189,7 @@ pub(super) const FAILSAFE_EXTENDED: Goal = Goal {
         let lease =
             |world: &World| world.hosts[0].node().and_then(|node| node.lease().map(|lease| lease.authority));
         let in_failsafe =
-            step.output.told.iter().any(|(_, event)| matches!(event, NodeEvent::LivesOnPromises));
+            step.output.told.iter().any(|(_, event)| matches!(event, NodeEvent::EnteredFailsafe));
         lease(step.after) > lease(step.before) && in_failsafe
     },
 };
@@ -195,7 +202,7 @@ pub(super) const MISSED: Goal = Goal {
 pub(super) const TTL_CHANGED: Goal = Goal {
     name: "the lease record gets the new ttl while its primary stays writable",
     is_reached: |step| {
-        let ttl = |world: &World| world.store.view.reign.as_ref().map(|lease| lease.ttl);
+        let ttl = |world: &World| world.store.view.lease.as_ref().map(|lease| lease.ttl);
         ttl(step.after) != ttl(step.before) && writable(step.after, 0)
     },
 };
@@ -205,5 +212,5 @@ fn writable(world: &World, host: usize) -> bool {
 }
 
 fn leader(world: &World) -> Option<&Name> {
-    world.store.view.reign.as_ref().map(|lease| &lease.holder)
+    world.store.view.lease.as_ref().map(|lease| &lease.holder)
 }

@@ -19,8 +19,12 @@ pub(super) fn healthy(world: &mut World) {
         });
     }
     run_until(world, |world| {
-        let listed =
-            world.store.view.rule.as_ref().map_or(0, |quorum_record| quorum_record.quorum.members.len());
+        let listed = world
+            .store
+            .view
+            .quorum_record
+            .as_ref()
+            .map_or(0, |quorum_record| quorum_record.quorum.members.len());
         progress::healthy(world).is_ok()
             && listed + 1 + usize::from(world.setup.remote_site().is_some()) == world.hosts.len()
             && world.flights.is_empty()

@@ -105,7 +105,7 @@ const CLIENT_COMMIT: Goal = Goal {
 const MODE_CHANGED: Goal = Goal {
     name: "the first leader records the new mode in the store",
     is_reached: |step| {
-        let acks = |world: &World| world.store.view.rule.as_ref().map(|record| record.quorum.acks);
+        let acks = |world: &World| world.store.view.quorum_record.as_ref().map(|record| record.quorum.acks);
         step.after.epoch().0 == 1 && acks(step.after) != acks(step.before)
     },
 };

@@ -14,7 +14,8 @@ pub(super) const COPY_LISTED: Goal = Goal {
 };
 
 fn is_listed(world: &World) -> bool {
-    let listed = world.store.view.rule.as_ref().and_then(|it| it.quorum.members.get(world.setup.name(1)));
+    let listed =
+        world.store.view.quorum_record.as_ref().and_then(|it| it.quorum.members.get(world.setup.name(1)));
     listed == Some(&world.hosts[1].saved.copy)
 }
 

@@ -46,7 +46,7 @@ fn is_primary(world: &World, host: usize) -> bool {
 }
 
 fn acks(world: &World) -> usize {
-    world.store.view.rule.as_ref().map_or(0, |record| record.quorum.acks)
+    world.store.view.quorum_record.as_ref().map_or(0, |record| record.quorum.acks)
 }
 
 const LOCAL_FAILOVER: Goal = Goal {

@@ -89,7 +89,7 @@ impl Member {
         others: &[(Name, Segments)],
         repository: &mut Repository,
     ) -> bool {
-        let Some(quorum_record) = &node.view().rule else { return false };
+        let Some(quorum_record) = &node.view().quorum_record else { return false };
         let due = self.unarchived(history).find(|file| {
             file.timeline.epoch < history.timeline()
                 && file.timeline.epoch <= self.ledger.histories

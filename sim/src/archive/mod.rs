@@ -84,8 +84,8 @@ impl Archive {
         let view = &world.store.view;
         // An election after the next heartbeat sees the reserved timeline number, unless etcd is restored
         // from a backup.
-        let reservation = view.pledges.values().find(|seal| seal.member.as_str() == RESERVATION);
-        if let (Some(used), Some(heartbeat)) = (reservation, &view.beat)
+        let reservation = view.wal_seals.values().find(|seal| seal.member.as_str() == RESERVATION);
+        if let (Some(used), Some(heartbeat)) = (reservation, &view.heartbeat)
             && heartbeat.revision > used.revision
             && heartbeat.epoch < used.epoch
             && world.backup.is_none()
@@ -158,7 +158,7 @@ impl Archive {
         };
         let Some(history) = History::elected(node.view()) else { return false };
         let online = |id: HostId| {
-            let epoch = |view: &View| view.rule.as_ref().map(|quorum_record| quorum_record.epoch);
+            let epoch = |view: &View| view.quorum_record.as_ref().map(|quorum_record| quorum_record.epoch);
             let is_stale = |node: &Node| epoch(node.view()) != epoch(&world.store.view);
             world.store.up
                 && !(self.is_draining && world.hosts[usize::from(id)].node().is_some_and(is_stale))

@@ -57,7 +57,7 @@ impl Execution {
     /// The state of a world whose activated primary has just written a heartbeat; `None` unless it satisfies the lease invariant. The
     /// proof applies from any such state.
     pub fn resume(world: &World, rate_ppm: u64) -> Option<Execution> {
-        let (lease, record) = (world.store.view.reign.as_ref()?, world.store.view.rule.as_ref()?);
+        let (lease, record) = (world.store.view.lease.as_ref()?, world.store.view.quorum_record.as_ref()?);
         let (leader, epoch) = (projection::member(world, &lease.holder)?, lease.epoch.0);
         let is_primary = projection::writes(&world.hosts[leader]) == epoch && lease.released.is_none();
         if !is_primary || record.epoch != lease.epoch {

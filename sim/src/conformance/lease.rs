@@ -36,7 +36,7 @@ impl Execution {
         } else if lease.released.is_some() {
             self.step("release", m, |model| model.release(m));
         } else {
-            let stale = view.beat.as_ref().filter(|heartbeat| heartbeat.epoch != lease.epoch);
+            let stale = view.heartbeat.as_ref().filter(|heartbeat| heartbeat.epoch != lease.epoch);
             let sender = stale.and_then(|it| projection::member(world, &view.epochs.get(&it.epoch)?.holder));
             let m = sender.unwrap_or(m);
             self.step("heartbeat", m, |model| model.heartbeat(m, ttl));
@@ -47,7 +47,7 @@ impl Execution {
         for (m, host) in hosts(world) {
             let is_current =
                 |key| host.node().map(|it| it.view().revision(key)) == Some(world.store.view.revision(key));
-            if !self.model.has_read[m] && is_current(&Key::Beat) && is_current(&Key::Reign) {
+            if !self.model.has_read[m] && is_current(&Key::Heartbeat) && is_current(&Key::Lease) {
                 self.step("read", m, |model| model.read(m));
             }
         }

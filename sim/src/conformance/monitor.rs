@@ -55,7 +55,7 @@ impl Monitor {
 
     /// An operator has started the primary without a kill deadline. The model assumes that no write can still end maintenance mode then.
     pub(crate) fn note_manual_start(&mut self, world: &World) {
-        let expires = |record: &Record| matches!(record, Record::Reign(lease) if lease.ttl != FOREVER || lease.released.is_some());
+        let expires = |record: &Record| matches!(record, Record::Lease(lease) if lease.ttl != FOREVER || lease.released.is_some());
         self.execution.take_if(|_| world.pending_writes().any(|(_, txn)| txn.put.iter().any(expires)));
     }
 
@@ -80,11 +80,11 @@ impl Monitor {
         may_differ: bool,
     ) -> Result<(), String> {
         for (host, event) in told {
-            if let Event::Stands { epoch, right: Eligibility::Consented, .. } = event {
+            if let Event::ClaimsLease { epoch, right: Eligibility::Consented, .. } = event {
                 self.forced[usize::from(*host)] = epoch.0;
             }
         }
-        let revisions = [Key::Reign, Key::Beat, Key::Rule].map(|key| world.store.view.revision(&key));
+        let revisions = [Key::Lease, Key::Heartbeat, Key::Quorum].map(|key| world.store.view.revision(&key));
         let before = std::mem::replace(&mut self.revisions, revisions);
         let (has_new_lease, has_new_quorum) = (before[..2] != revisions[..2], before[2] != revisions[2]);
         let is_modelled = world.record.forgotten.is_none() && !world.is_standby_cluster();
@@ -93,7 +93,7 @@ impl Monitor {
             execution.has_lost_wal |= world.record.forgetful;
             execution.pass_time(world);
             let mut is_forced = false;
-            if let Some(lease) = world.store.view.reign.as_ref().filter(|_| has_new_lease) {
+            if let Some(lease) = world.store.view.lease.as_ref().filter(|_| has_new_lease) {
                 let m = projection::member(world, &lease.holder).ok_or("the lease names no member")?;
                 let is_reset = |record: &QuorumRecord| {
                     record.epoch < lease.epoch
@@ -102,10 +102,12 @@ impl Monitor {
                 };
                 is_forced = self.forced[m] == lease.epoch.0
                     && has_new_quorum
-                    && world.store.view.rule.as_deref().is_some_and(is_reset);
+                    && world.store.view.quorum_record.as_deref().is_some_and(is_reset);
                 execution.write_lease(world, lease, m, is_forced);
             }
-            if let Some(record) = world.store.view.rule.as_ref().filter(|_| has_new_quorum && !is_forced) {
+            if let Some(record) =
+                world.store.view.quorum_record.as_ref().filter(|_| has_new_quorum && !is_forced)
+            {
                 let m =
                     projection::member(world, &record.leader).ok_or("the quorum record names no leader")?;
                 execution.write_quorum(world, record, m);

@@ -36,7 +36,7 @@ pub fn same_directory(world: &World, record: &QuorumRecord) -> Members {
         let is_assigned = host
             .order
             .as_ref()
-            .is_some_and(|(_, operation)| operation.op == Op::Look && operation.saved.copy == id);
+            .is_some_and(|(_, operation)| operation.op == Op::Probe && operation.saved.copy == id);
         (host.saved.copy == id || is_assigned) && data(host).is_some()
     };
     named.filter_map(|(name, id)| member(world, name).filter(|m| has(*m, *id))).collect()
@@ -88,10 +88,10 @@ pub fn deadline(world: &World, m: Member, epoch: Epoch) -> Option<Time> {
 pub fn sealed(world: &World) -> Members {
     let view = &world.store.view;
     let sent = world.pending_writes().flat_map(|(_, txn)| &txn.put).filter_map(|record| match record {
-        Record::Pledge(seal) => Some(seal),
+        Record::WalSeal(seal) => Some(seal),
         _ => None,
     });
-    let seals = view.pledges.values().map(|seal| &*seal.value).chain(sent);
+    let seals = view.wal_seals.values().map(|seal| &*seal.value).chain(sent);
     let held = seals.filter(|seal| seal.held && seal.epoch == view.epoch());
     held.filter_map(|seal| member(world, &seal.member).filter(|m| can_elect(world, *m, seal))).collect()
 }
@@ -99,12 +99,12 @@ pub fn sealed(world: &World) -> Members {
 /// Whether a claim can rest on a seal of `m`. In asynchronous mode that claim is its own, and is sent with the sealed data directory.
 fn can_elect(world: &World, m: Member, seal: &WalSeal) -> bool {
     let view = &world.store.view;
-    let Some(quorum) = view.rule.as_ref().map(|record| &record.quorum) else { return false };
+    let Some(quorum) = view.quorum_record.as_ref().map(|record| &record.quorum) else { return false };
     let is_current = if quorum.acks > 0 {
         view.members.get(&seal.member).is_none_or(|member| member.copy == seal.copy)
     } else {
         let is_claim =
-            |record: &Record| matches!(record, Record::Reign(lease) if lease.holder == seal.member);
+            |record: &Record| matches!(record, Record::Lease(lease) if lease.holder == seal.member);
         world.hosts[m].saved.copy == seal.copy
             || world.pending_writes().any(|(_, txn)| txn.put.iter().any(is_claim))
     };

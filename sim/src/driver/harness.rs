@@ -5,7 +5,7 @@ use crate::run::{Outcome, Run};
 use crate::world::event::HostId;
 use crate::world::{StepOutput, World};
 use madsim::time::{Sleep, TimeHandle};
-use primacy_core::{Effect, OpId, Time};
+use primacy_core::{OpId, Output, Time};
 use std::cell::{Cell, RefCell};
 use std::future::{Future, poll_fn};
 use std::pin::Pin;
@@ -84,7 +84,7 @@ impl Harness {
     }
 
     /// Executes an agent's effect in the world.
-    pub fn execute_effect(&self, host: HostId, effect: Effect) {
+    pub fn execute_effect(&self, host: HostId, effect: Output) {
         self.change_world(|world, output| world.execute_effects(host, vec![effect], output));
     }
 

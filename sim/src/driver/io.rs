@@ -3,14 +3,12 @@
 use super::process::Inbox;
 use super::task::AgentTask;
 use crate::run::Run;
-use crate::world::agent::message_label;
-use primacy_core::effect::Reply;
+use crate::world::agent::is_explanation;
 use primacy_core::inquiry::{Answer, Inquiry};
 use primacy_core::instance::{Observation, Operation, OperationResult};
+use primacy_core::output::Reply;
 use primacy_core::store::{Request, Response, WatchEvent};
-use primacy_core::{
-    Command, Effect, Epoch, Event, Guard, Input, Message, Node, Notice, OpId, RequestId, Time,
-};
+use primacy_core::{Command, Epoch, Event, Guard, Input, Node, OpId, Output, RequestId, Time};
 use primacy_driver::{ARM_TIMEOUT, Clock, ExternalIo, OPERATION_GRACE, Postgres, Store};
 use std::future::Future;
 use std::sync::Arc;
@@ -45,7 +43,7 @@ impl Store for AgentTask {
             self.process.inbox.borrow_mut().answers.remove(&id);
             self.process.contract.borrow_mut().end(id);
         });
-        self.harness.execute_effect(self.host, Effect::Store { id, until, request });
+        self.harness.execute_effect(self.host, Output::Store { id, until, request });
         let response = self.when(|inbox| inbox.answers.get_mut(&id)?.take()).await;
         self.check_in_time(until);
         response
@@ -63,7 +61,7 @@ impl Postgres for AgentTask {
         self.process.contract.borrow_mut().count_operation();
         self.process.contract.borrow_mut().wait(id, operation.until + OPERATION_GRACE);
         let _cancel = OnDrop(|| self.cancel(id));
-        self.harness.execute_effect(self.host, Effect::Postgres(id, operation));
+        self.harness.execute_effect(self.host, Output::Postgres(id, operation));
         let (_, result) = self.when(|inbox| inbox.done.take_if(|(done, _)| *done == id)).await;
         self.may_hang().await;
         OperationResult { found: self.harness.with_run(|run| run.world.observe(self.host)), ..result }
@@ -100,7 +98,7 @@ impl Postgres for AgentTask {
         self.process.inbox.borrow_mut().is_arm_sent = false;
         self.may_hang().await;
         self.process.inbox.borrow_mut().is_arm_sent = true;
-        self.harness.execute_effect(self.host, Effect::Arm { epoch, until });
+        self.harness.execute_effect(self.host, Output::Arm { epoch, until });
         self.when(|inbox| inbox.acknowledged.take()).await
     }
 
@@ -128,12 +126,12 @@ impl Postgres for AgentTask {
 
 impl ExternalIo for AgentTask {
     fn tell(&self, _: Time, event: &Event) {
-        self.harness.execute_effect(self.host, Effect::Tell(event.clone()));
-    }
-
-    fn record_notice(&self, _: Time, notice: &Notice) {
-        self.harness.with_run(|run| run.check_notice(self.host, notice.name()));
-        self.harness.change_world(|world, output| world.record_notice(self.host, notice, output));
+        if is_explanation(event) {
+            self.harness.with_run(|run| run.check_explanation(self.host, event.name()));
+            self.harness.change_world(|world, output| world.record_explanation(self.host, event, output));
+        } else {
+            self.harness.execute_effect(self.host, Output::Event(event.clone()));
+        }
     }
 
     /// The run finds the inquiry in its clone of the node.
@@ -149,34 +147,38 @@ impl ExternalIo for AgentTask {
         self.when(|inbox| inbox.inquiries.get_mut(&id)?.take()).await
     }
 
-    fn stepped(&self, now: Time, message: &Message, node: &Node) {
-        match message {
-            Message::Input(input) => self.handled(now, input, node),
-            Message::Configure(..) => self.reconfigured(now, node),
-            _ => {
-                self.process.contract.borrow_mut().record_deadline(now, node);
-                self.harness.change_world(|world, output| {
-                    world.update_clone(self.host, message_label(message), node, output)
-                });
-            }
+    fn stepped(&self, now: Time, input: &Input, node: &Node) {
+        match input {
+            Input::Configure(..) => return self.reconfigured(now, node),
+            Input::Wake
+            | Input::Watch(_)
+            | Input::Response(..)
+            | Input::Performed(..)
+            | Input::Instance(_)
+            | Input::Guard(_)
+            | Input::Command(..) => self.check_input(now, input, node),
+            _ => self.process.contract.borrow_mut().record_deadline(now, node),
         }
+        self.harness.change_world(|world, output| world.handled(self.host, input, node, output));
     }
 
     fn reply(&self, request: RequestId, reply: Reply) {
-        self.harness.execute_effect(self.host, Effect::Reply(request, reply));
+        self.harness.execute_effect(self.host, Output::Reply(request, reply));
     }
 
     fn next_command(&self) -> impl Future<Output = (RequestId, Command)> {
         self.when(|inbox| inbox.commands.pop_front())
     }
 
-    fn next_message(&self) -> impl Future<Output = Message> {
+    fn next_input(&self) -> impl Future<Output = Input> {
         self.when(|inbox| {
             let config = inbox.config.take().inspect(|config| inbox.config_in_use = Some(Arc::clone(config)));
-            config.map(|config| Message::Configure(config, None)).or_else(|| inbox.messages.pop_front())
+            config.map(|config| Input::Configure(config, None)).or_else(|| inbox.messages.pop_front())
         })
     }
+}
 
+impl AgentTask {
     fn reconfigured(&self, now: Time, node: &Node) {
         self.process.contract.borrow_mut().record_deadline(now, node);
         let wanted = self.process.inbox.borrow_mut().config_in_use.take();
@@ -184,13 +186,6 @@ impl ExternalIo for AgentTask {
         self.harness.change_run(|run| run.reconfigured(self.host, node, &wanted, now, self.harness.now()));
     }
 
-    fn handled(&self, now: Time, input: &Input, node: &Node) {
-        self.check_input(now, input, node);
-        self.harness.change_world(|world, output| world.handled(self.host, input, node, output));
-    }
-}
-
-impl AgentTask {
     /// Sometimes blocks until the fault phase ends, to test the driver's timeouts. It also returns when
     /// PostgreSQL hangs, because the real agent detects that and aborts the call.
     async fn may_hang(&self) {

@@ -4,7 +4,7 @@ use super::contract::Contract;
 use primacy_core::inquiry::Answer;
 use primacy_core::instance::{Observation, OperationResult};
 use primacy_core::store::{Response, WatchEvent};
-use primacy_core::{Command, Config, Epoch, Guard, Incarnation, Input, Message, OpId, RequestId, Time};
+use primacy_core::{Command, Config, Epoch, Guard, Incarnation, Input, OpId, RequestId, Time};
 use std::cell::{Cell, RefCell};
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
@@ -37,7 +37,7 @@ pub(super) struct Inbox {
     pub answers: BTreeMap<OpId, Option<Response>>,
     /// The inquiries that the driver is working on.
     pub inquiries: BTreeMap<OpId, Option<Answer>>,
-    pub messages: VecDeque<Message>,
+    pub messages: VecDeque<Input>,
     pub done: Option<(OpId, OperationResult)>,
     /// The kill deadline that the guard has been asked to acknowledge.
     pub arming: Option<(Epoch, Time)>,
@@ -86,18 +86,6 @@ impl AgentProcess {
         self.wake();
     }
 
-    /// Puts a message into the inbox and wakes the agent.
-    pub fn receive_message(&self, message: Message) {
-        match message {
-            Message::Input(input) => return self.receive(input),
-            Message::Answer(id, answer) => {
-                self.inbox.borrow_mut().inquiries.entry(id).and_modify(|slot| *slot = Some(answer));
-            }
-            other => self.inbox.borrow_mut().messages.push_back(other),
-        }
-        self.wake();
-    }
-
     /// Puts an input into the inbox and wakes the agent.
     pub fn receive(&self, input: Input) {
         if let Input::Guard(guard) = input {
@@ -119,7 +107,7 @@ impl Inbox {
 
     fn put(&mut self, input: Input) {
         match input {
-            Input::Answered(op, response) => {
+            Input::Response(op, response) => {
                 if let Some(slot) = self.answers.get_mut(&op) {
                     *slot = Some(response);
                 }
@@ -135,9 +123,13 @@ impl Inbox {
             },
             Input::Instance(observation) if self.probing => self.observation = Some(observation),
             Input::Instance(_) => {}
-            Input::News(event) => self.watch_events.push_back(event),
-            Input::Operator(request, command) => self.commands.push_back((request, command)),
+            Input::Watch(event) => self.watch_events.push_back(event),
+            Input::Command(request, command) => self.commands.push_back((request, command)),
+            Input::Answer(id, answer) => {
+                self.inquiries.entry(id).and_modify(|slot| *slot = Some(answer));
+            }
             Input::Wake => unreachable!("an externally driven agent has its own timers"),
+            other => self.messages.push_back(other),
         }
     }
 }

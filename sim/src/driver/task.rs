@@ -6,7 +6,7 @@ use crate::invariants::Violation;
 use crate::run::panic_message;
 use crate::world::event::HostId;
 use crate::world::host::Agent;
-use primacy_core::{Effect, Node};
+use primacy_core::{Node, Output};
 use std::future::{Future, poll_fn};
 use std::panic::{AssertUnwindSafe, catch_unwind};
 use std::rc::Rc;
@@ -44,7 +44,7 @@ impl AgentTask {
             }
         });
         if exit.await.is_some() {
-            self.harness.execute_effect(self.host, Effect::Exit);
+            self.harness.execute_effect(self.host, Output::Exit);
         }
     }
 
@@ -71,7 +71,7 @@ impl Harness {
         let messages = self.run.borrow_mut().take_messages();
         for (host, message) in inputs.into_iter().chain(messages) {
             if let Some(task) = &self.tasks.borrow()[usize::from(host)] {
-                task.receive_message(message);
+                task.receive(message);
             }
         }
         let configs = std::mem::take(&mut self.run.borrow_mut().configs);

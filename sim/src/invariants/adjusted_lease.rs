@@ -6,7 +6,7 @@ use crate::world::World;
 use crate::world::event::HostId;
 use primacy_core::instance::Instance;
 use primacy_core::role::DemotionReason;
-use primacy_core::{Config, Incarnation, Message, Name, Role, Span, Time};
+use primacy_core::{Config, Incarnation, Input, Name, Role, Span, Time};
 
 /// What one agent has told its node.
 #[derive(Clone, Default)]
@@ -27,7 +27,7 @@ impl Told {
         host: HostId,
         rng: &mut Rng,
         is_calm: bool,
-    ) -> Option<Message> {
+    ) -> Option<Input> {
         let machine = &world.hosts[usize::from(host)];
         if self.boot != machine.boot {
             *self = Told { boot: machine.boot, ..Told::default() };
@@ -39,19 +39,17 @@ impl Told {
             && self.expects_standbys.replace(world.local(host)).is_none()
         {
             // The report is made once, and possibly before all members have registered.
-            return Some(Message::RunningMembers(
-                world.setup.configs.iter().map(|it| it.me.clone()).collect(),
-            ));
+            return Some(Input::RunningMembers(world.setup.configs.iter().map(|it| it.me.clone()).collect()));
         }
         if self.absence.is_some() && (is_calm || rng.permille(20)) {
             self.absence = None;
-            Some(Message::Absence(None))
+            Some(Input::Absence(None))
         } else if !is_calm && rng.permille(3) {
             self.absence = Some(Span::secs(rng.between(1, 10)));
-            Some(Message::Absence(self.absence))
+            Some(Input::Absence(self.absence))
         } else {
             let restart =
-                if host.is_multiple_of(2) { Message::SlotCopyAwaitsRestart } else { Message::LimitsTooLow };
+                if host.is_multiple_of(2) { Input::SlotCopyAwaitsRestart } else { Input::LimitsTooLow };
             (!is_calm && rng.permille(3)).then_some(restart)
         }
     }
@@ -76,7 +74,7 @@ impl Told {
         let node = machine.running().filter(|node| exits(node.role()))?;
         let is_alone = matches!(node.instance(), Instance::Primary { followers, .. } if followers.is_empty());
         let is_promotable = |name: &&Name| node.view().members.get(*name).is_some_and(|it| it.priority > 0);
-        let successor = node.view().rule.as_ref()?.quorum.members.keys().find(is_promotable)?;
+        let successor = node.view().quorum_record.as_ref()?.quorum.members.keys().find(is_promotable)?;
         (node.is_exiting() && is_alone && world.local(host).since(since) < Span::secs(5))
             .then(|| format!("{} shuts down without waiting for {successor}", node.config().me))
     }
@@ -86,7 +84,7 @@ impl Told {
         let machine = &world.hosts[usize::from(host)];
         let absence = self.absence.filter(|_| self.boot == machine.boot);
         let Some((node, absence)) = machine.running().zip(absence) else { return Ok(()) };
-        let Some(lease) = node.view().reign.as_ref().filter(|_| node.is_primary(world.local(host))) else {
+        let Some(lease) = node.view().lease.as_ref().filter(|_| node.is_primary(world.local(host))) else {
             return Ok(());
         };
         if node.status(world.local(host)).is_config_pending {

@@ -100,7 +100,7 @@ impl Releases {
     pub(crate) fn check(&mut self, world: &World, host: HostId, event: &Event) -> Option<String> {
         let (machine, can_recover) = (&world.hosts[usize::from(host)], &mut self.0[usize::from(host)]);
         match event {
-            Event::Leads { .. } => *can_recover = !world.is_standby_cluster(),
+            Event::BecamePrimary { .. } => *can_recover = !world.is_standby_cluster(),
             // A recovery would be of no use, because no standby could connect to receive the WAL.
             Event::Released { .. } if !world.accepts_connections(host) => {}
             // The server has not crashed. Its storage has hung since the shutdown, so the agent cannot read the final position.
@@ -110,7 +110,7 @@ impl Releases {
                 let view = machine.node().map_or(&*world.store.view, |node| node.view());
                 let is_promotable = |name| view.members.get(name).is_some_and(|member| member.priority > 0);
                 let successor =
-                    view.rule.as_ref()?.quorum.members.keys().find(|name| is_promotable(*name))?;
+                    view.quorum_record.as_ref()?.quorum.members.keys().find(|name| is_promotable(*name))?;
                 return Some(format!(
                     "releases its lease without a recovery, although {successor} may lack commits"
                 ));
@@ -123,11 +123,11 @@ impl Releases {
             {
                 *can_recover = false
             }
-            Event::Took { .. }
+            Event::Elected { .. }
             | Event::Resumed { .. }
             | Event::PrimaryGivenUp
             | Event::PrimaryHangs { .. }
-            | Event::LacksRoom { .. }
+            | Event::DiskFull { .. }
             | Event::LeaseEnds { .. }
             | Event::LostLease { .. }
             | Event::GuardLost

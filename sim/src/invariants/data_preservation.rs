@@ -36,7 +36,7 @@ mod tests {
     fn quarantine(left: Option<Position>) -> Operation {
         let (epoch, time) = (Epoch(1), Time(9));
         Operation {
-            op: Op::SetAside,
+            op: Op::Quarantine,
             epoch,
             start_by: time,
             until: time,

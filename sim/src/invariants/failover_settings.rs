@@ -11,19 +11,19 @@ const GRACE: Span = Span::secs(2);
 
 /// Describes the violation if `event` is a claim that leaves a standby of higher priority no time to take over a released lease.
 pub(crate) fn check_handover(world: &World, host: HostId, event: &Event) -> Option<String> {
-    let Event::Stands { right: Eligibility::HandedOver, .. } = event else { return None };
+    let Event::ClaimsLease { right: Eligibility::HandedOver, .. } = event else { return None };
     let node = world.hosts[usize::from(host)].node()?;
     let (view, config) = (node.view(), node.config());
     let lease = view
-        .reign
+        .lease
         .as_ref()
-        .filter(|_| view.reign == world.store.view.reign && view.beat == world.store.view.beat)?;
+        .filter(|_| view.lease == world.store.view.lease && view.heartbeat == world.store.view.heartbeat)?;
     let waited = Span(world.now.saturating_sub(world.record.beaten));
-    if lease.released.as_ref()?.to.as_ref() == Some(&config.me) || waited.times(2) >= config.handover_patience
+    if lease.released.as_ref()?.to.as_ref() == Some(&config.me) || waited.times(2) >= config.handover_timeout
     {
         return None;
     }
-    let record = view.rule.as_ref()?;
+    let record = view.quorum_record.as_ref()?;
     let quorum = &record.quorum;
     // The leader's site ranks above the priority.
     let is_local = |name| {
@@ -61,10 +61,13 @@ impl Isolation {
                 matches!(node.role(), Role::Primary(_)) && machine.postgres.can_acknowledge()
             })?;
             // A leader that no member can replace needs no grants, and loses no commits by staying primary.
-            node.view().rule.as_ref().filter(|it| it.quorum.seals_needed() <= it.quorum.members.len())?;
+            node.view()
+                .quorum_record
+                .as_ref()
+                .filter(|it| it.quorum.seals_needed() <= it.quorum.members.len())?;
             let (config, timeout) = (node.config(), node.options().retry_timeout?);
             // A leader knows that the store is unreachable only once a heartbeat has timed out.
-            let limit = timeout.times(2).max(config.beat_every + config.store_patience) + GRACE;
+            let limit = timeout.times(2).max(config.heartbeat_interval + config.store_timeout) + GRACE;
             let isolated = Span(world.now.saturating_sub(world.record.beaten.max(*since)));
             (isolated > limit).then(|| {
                 format!(

@@ -5,7 +5,7 @@ use crate::world::event::HostId;
 use crate::world::postgres::Process;
 use primacy_core::instance::{Instance, Op};
 use primacy_core::policy::disk_space::Level;
-use primacy_core::{Conditions, Incarnation, Message, Role};
+use primacy_core::{Conditions, Incarnation, Input, Role};
 
 /// The number of checks for which an idle node may leave its exhausted standby running.
 const PATIENCE: u8 = 8;
@@ -20,7 +20,7 @@ pub(crate) struct Space {
 
 impl Space {
     /// The agent's report, if the conditions have changed. Every other agent has a reserve.
-    pub(crate) fn measure(&mut self, world: &World, host: HostId) -> Option<Message> {
+    pub(crate) fn measure(&mut self, world: &World, host: HostId) -> Option<Input> {
         let boot = world.hosts[usize::from(host)].boot;
         if self.boot != boot {
             *self = Space { boot, ..Space::default() };
@@ -35,7 +35,7 @@ impl Space {
             others: others.map(|other| (world.setup.name(other).clone(), level(other))).collect(),
         };
         (std::mem::replace(&mut self.reported, conditions.clone()) != conditions)
-            .then_some(Message::Conditions(conditions))
+            .then_some(Input::Conditions(conditions))
     }
 
     /// Checks the effect of the last report.

@@ -31,7 +31,7 @@ pub(crate) struct SwitchoverAttempts(Vec<HostId>);
 impl SwitchoverAttempts {
     pub(crate) fn record(&mut self, host: HostId, event: &Event) {
         match event {
-            Event::LacksRoom { .. } => self.0.push(host),
+            Event::DiskFull { .. } => self.0.push(host),
             // The lease was never released.
             Event::Resumed { .. } => self.0.retain(|other| *other != host),
             _ => {}
@@ -61,7 +61,7 @@ fn hangs(world: &World) -> Option<String> {
         // In maintenance mode, the operator is responsible.
         let node = machine.running().filter(|_| hangs && !machine.paused)?;
         let (lease, config) = (node.lease()?, node.config());
-        let quorum_record = node.view().rule.as_ref()?;
+        let quorum_record = node.view().quorum_record.as_ref()?;
         let able = |name: &Name| node.view().members.get(name).is_none_or(|member| member.priority > 0);
         let replaced = quorum_record.leader != config.me
             || quorum_record.quorum.members.keys().any(|name| *name != config.me && able(name));

@@ -56,9 +56,9 @@ impl History {
         let Event::PrimaryHangs { unproved } = event else { return None };
         let node = world.hosts[usize::from(host)].node().filter(|node| !node.is_exiting())?;
         let me = &node.config().me;
-        node.view().rule.as_ref().filter(|quorum_record| quorum_record.leader == *me)?;
+        node.view().quorum_record.as_ref().filter(|quorum_record| quorum_record.leader == *me)?;
         let worked = world.now - self.unhealthy[usize::from(host)];
-        if worked > NOTICE_US && !probes_fail && *unproved < node.config().start_patience {
+        if worked > NOTICE_US && !probes_fail && *unproved < node.config().start_timeout {
             return Some(format!("{me} gives up a server that has been working for {}", Span(worked)));
         }
         let alone = world.now - self.replaceable[usize::from(host)];

@@ -23,7 +23,7 @@ pub(crate) fn is_replicated(world: &World, leader: HostId) -> bool {
     let end = |host: HostId| world.hosts[usize::from(host)].postgres.data.as_ref().map(|data| data.end);
     let mut members = (0..world.hosts.len() as HostId).filter(|host| !world.is_remote(*host));
     let leads =
-        world.store.view.reign.as_ref().is_some_and(|lease| lease.holder == *world.setup.name(leader));
+        world.store.view.lease.as_ref().is_some_and(|lease| lease.holder == *world.setup.name(leader));
     leads && members.all(|host| end(host) == end(leader))
 }
 
@@ -78,7 +78,8 @@ pub fn healthy(world: &World) -> Result<HostId, String> {
         return Err(format!("{} has not answered a switchover request", world.setup.name(primary)));
     }
     let machine = &world.hosts[usize::from(primary)];
-    let is_recorded = world.store.view.rule.as_ref().is_some_and(|it| it.leader_copy == machine.saved.copy);
+    let is_recorded =
+        world.store.view.quorum_record.as_ref().is_some_and(|it| it.leader_copy == machine.saved.copy);
     if world.is_standby_cluster() && !is_recorded {
         return Err("the standby leader has not begun an epoch for its new data directory".into());
     }

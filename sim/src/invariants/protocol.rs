@@ -98,7 +98,7 @@ impl Protocol {
         match event {
             // The world has checked this event against the operator's request.
             Event::Consented { .. } => *consent = Some((world.now, epoch)),
-            Event::Stands { right: Eligibility::Consented, .. }
+            Event::ClaimsLease { right: Eligibility::Consented, .. }
                 if consent.is_none_or(|(_, ended)| ended != epoch) =>
             {
                 return Err(format!("{} forces a failover that no operator has asked for", node.config().me));
@@ -125,7 +125,7 @@ impl Protocol {
     fn check_message(&mut self, world: &World, envelope: &Envelope) -> Result<(), String> {
         let mut sender = envelope.host;
         let problem = match &envelope.cargo {
-            Message::Plea { asked, command: Command::Promise { ttl, .. }, .. } => {
+            Message::Plea { asked, command: Command::FailsafeRequest { ttl, .. }, .. } => {
                 self.requests.drain(..self.requests.len().saturating_sub(REQUESTS_KEPT));
                 self.requests.push((envelope.host, *asked, *ttl));
                 None
@@ -148,8 +148,8 @@ impl Protocol {
         self.new_grants.extend(self.grants.last());
         let lease = active_lease(world).filter(|lease| lease.epoch == grant.epoch)?;
         let view = &world.store.view;
-        let listed = view.rule.as_ref()?.quorum.members.get(&grant.member)?;
-        let is_sealed = view.pledges.get(&grant.member).is_some_and(|seal| {
+        let listed = view.quorum_record.as_ref()?.quorum.members.get(&grant.member)?;
+        let is_sealed = view.wal_seals.get(&grant.member).is_some_and(|seal| {
             let is_same = view.members.get(&grant.member).is_none_or(|it| it.copy == *listed);
             seal.held && seal.epoch == lease.epoch && seal.copy == *listed && is_same
         });
@@ -169,7 +169,7 @@ impl Protocol {
     fn safe_until(&self, world: &World, leader: HostId, timeout: Span) -> Time {
         let view = &world.store.view;
         let by_heartbeat = world.hosts[usize::from(leader)].clock.at(world.record.beaten) + timeout;
-        let activated = view.reign.as_ref().zip(view.rule.as_ref());
+        let activated = view.lease.as_ref().zip(view.quorum_record.as_ref());
         let Some((lease, record)) = activated.filter(|(lease, record)| record.epoch == lease.epoch) else {
             return by_heartbeat;
         };
@@ -205,18 +205,18 @@ impl Protocol {
         }
         txn.put.iter().find_map(|record| match record {
             // A restored store reissues revisions.
-            Record::Beat(heartbeat)
-                if node.view().beat.as_deref() == Some(heartbeat) && txn.put.len() == 1 =>
+            Record::Heartbeat(heartbeat)
+                if node.view().heartbeat.as_deref() == Some(heartbeat) && txn.put.len() == 1 =>
             {
                 Some("sends a heartbeat that only its revision distinguishes from the last one")
             }
-            Record::Pledge(_) if !txn.compare.iter().any(|(key, _)| *key == Key::Reign) => {
+            Record::WalSeal(_) if !txn.compare.iter().any(|(key, _)| *key == Key::Lease) => {
                 Some("changes its WAL seal by a write that could be applied in a later epoch")
             }
-            Record::Pledge(seal) if seal.held && node.persistent_state().pledged < seal.epoch => {
+            Record::WalSeal(seal) if seal.held && node.persistent_state().sealed < seal.epoch => {
                 Some("sends a WAL seal that it does not remember, and so would not withdraw")
             }
-            Record::Rule(record)
+            Record::Quorum(record)
                 if node.config().acks > 0
                     && record.epoch > Epoch(0)
                     && record.leader == node.config().me
@@ -247,12 +247,12 @@ impl Protocol {
         let lease = active_lease(world).filter(|lease| lease.suspect_after > Span::ZERO)?;
         let (node, now) = (world.hosts[usize::from(host)].running()?, world.local(host));
         if is_held_by(world, lease, host) {
-            let is_synchronous = world.store.view.rule.as_ref()?.quorum.acks > 0;
+            let is_synchronous = world.store.view.quorum_record.as_ref()?.quorum.acks > 0;
             let is_late = || now > self.safe_until(world, host, lease.suspect_after);
             return (is_synchronous && node.is_primary(now) && is_late())
                 .then_some("reports itself as primary although an early failover could have replaced it");
         }
-        let is_informed = !node.is_store_stale() && node.view().reign == world.store.view.reign;
+        let is_informed = !node.is_store_stale() && node.view().lease == world.store.view.lease;
         (is_informed && node.granted_until().max(now) < self.granted_until(world, host, lease, host))
             .then_some("has forgotten a failsafe grant that is still running")
     }
@@ -260,7 +260,7 @@ impl Protocol {
     fn check_pending(&self, world: &World, host: HostId, txn: &Txn) -> Option<&'static str> {
         let (lease, machine) = (world.lease_record()?, &world.hosts[usize::from(host)]);
         let next = txn.put.iter().find_map(|record| match record {
-            Record::Reign(next) => Some(next),
+            Record::Lease(next) => Some(next),
             _ => None,
         })?;
         let starts = machine.order.as_ref().is_some_and(|(_, operation)| operation.op.enables_writes());
@@ -288,7 +288,7 @@ impl Protocol {
 
 /// The unreleased, expiring lease of an activated leader.
 fn active_lease(world: &World) -> Option<&LeaseRecord> {
-    let (lease, record) = (world.store.view.reign.as_deref()?, world.store.view.rule.as_ref()?);
+    let (lease, record) = (world.store.view.lease.as_deref()?, world.store.view.quorum_record.as_ref()?);
     let is_active = record.epoch == lease.epoch && lease.released.is_none() && lease.ttl != FOREVER;
     is_active.then_some(lease)
 }
@@ -297,8 +297,9 @@ fn active_lease(world: &World) -> Option<&LeaseRecord> {
 fn counts_too_early(world: &World, host: HostId) -> bool {
     let (machine, view) = (&world.hosts[usize::from(host)], &world.store.view);
     machine.running().is_some_and(|node| {
-        let is_current =
-            view.beat.is_some() && node.view().beat == view.beat && node.view().reign == view.reign;
+        let is_current = view.heartbeat.is_some()
+            && node.view().heartbeat == view.heartbeat
+            && node.view().lease == view.lease;
         is_current && node.unchanged_since() < machine.clock.at(world.record.beaten)
     })
 }
@@ -311,7 +312,7 @@ fn lists(world: &World, name: &primacy_core::Name) -> bool {
     world
         .store
         .view
-        .rule
+        .quorum_record
         .as_ref()
         .is_some_and(|record| record.quorum.acks == 0 && record.quorum.members.contains_key(name))
 }
@@ -319,8 +320,8 @@ fn lists(world: &World, name: &primacy_core::Name) -> bool {
 /// Whether a transaction seals a member's WAL in the epoch of `lease`, or claims the next one for another member.
 fn is_candidacy(txn: &Txn, lease: &LeaseRecord) -> bool {
     txn.put.iter().any(|record| match record {
-        Record::Pledge(seal) => seal.held && seal.epoch == lease.epoch,
-        Record::Reign(next) => next.epoch > lease.epoch && next.holder != lease.holder,
+        Record::WalSeal(seal) => seal.held && seal.epoch == lease.epoch,
+        Record::Lease(next) => next.epoch > lease.epoch && next.holder != lease.holder,
         _ => false,
     })
 }

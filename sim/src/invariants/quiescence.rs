@@ -4,7 +4,7 @@ use primacy_core::Event;
 
 /// Whether a node in a healthy, undisturbed cluster may emit this event.
 pub fn is_quiet(event: &Event) -> bool {
-    matches!(event, Event::Follows { .. } | Event::BeatMissed { .. })
+    matches!(event, Event::Follows { .. } | Event::HeartbeatMissed { .. })
 }
 
 #[cfg(test)]

@@ -29,7 +29,7 @@ pub fn check(world: &World) -> Option<String> {
 fn electable_alone(world: &World, host: HostId) -> Option<String> {
     let ((epoch, by), end) = world.record.promised.last_key_value().filter(|_| !world.record.consented)?;
     let quorum_record =
-        world.store.view.rule.as_ref().filter(|quorum_record| quorum_record.quorum.acks == 0)?;
+        world.store.view.quorum_record.as_ref().filter(|quorum_record| quorum_record.quorum.acks == 0)?;
     let (machine, me) = (&world.hosts[usize::from(host)], world.setup.name(host));
     let listed = quorum_record.quorum.members.get(me) == Some(&machine.saved.copy);
     (listed && !machine.postgres.data.as_ref()?.holds(*epoch, *by, *end))
@@ -39,7 +39,7 @@ fn electable_alone(world: &World, host: HostId) -> Option<String> {
 /// Reports a primary whose synchronous standbys are not covered by the quorum record of its epoch.
 fn uncovered_standbys(world: &World, host: HostId) -> Option<String> {
     let (postgres, quorum_record) =
-        (&world.hosts[usize::from(host)].postgres, world.store.view.rule.as_ref()?);
+        (&world.hosts[usize::from(host)].postgres, world.store.view.quorum_record.as_ref()?);
     let led =
         postgres.data.as_ref()?.timeline().is_some_and(|at| (at.epoch, at.by) == (quorum_record.epoch, host));
     // An election hears from all listed members but `acks - 1`, so a commit must be on at least `acks` of them, or on all.
@@ -57,7 +57,7 @@ fn uncovered_standbys(world: &World, host: HostId) -> Option<String> {
 /// Reports a member that receives WAL of an epoch for which it has sealed its WAL.
 fn broken_seal(world: &World, host: HostId) -> Option<String> {
     let (machine, view, me) = (&world.hosts[usize::from(host)], &world.store.view, world.setup.name(host));
-    let (seal, lease) = (view.pledges.get(me)?, view.reign.as_ref()?);
+    let (seal, lease) = (view.wal_seals.get(me)?, view.lease.as_ref()?);
     let Process::Recovery(Some((_, followed))) = machine.postgres.process else { return None };
     let counts = seal.held && seal.epoch == lease.epoch && seal.copy == machine.saved.copy;
     (counts && followed == lease.epoch)
@@ -91,7 +91,7 @@ mod tests {
             world.host(1).postgres.process = Process::Recovery(Some((0, Epoch(followed))));
             let (member, position) = ("b".into(), Position::default());
             let seal = WalSeal { member, epoch: Epoch(1), held, position, copy: DataDirId(data_dir) };
-            Arc::make_mut(&mut world.store.view).put(Record::Pledge(seal), Revision(9));
+            Arc::make_mut(&mut world.store.view).put(Record::WalSeal(seal), Revision(9));
             check(&world).is_some()
         };
         assert!(streams(1, true, 0));
@@ -104,10 +104,10 @@ mod tests {
             let mut world: World = with_primary();
             epoch(&mut world, 1, None);
             let view = Arc::make_mut(&mut world.store.view);
-            let mut quorum_record = (*view.rule.as_ref().unwrap().value).clone();
+            let mut quorum_record = (*view.quorum_record.as_ref().unwrap().value).clone();
             quorum_record.quorum.acks = 1;
             quorum_record.quorum.members.insert("b".into(), DataDirId(1));
-            view.put(Record::Rule(quorum_record), Revision(9));
+            view.put(Record::Quorum(quorum_record), Revision(9));
             world.host(0).postgres.acks = SyncStandbys { members: [name.into()].into(), needed: 1 };
             check(&world).is_some()
         };

@@ -7,7 +7,7 @@ use crate::world::postgres::Process;
 
 /// Reports a primary whose clients can read commits that too few electable members have.
 pub(super) fn check(world: &World) -> Option<String> {
-    let record = world.store.view.rule.as_ref().filter(|record| record.quorum.acks > 0)?;
+    let record = world.store.view.quorum_record.as_ref().filter(|record| record.quorum.acks > 0)?;
     let host = world.setup.host(&record.leader).filter(|_| !world.record.loss_is_excused())?;
     let postgres = &world.hosts[usize::from(host)].postgres;
     let timelines = &postgres.data.as_ref()?.timelines;
@@ -45,9 +45,9 @@ mod tests {
             epoch(&mut world, 1, None);
             let copy = world.hosts[1].saved.copy;
             let view = Arc::make_mut(&mut world.store.view);
-            let mut record = (*view.rule.as_ref().unwrap().value).clone();
+            let mut record = (*view.quorum_record.as_ref().unwrap().value).clone();
             (record.quorum.acks, record.quorum.members) = (1, [("b".into(), copy)].into());
-            view.put(Record::Rule(record), Revision(9));
+            view.put(Record::Quorum(record), Revision(9));
             let primary = &mut world.host(0).postgres;
             (primary.began, primary.acks) = (Lsn(5), acks.clone());
             let mut data = primary.data.clone().unwrap();

@@ -24,12 +24,14 @@ pub(super) fn check(world: &World) -> Option<String> {
 
 /// Checks a transaction that `host` has just sent.
 pub(crate) fn check_write(world: &World, host: HostId, txn: &Txn) -> Option<String> {
-    let next =
-        txn.put.iter().find_map(|record| if let Record::Rule(next) = record { Some(next) } else { None })?;
+    let next = txn
+        .put
+        .iter()
+        .find_map(|record| if let Record::Quorum(next) = record { Some(next) } else { None })?;
     let mode = world.setup.cross_site()?;
     let node = world.hosts[usize::from(host)].node().filter(|node| node.config().acks > 0)?;
     let Instance::Primary { followers, .. } = node.instance() else { return None };
-    let stored = node.view().rule.as_ref()?;
+    let stored = node.view().quorum_record.as_ref()?;
     let me = world.setup.name(host);
     let is_new = |name: &Name| stored.epoch != next.epoch || !stored.quorum.members.contains_key(name);
     let is_forbidden =
@@ -64,7 +66,7 @@ pub(super) fn check_healthy(world: &World, primary: HostId, standbys: &[HostId])
     let is_synchronous = world.hosts[usize::from(primary)].node().is_some_and(|node| node.config().acks > 0);
     let has_remote = standbys.iter().any(|host| world.setup.is_in_other_site(primary, *host));
     let Some(record) =
-        world.store.view.rule.as_ref().filter(|_| wants_remote && is_synchronous && has_remote)
+        world.store.view.quorum_record.as_ref().filter(|_| wants_remote && is_synchronous && has_remote)
     else {
         return Ok(());
     };

@@ -9,7 +9,7 @@ pub fn check(world: &World) -> Option<String> {
         let change = if world.is_standby_cluster() { "demoted" } else { "promoted" };
         return Some(format!("epoch {epoch} {change} the cluster without a request"));
     }
-    let record = world.store.view.rule.as_ref().filter(|_| world.is_standby_cluster())?;
+    let record = world.store.view.quorum_record.as_ref().filter(|_| world.is_standby_cluster())?;
     (0u8..).zip(&world.hosts).find_map(|(host, machine)| {
         let me = world.setup.name(host);
         // The primary before the last one may not be fenced yet after an early failover. No standby acknowledges its commits.

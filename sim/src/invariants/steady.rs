@@ -37,7 +37,9 @@ impl Scope {
                 let envelope = world.flights.iter().find(|envelope| envelope.id == id);
                 envelope.map_or(Scope::World, |envelope| match &envelope.cargo {
                     Message::Ask(_, Request::Read) => Scope::Heartbeat,
-                    Message::Ask(_, Request::Transact(txn)) if matches!(txn.put[..], [Record::Beat(_)]) => {
+                    Message::Ask(_, Request::Transact(txn))
+                        if matches!(txn.put[..], [Record::Heartbeat(_)]) =>
+                    {
                         Scope::Heartbeat
                     }
                     Message::Ask(..) | Message::Pause(_) => Scope::World,
@@ -84,7 +86,7 @@ pub(crate) fn agent_violation(world: &World, host: HostId) -> Option<Violation> 
 /// Whether no invariant that holds now can be violated by the passing of time, or by more WAL on the same timelines.
 pub(crate) fn is_steady(world: &World) -> bool {
     let record = &world.record;
-    let is_asynchronous = world.store.view.rule.as_ref().is_some_and(|rule| rule.quorum.acks == 0);
+    let is_asynchronous = world.store.view.quorum_record.as_ref().is_some_and(|rule| rule.quorum.acks == 0);
     let is_unsteady = |(host, machine): (u8, &Host)| {
         let postgres = &machine.postgres;
         let epoch = || Some(postgres.data.as_ref()?.timeline()?.epoch);

@@ -9,7 +9,7 @@ use crate::world::postgres::{Data, Process};
 use primacy_core::{Lsn, Name, Node, Role, lineage};
 /// The last activated leader, according to the quorum record.
 pub fn last_leader(world: &World) -> Option<HostId> {
-    world.setup.host(&world.store.view.rule.as_ref()?.leader)
+    world.setup.host(&world.store.view.quorum_record.as_ref()?.leader)
 }
 
 /// Whether any host is a writable primary or a standby leader.
@@ -20,7 +20,7 @@ pub fn has_primary(world: &World) -> bool {
 /// Whether a promoted successor cannot be activated, because the running hosts have fewer standbys than strict mode requires.
 pub(crate) fn lacks_strict_standbys(world: &World) -> bool {
     let view = &world.store.view;
-    let Some(holder) = view.reign.as_ref().and_then(|lease| world.setup.host(&lease.holder)) else {
+    let Some(holder) = view.lease.as_ref().and_then(|lease| world.setup.host(&lease.holder)) else {
         return false;
     };
     let Some(config) = world.hosts[usize::from(holder)].running().map(Node::config) else { return false };
@@ -52,10 +52,10 @@ pub fn eligible_successor(world: &World) -> Option<HostId> {
     let mut candidates =
         others.filter(|(host, machine)| !rolled_back && may_lead(world, world.setup.name(*host), machine));
     // In synchronous mode, enough members must take part that one of them has every commit.
-    let quorum_record = world.store.view.rule.as_ref()?;
+    let quorum_record = world.store.view.quorum_record.as_ref()?;
     // If storage has lost replicated commits, and only the last leader still has them, a promotion would lose them.
     if world.record.forgetful && quorum_record.quorum.acks > 0 {
-        let replicated = world.store.view.beat.as_ref()?.replicated;
+        let replicated = world.store.view.heartbeat.as_ref()?.replicated;
         let copies = candidates.clone().filter_map(|(_, machine)| machine.postgres.data.as_ref());
         if copies.filter_map(|data| elected_end(world, data)).all(|end| end < replicated) {
             return None;
@@ -69,11 +69,11 @@ pub fn eligible_successor(world: &World) -> Option<HostId> {
 /// Whether the last leader has lost the data directory that it led with, or lags its own published position
 /// by more than the limit.
 pub fn is_deposed(world: &World) -> bool {
-    let (Some(last), Some(quorum_record)) = (last_leader(world), &world.store.view.rule) else {
+    let (Some(last), Some(quorum_record)) = (last_leader(world), &world.store.view.quorum_record) else {
         return false;
     };
     let (machine, published) =
-        (&world.hosts[usize::from(last)], world.store.view.beat.as_ref().map(|heartbeat| heartbeat.end));
+        (&world.hosts[usize::from(last)], world.store.view.heartbeat.as_ref().map(|heartbeat| heartbeat.end));
     let end = machine.postgres.data.as_ref().map_or(Lsn(0), |data| data.end);
     let bound = world.setup.configs[usize::from(last)].lag_bytes_max;
     machine.saved.copy != quorum_record.leader_copy
@@ -82,7 +82,7 @@ pub fn is_deposed(world: &World) -> bool {
 
 fn may_lead(world: &World, me: &Name, machine: &Host) -> bool {
     let view = &world.store.view;
-    let Some(quorum_record) = &view.rule else { return false };
+    let Some(quorum_record) = &view.quorum_record else { return false };
     let Some(data) = machine.postgres.data.as_ref().filter(|data| !data.torn && !data.damaged) else {
         return false;
     };
@@ -91,7 +91,7 @@ fn may_lead(world: &World, me: &Name, machine: &Host) -> bool {
     }
     // A leader in failsafe mode publishes its WAL position in its failsafe requests, not in the store.
     let granted_end = machine.node().map_or(Lsn(0), |node| node.published_wal_end());
-    let published = view.beat.as_ref().map_or(granted_end, |heartbeat| heartbeat.end.max(granted_end));
+    let published = view.heartbeat.as_ref().map_or(granted_end, |heartbeat| heartbeat.end.max(granted_end));
     let bound = if quorum_record.quorum.acks > 0 {
         u64::MAX
     } else {
@@ -107,7 +107,7 @@ fn elected_end(world: &World, data: &Data) -> Option<Lsn> {
     if world.is_standby_cluster() {
         return Some(data.end);
     }
-    let activated = view.rule.as_ref()?.epoch;
+    let activated = view.quorum_record.as_ref()?.epoch;
     let path = lineage::path(view, activated)?;
     let is_leaders_timeline = |timeline: &&crate::world::postgres::Timeline| {
         world.record.promotions.get(&timeline.epoch) == Some(timeline)
@@ -139,14 +139,14 @@ mod tests {
         let (epoch, leader) = (Epoch(1), world.setup.name(0).clone());
         let quorum_record =
             QuorumRecord { epoch, leader, leader_copy: world.hosts[0].saved.copy, quorum: Quorum::default() };
-        Arc::make_mut(&mut world.store.view).put(Record::Rule(quorum_record), Revision(90));
+        Arc::make_mut(&mut world.store.view).put(Record::Quorum(quorum_record), Revision(90));
         assert!(!is_deposed(&world));
         let mut other = world.clone();
         other.host(0).saved.copy.0 += 1;
         assert!(is_deposed(&other));
         let end = world.hosts[0].postgres.data.as_ref().unwrap().end.0 + world.setup.configs[0].lag_bytes_max;
         for (revision, end, deposed) in [(91, end, false), (92, end + 1, true)] {
-            let heartbeat = Record::Beat(Heartbeat::new(epoch, Lsn(end), Nonce(0)));
+            let heartbeat = Record::Heartbeat(Heartbeat::new(epoch, Lsn(end), Nonce(0)));
             Arc::make_mut(&mut world.store.view).put(heartbeat, Revision(revision));
             assert_eq!(is_deposed(&world), deposed);
         }

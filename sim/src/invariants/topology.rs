@@ -71,8 +71,12 @@ pub(super) fn usable_standbys(world: &World, primary: HostId) -> Vec<HostId> {
 pub(super) fn check_cascaded(world: &World, host: HostId, primary: HostId) -> Result<(), String> {
     let (me, acks): (&Name, _) = (world.setup.name(host), &world.hosts[usize::from(primary)].postgres.acks);
     let copy = world.hosts[usize::from(host)].saved.copy;
-    let listed =
-        world.store.view.rule.as_ref().is_some_and(|record| record.quorum.members.get(me) == Some(&copy));
+    let listed = world
+        .store
+        .view
+        .quorum_record
+        .as_ref()
+        .is_some_and(|record| record.quorum.members.get(me) == Some(&copy));
     let is_promotable = world.setup.configs[usize::from(host)].priority > 0;
     // With `local_only` or `remote_only`, a synchronous cluster can lack standbys too.
     let is_asynchronous = world.hosts[usize::from(primary)].node().is_none_or(|node| node.config().acks == 0);

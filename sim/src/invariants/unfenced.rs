@@ -37,7 +37,7 @@ mod tests {
         world.host(0).guard = SimGuard::Armed { epoch: Epoch(1), until: NEVER };
         assert!(check(&world).is_some());
         let view = Arc::make_mut(&mut world.store.view);
-        Arc::make_mut(&mut view.reign.as_mut().unwrap().value).ttl = FOREVER;
+        Arc::make_mut(&mut view.lease.as_mut().unwrap().value).ttl = FOREVER;
         assert_eq!(check(&world), None);
         world.host(0).guard = SimGuard::Armed { epoch: Epoch(2), until: NEVER };
         assert!(check(&world).is_some(), "the non-expiring lease is for another epoch");

@@ -50,7 +50,7 @@ mod tests {
     fn detects_writer_after_release() {
         let mut world = with_primary();
         let view = Arc::make_mut(&mut world.store.view);
-        let at = view.reign.as_mut().unwrap();
+        let at = view.lease.as_mut().unwrap();
         Arc::make_mut(&mut at.value).released = Some(primacy_core::store::Released { end: None, to: None });
         assert!(check(&world).is_some());
     }

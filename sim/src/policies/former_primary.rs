@@ -57,7 +57,8 @@ impl Check {
 impl Member {
     /// `local` is `now` on the node's own clock.
     fn round(&mut self, node: &Node, now: Time, local: Time, rng: &mut Rng) -> Result<(), &'static str> {
-        let has_successor = node.view().rule.as_ref().is_some_and(|record| record.leader != node.config().me);
+        let has_successor =
+            node.view().quorum_record.as_ref().is_some_and(|record| record.leader != node.config().me);
         if node.is_primary(local) {
             (self.writer, self.route_moves, self.may_disturb_reader) = (Some(now), None, true);
         } else if has_successor || node.status(local).is_standby_leader {

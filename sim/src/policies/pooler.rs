@@ -10,7 +10,7 @@ use primacy_core::policy::pooler::{
     Announcement, CRASH_NOTICE, Controller, DrainRequest, Group, LoginFailure, Member, Observation, Options,
     Route, Step,
 };
-use primacy_core::{Message, Node, Span, Time};
+use primacy_core::{Input, Node, Span, Time};
 
 /// The most steps that the controller may take without waiting.
 const STEPS_MAX: usize = 4;
@@ -173,7 +173,7 @@ fn check_postponement(world: &World) -> Result<(), String> {
         let Some(node) = host.running().filter(|node| is_postponable(node)) else { continue };
         let local = host.clock.at(world.now);
         let mut copy = node.clone();
-        drop(copy.step(local, Message::PostponeSwitchover));
+        drop(copy.step(local, Input::PostponeSwitchover));
         if is_postponable(&copy) {
             return Err(format!("{} does not postpone its switchover", node.config().me));
         }

@@ -136,7 +136,7 @@ impl Check {
         if self.rolled_back && !has_undisputed_primary(world) {
             self.ambiguous_at = world.now;
         }
-        if world.store.view.rule.as_ref().is_none_or(|record| record.quorum.acks == 0) {
+        if world.store.view.quorum_record.as_ref().is_none_or(|record| record.quorum.acks == 0) {
             self.asynchronous_at = world.now;
         }
         self.admitted_until.resize(world.hosts.len(), 0);
@@ -224,7 +224,7 @@ impl Check {
     fn check_served(&mut self, world: &World, host: HostId, epoch: Epoch) -> Result<(), String> {
         let (name, machine, route) =
             (world.setup.name(host), &world.hosts[usize::from(host)], &self.routes.read_write);
-        let lease = world.store.view.reign.as_ref();
+        let lease = world.store.view.lease.as_ref();
         if !lease.is_some_and(|it| it.epoch == epoch && it.holder == *name && it.released.is_none()) {
             return Ok(());
         }

@@ -64,8 +64,10 @@ impl Agent {
         for (name, expires) in &self.expires {
             let entitled = present.contains(name) || now < *expires;
             let (created, kept) = (plan.create.contains(name), plan.keep_existing.contains(name));
-            let electable =
-                view.rule.iter().any(|it| it.leader == *name || it.quorum.members.contains_key(name));
+            let electable = view
+                .quorum_record
+                .iter()
+                .any(|it| it.leader == *name || it.quorum.members.contains_key(name));
             let needed = self.seen.contains(name) || electable;
             let violation = match (entitled, created || kept) {
                 (true, false) => "drops the slot before member_slots_ttl has passed",

@@ -83,7 +83,7 @@ fn check_crash_recovery(config: &Config, rng: &mut Rng) -> Result<(), &'static s
     recovery.observe(Time(0) + busy, RecoveryActivity::Advanced, config);
     let mut signals = recovery.observe(Time(0) + busy + idle, RecoveryActivity::Idle, config);
     signals.server_replied = true;
-    let allowed = if config.restarts_max == 0 { Span::ZERO } else { config.start_patience };
+    let allowed = if config.restarts_max == 0 { Span::ZERO } else { config.start_timeout };
     match (signals.is_working(), idle < STALL_TIMEOUT && busy + idle < allowed) {
         (true, false) => Err("keeps waiting for a crash recovery that has stalled or is overdue"),
         (false, true) => Err("gives up on a crash recovery that is making progress in time"),

@@ -32,7 +32,7 @@ fn timing(report: &Report) -> Value {
     let seconds = |span: primacy_core::Span| span.0 as f64 / 1e6;
     json!({
         "ttl_seconds": seconds(config.ttl),
-        "heartbeat_seconds": seconds(config.beat_every),
+        "heartbeat_seconds": seconds(config.heartbeat_interval),
         "early_failover_after_seconds": seconds(config.calm_after),
         "synchronous": config.acks > 0,
     })

@@ -8,12 +8,12 @@ use crate::rng::Rng;
 use crate::world::event::{Event, HostId, Site};
 use primacy_core::inquiry::{Answer, Inquiry, Question};
 use primacy_core::instance::Instance;
-use primacy_core::{Message, Node, Span};
+use primacy_core::{Input, Node, Span};
 
 /// The label under which failovers in place of crash recovery are counted.
 pub(crate) const CRASH_FAILOVER: &str = "crash_failover";
 
-/// The notices that a run counts and traces.
+/// The events that a run counts and traces.
 const DECISIONS: [&str; 6] =
     [CRASH_FAILOVER, "crash_recovery", "cut_off", "storage_failed", "primary_suspended", "primary_resumed"];
 
@@ -37,7 +37,7 @@ impl Run {
     /// Starts the inquiries that the last step has opened, and checks its decision about a crash.
     pub(super) fn serve_inquiries(&mut self) {
         let Some(mut inquiries) = self.inquiries.take() else { return };
-        self.check_notices(&inquiries);
+        self.check_explanations(&inquiries);
         if inquiries.adds_faults {
             if self.routine.is_none() {
                 self.add_crash(&mut inquiries);
@@ -114,7 +114,7 @@ impl Run {
             && machine.listens()
             && inquiries.hosts[usize::from(host)].backlog.replace(backlog) != Some(backlog)
         {
-            self.send_message(host, Message::ReplayBacklog(backlog.1));
+            self.send_message(host, Input::ReplayBacklog(backlog.1));
         }
     }
 
@@ -164,7 +164,7 @@ impl Run {
             if let Some(next) = releases.iter().position(|(at, ..)| *at <= now) {
                 let (_, to, release) = releases.remove(next);
                 if self.world.hosts[usize::from(to)].listens() {
-                    self.send_message(to, Message::Release(release));
+                    self.send_message(to, Input::Release(release));
                 }
                 continue;
             }
@@ -176,11 +176,11 @@ impl Run {
                 return;
             };
             let (.., id, answer) = answers.remove(next);
-            self.send_message(host, Message::Answer(id, answer));
+            self.send_message(host, Input::Answer(id, answer));
         }
     }
 
-    pub(super) fn send_message(&mut self, host: HostId, message: Message) {
+    pub(super) fn send_message(&mut self, host: HostId, message: Input) {
         match &mut self.inquiries {
             Some(inquiries) if self.world.setup.outside => inquiries.messages.push((host, message)),
             _ => self.apply_external(self.world.now, |world, output| {
@@ -190,7 +190,7 @@ impl Run {
     }
 
     /// Removes the messages for externally driven agents.
-    pub(crate) fn take_messages(&mut self) -> Vec<(HostId, Message)> {
+    pub(crate) fn take_messages(&mut self) -> Vec<(HostId, Input)> {
         self.inquiries.as_mut().map(|inquiries| std::mem::take(&mut inquiries.messages)).unwrap_or_default()
     }
 
@@ -217,7 +217,7 @@ impl Run {
         }
     }
 
-    fn check_notices(&mut self, inquiries: &Inquiries) {
+    fn check_explanations(&mut self, inquiries: &Inquiries) {
         let is_decision = |label: &&str| DECISIONS.contains(label);
         let Some(decision) = self.output.effects.iter().copied().find(is_decision) else { return };
         // A step of a node that the world owns ends with the update of that node's timer.
@@ -230,16 +230,16 @@ impl Run {
         self.check_decision(host, decision, &inquiries.hosts[usize::from(host)]);
     }
 
-    /// Checks a notice of an externally driven node.
-    pub(crate) fn check_notice(&mut self, host: HostId, notice: &'static str) {
+    /// Checks an event of an externally driven node.
+    pub(crate) fn check_explanation(&mut self, host: HostId, event: &'static str) {
         if let Some(inquiries) = &self.inquiries {
-            self.check_decision(host, notice, &inquiries.hosts[usize::from(host)].clone());
+            self.check_decision(host, event, &inquiries.hosts[usize::from(host)].clone());
         }
     }
 
     fn check_decision(&mut self, host: HostId, decision: &'static str, asker: &Asker) {
         let Some(node) = self.world.hosts[usize::from(host)].node() else { return };
-        let Some(quorum) = node.view().rule.as_ref().map(|record| &record.quorum) else { return };
+        let Some(quorum) = node.view().quorum_record.as_ref().map(|record| &record.quorum) else { return };
         let result = if decision == CRASH_FAILOVER { asker.crash.check_failover(quorum) } else { Ok(()) };
         *self.counts.told.entry(decision).or_default() += 1;
         self.add_trace_line(Some(Site::Host(host)), format_args!("{} reports {decision}", name(host)));

@@ -58,7 +58,7 @@ impl Run {
                 | CoreEvent::LostLease { .. }
                 | CoreEvent::PrimaryDied { .. }
                 | CoreEvent::PrimaryHangs { .. }
-                | CoreEvent::Took { .. }
+                | CoreEvent::Elected { .. }
         );
         if ends_primary {
             self.report_disturbance(&format!("{} reported \"{event}\"", name(host)));

@@ -11,7 +11,9 @@ use primacy_core::store::Record;
 
 /// Whether as many listed members have a commit as must acknowledge one.
 fn is_on_quorum(world: &World, commit: &Commit) -> bool {
-    let Some(quorum) = world.store.view.rule.as_ref().map(|record| &record.quorum) else { return false };
+    let Some(quorum) = world.store.view.quorum_record.as_ref().map(|record| &record.quorum) else {
+        return false;
+    };
     let listed = quorum.members.iter().filter_map(|(name, copy)| {
         world.setup.host(name).filter(|host| world.hosts[usize::from(*host)].saved.copy == *copy)
     });
@@ -41,7 +43,8 @@ impl Run {
             return label;
         }
         let (world, lost) = (&self.world, std::mem::take(&mut self.lost_writes));
-        let leader = world.store.view.rule.as_ref().and_then(|record| world.setup.host(&record.leader));
+        let leader =
+            world.store.view.quorum_record.as_ref().and_then(|record| world.setup.host(&record.leader));
         let Some(leader) = leader.filter(|_| label == CHECKED_PROMOTION) else { return label };
         let has_led = |commit: &Commit| {
             let later = world.store.view.epochs.range(commit.epoch.next()..);
@@ -62,9 +65,10 @@ impl Run {
     /// Resumes all checks once the cluster has recovered from lost writes, a forced failover or a rollback that no node has detected.
     pub(super) fn end_excuses(&mut self) {
         let world = &self.world;
-        let is_claim = |record: &Record| matches!(record, Record::Reign(_));
+        let is_claim = |record: &Record| matches!(record, Record::Lease(_));
         // No node will detect a rollback any more once all have seen a heartbeat from after it.
-        let is_current = |node: &Node| !node.is_store_stale() && node.view().beat == world.store.view.beat;
+        let is_current =
+            |node: &Node| !node.is_store_stale() && node.view().heartbeat == world.store.view.heartbeat;
         if world.record.loss_is_excused()
             && world.record.beaten > self.restored_at
             && let Ok(leader) = progress::healthy(world)

@@ -7,7 +7,7 @@ use super::state::Run;
 use crate::invariants::{Violation, progress, succession};
 use crate::plan::name;
 use crate::world::event::{Event, Fault, Site};
-use primacy_core::{Epoch, Message, Span};
+use primacy_core::{Epoch, Input, Span};
 
 /// The time for the standbys' first test write, the shutdown and the promotion, in microseconds.
 const HANDOVER_US: u64 = 20_000_000;
@@ -24,7 +24,7 @@ impl Run {
             Step::StorageFails(host, fails) => {
                 let result = if fails { "fail" } else { "succeed" };
                 self.add_trace_line(None, format_args!("  ! test writes on {} {result}", name(host)));
-                self.send_message(host, Message::StorageFails(fails));
+                self.send_message(host, Input::StorageFails(fails));
             }
             Step::Require(epoch, must_end) => {
                 let problem = self.handover_problem(epoch, must_end)?;
@@ -64,7 +64,8 @@ impl Run {
             let long = 2 * config.ttl.0 + HANDOVER_US;
             steps.push_back((Step::Fault(Fault::Cut(here, Site::Store)), long));
             // A primary that commits alone has no successor, so it must serve again once it reaches the store.
-            let commits_alone = node.view().rule.as_ref().is_some_and(|record| record.quorum.acks == 0);
+            let commits_alone =
+                node.view().quorum_record.as_ref().is_some_and(|record| record.quorum.acks == 0);
             if commits_alone {
                 steps.push_back((Step::Fault(Fault::Heal(here, Site::Store)), HANDOVER_US));
             }
@@ -93,7 +94,7 @@ impl Run {
 
     fn handover_problem(&self, epoch: Epoch, must_end: Option<bool>) -> Option<&'static str> {
         let world = &self.world;
-        let lease = world.store.view.reign.as_ref()?;
+        let lease = world.store.view.lease.as_ref()?;
         let data = world.hosts[usize::from(world.setup.host(&lease.holder)?)].postgres.data.as_ref()?;
         let mut commits = world.record.acknowledged.iter().filter(|((of, _), _)| *of == epoch);
         // Strict mode may leave a successor waiting for a standby. That is an outage only if the former primary could have served.

@@ -10,7 +10,7 @@ use crate::world::event::{Fault, HostId};
 use primacy_core::inquiry::{Answer, Release};
 use primacy_core::policy::address::LocalAddress;
 use primacy_core::rebuild::LastSeen;
-use primacy_core::{Epoch, Incarnation, Message, OpId, Span};
+use primacy_core::{Epoch, Incarnation, Input, OpId, Span};
 use std::collections::VecDeque;
 
 #[derive(Clone)]
@@ -24,7 +24,7 @@ pub(super) struct Inquiries {
     /// The earliest start of the next slow period, in microseconds.
     pub slow_at: u64,
     /// Messages for externally driven agents that have not been delivered yet.
-    pub messages: Vec<(HostId, Message)>,
+    pub messages: Vec<(HostId, Input)>,
     /// The fault of the address phase, once that has begun.
     pub address_loss: Option<AddressLoss>,
     /// The remaining steps of the rollback phase, each with the time until the next one in microseconds.

@@ -1,8 +1,8 @@
 //! Short forms of events and replies, for a run's counts, fingerprint and trace.
 
 use crate::world::event::Event;
-use primacy_core::effect::Reply;
 use primacy_core::instance::Op;
+use primacy_core::output::Reply;
 
 /// The label under which a core event is counted.
 pub fn event_label(event: &primacy_core::Event) -> &'static str {
@@ -10,48 +10,49 @@ pub fn event_label(event: &primacy_core::Event) -> &'static str {
     match event {
         E::ClaimedBootstrap => "claimed bootstrap",
         E::Consented { .. } => "loss accepted",
-        E::Lapsed { .. } => "lease expiry seen",
+        E::LeaseExpired { .. } => "lease expiry seen",
         E::SawRelease { .. } => "lease release seen",
-        E::HolderIsSilent { .. } => "leader unresponsive",
-        E::Stands { .. } => "candidacy",
+        E::LeaderUnresponsive { .. } => "leader unresponsive",
+        E::ClaimsLease { .. } => "candidacy",
         E::NotBest { .. } => "yielded to a better candidate",
         E::TooFarBehind { .. } => "too far behind",
-        E::LacksPledges { .. } => "WAL seals missing",
-        E::HolderIsBack { .. } => "leader responsive again",
-        E::Took { .. } => "takeover",
+        E::LacksWalSeals { .. } => "WAL seals missing",
+        E::LeaderAlive { .. } => "leader responsive again",
+        E::Elected { .. } => "takeover",
         E::LostElection { .. } => "election lost",
         E::Resumed { .. } => "resumed",
-        E::Leads { .. } => "became primary",
+        E::BecamePrimary { .. } => "became primary",
         E::Follows { .. } => "followed",
-        E::BeatMissed { .. } => "heartbeat missed",
-        E::LivesOnPromises => "lease extended by failsafe",
+        E::HeartbeatMissed { .. } => "heartbeat missed",
+        E::EnteredFailsafe => "lease extended by failsafe",
         E::LeaseEnds { .. } => "orderly demotion",
         E::LostLease { .. } => "lease lost",
         E::PrimaryDied { .. } => "restart in place",
         E::PrimaryGivenUp => "primary given up",
         E::PrimaryHangs { .. } => "primary hung",
-        E::LacksRoom { .. } => "disk full",
+        E::DiskFull { .. } => "disk full",
         E::GuardLost => "guard lost",
         E::UnorderedPromotion { .. } => "unordered promotion",
         E::WrongTimeline { .. } => "wrong timeline",
         E::HandsOver { .. } => "handed over",
         E::SwitchoverRefused { .. } => "switchover refused",
         E::Released { .. } => "released",
-        E::NotContained { .. } => "data directory quarantined",
+        E::CannotRewind { .. } => "data directory quarantined",
         E::Rewinds { .. } => "rewind begun",
         E::Rewound { .. } => "rewound",
-        E::Starved { .. } => "WAL gone",
+        E::WalMissing { .. } => "WAL gone",
         E::Reinitializes { .. } => "reinit begun",
         E::Restarts => "restart begun",
         E::Failed { op: Op::Rewind(_), .. } => "rewind failed",
         E::Failed { .. } => "operation failed",
-        E::Froze { .. } => "operator needed",
-        E::LetGoOfFence => "fencing suspended",
-        E::FencedAgain => "fencing resumed",
-        E::LeftAlone => "postgres left unmanaged",
-        E::Deserted { .. } => "unfenced leader lost",
-        E::Went => "agent exited in maintenance",
+        E::Halted { .. } => "operator needed",
+        E::FencingDisabled => "fencing suspended",
+        E::FencingEnabled => "fencing resumed",
+        E::LeaseLostInMaintenance => "postgres left unmanaged",
+        E::LeaderMissing { .. } => "unfenced leader lost",
+        E::Detached => "agent exited in maintenance",
         E::Stopped => "stopped",
+        explanation => explanation.name(),
     }
 }
 
@@ -95,8 +96,8 @@ pub(super) fn reply_text(reply: &Reply) -> String {
         Reply::Restarted => "PostgreSQL was restarted".into(),
         Reply::NotStarted(failure) => format!("PostgreSQL did not start: {failure}"),
         Reply::Reinitializes => "re-cloning from the primary".into(),
-        Reply::HolderLives => "refused: the leader is alive".into(),
-        Reply::Promises(true) => "failsafe request granted".into(),
-        Reply::Promises(false) => "failsafe request denied".into(),
+        Reply::LeaderAlive => "refused: the leader is alive".into(),
+        Reply::Granted(true) => "failsafe request granted".into(),
+        Reply::Granted(false) => "failsafe request denied".into(),
     }
 }

@@ -23,7 +23,8 @@ impl Run {
     /// Notes the commits that a rebuild has just left out.
     pub(super) fn note_rebuild(&mut self) {
         let world = &self.world;
-        let source = world.store.view.rule.as_ref().and_then(|record| world.setup.host(&record.leader));
+        let source =
+            world.store.view.quorum_record.as_ref().and_then(|record| world.setup.host(&record.leader));
         let Some(source) = source.filter(|_| world.record.forgotten.is_none()) else { return };
         self.left_out.clear();
         for host in 0..world.hosts.len() as HostId {
@@ -66,11 +67,11 @@ impl Run {
 
     fn check_demoted(&mut self) {
         let world = &self.world;
-        let leader = world.store.view.reign.as_ref().and_then(|lease| world.setup.host(&lease.holder));
+        let leader = world.store.view.lease.as_ref().and_then(|lease| world.setup.host(&lease.holder));
         let Some(leader) = leader.filter(|_| world.is_standby_cluster()) else { return };
         let discards_unasked = |host: &HostId| {
             let machine = &world.hosts[usize::from(*host)];
-            machine.order.as_ref().is_some_and(|(_, it)| it.op == Op::SetAside)
+            machine.order.as_ref().is_some_and(|(_, it)| it.op == Op::Quarantine)
                 && machine.given_up != Some(machine.saved.copy)
                 && commits_missing_on(world, *host, leader).any(|commit| !self.is_loss_accepted(&commit))
         };
@@ -89,8 +90,8 @@ impl Run {
             return;
         }
         let (world, view) = (&self.world, &self.world.store.view);
-        let active = view.rule.as_ref().and_then(|record| world.setup.host(&record.leader));
-        let leader = view.reign.as_ref().and_then(|lease| world.setup.host(&lease.holder));
+        let active = view.quorum_record.as_ref().and_then(|record| world.setup.host(&record.leader));
+        let leader = view.lease.as_ref().and_then(|lease| world.setup.host(&lease.holder));
         // A member that was ahead may be elected after all. Another rollback erases the record of the rebuild.
         self.left_out.retain(|commit| {
             let is_restored = active.is_some_and(|active| commit.is_on(world, active));
@@ -98,7 +99,7 @@ impl Run {
         });
         let discards = |host: HostId| {
             let order = world.hosts[usize::from(host)].order.as_ref();
-            order.is_some_and(|(_, it)| matches!(it.op, Op::Rewind(_) | Op::SetAside))
+            order.is_some_and(|(_, it)| matches!(it.op, Op::Rewind(_) | Op::Quarantine))
         };
         // A member may discard its copy of a commit that the leader has. The leader must then keep it, also after it is replaced.
         for commit in &mut self.left_out {

@@ -8,7 +8,7 @@ use crate::invariants::{Violation, quiescence, succession};
 use crate::plan::name;
 use crate::world::event::HostId;
 use primacy_core::policy::address::{LocalAddress, Standbys};
-use primacy_core::{Event, Message, Span};
+use primacy_core::{Event, Input, Span};
 
 /// The time for which an address may be missing without an effect, in microseconds.
 const BRIEF_US: u64 = 4_000_000;
@@ -54,7 +54,8 @@ impl Run {
         let loss = self.inquiries.as_ref().and_then(|inquiries| inquiries.address_loss.as_ref());
         let Some(loss) = loss.filter(|loss| loss.host == host) else { return };
         let Some(node) = self.world.hosts[usize::from(host)].running() else { return };
-        let has_standbys = node.view().rule.as_ref().is_some_and(|rule| !rule.quorum.members.is_empty());
+        let has_standbys =
+            node.view().quorum_record.as_ref().is_some_and(|rule| !rule.quorum.members.is_empty());
         let standbys = if node.lease().is_none() || node.config().health_age == Span::ZERO || !has_standbys {
             Standbys::Absent
         } else if loss.noticed.is_some_and(|noticed| self.world.now >= noticed) {
@@ -63,14 +64,14 @@ impl Run {
             Standbys::Streaming
         };
         let found = if self.world.now < loss.until { loss.found } else { LocalAddress::Present };
-        self.send_message(host, Message::Address(found, standbys));
+        self.send_message(host, Input::Address(found, standbys));
     }
 
     /// Checks an event of this phase.
     pub(super) fn check_address_phase(&mut self, host: HostId, event: &Event) {
         let loss = self.inquiries.as_ref().and_then(|inquiries| inquiries.address_loss.as_ref());
         // The slow phase may have left heartbeats unconfirmed.
-        let is_quiet = quiescence::is_quiet(event) || *event == Event::LivesOnPromises;
+        let is_quiet = quiescence::is_quiet(event) || *event == Event::EnteredFailsafe;
         if loss.is_some_and(|loss| loss.noticed.is_none()) && !is_quiet {
             self.record_address_violation(
                 host,

@@ -66,7 +66,8 @@ impl Run {
     /// safe only from members that answer. After an idle time, they return in any order.
     fn plan_lost_wal(&mut self) -> Option<()> {
         let leader = progress::healthy(&self.world).ok().filter(|_| !self.world.record.loss_is_excused())?;
-        let quorum = &self.world.store.view.rule.as_ref().filter(|record| record.quorum.acks > 0)?.quorum;
+        let quorum =
+            &self.world.store.view.quorum_record.as_ref().filter(|record| record.quorum.acks > 0)?.quorum;
         let standbys: Vec<_> = quorum.members.keys().filter_map(|name| self.world.setup.host(name)).collect();
         let mut hosts: Vec<HostId> = (0..self.hosts()).collect();
         let ttl = self.world.lease_record()?.ttl.0;

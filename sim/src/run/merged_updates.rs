@@ -70,13 +70,13 @@ fn records(view: &View) -> Records<Key, Record> {
         all.into_iter().map(decode).map(|(revision, record)| (record.key(), (revision, record)))
     }
     each(&view.initialize, Record::Initialize)
-        .chain(each(&view.reign, Record::Reign))
-        .chain(each(&view.beat, Record::Beat))
-        .chain(each(&view.rule, Record::Rule))
+        .chain(each(&view.lease, Record::Lease))
+        .chain(each(&view.heartbeat, Record::Heartbeat))
+        .chain(each(&view.quorum_record, Record::Quorum))
         .chain(each(&view.switchover, Record::Switchover))
         .chain(each(&view.leader, Record::Leader))
         .chain(each(view.epochs.values(), Record::Epoch))
-        .chain(each(view.pledges.values(), Record::Pledge))
+        .chain(each(view.wal_seals.values(), Record::WalSeal))
         .chain(each(view.members.values(), Record::Member))
         .collect()
 }

@@ -10,7 +10,7 @@ use crate::world::event::{Event, Fault, HostId};
 use crate::world::host::Host;
 use crate::world::postgres::Process;
 use primacy_core::event::NeedsOperator;
-use primacy_core::{Message, Node, Role};
+use primacy_core::{Input, Node, Role};
 use std::any::Any;
 use std::panic::{self, AssertUnwindSafe};
 
@@ -235,7 +235,7 @@ impl Run {
         if let Some(loss) = self.inquiries.as_mut().and_then(|inquiries| inquiries.address_loss.as_mut()) {
             loss.until = 0;
         }
-        (0..self.hosts()).for_each(|host| self.send_message(host, Message::StorageFails(false)));
+        (0..self.hosts()).for_each(|host| self.send_message(host, Input::StorageFails(false)));
         true
     }
 

@@ -21,7 +21,7 @@ use primacy_core::instance::Op;
 use primacy_core::policy::procedure::{Cleanup, Goal, Procedure, Report, Restart, Restore, Stage, Upgrade};
 use primacy_core::policy::restore::highest_used;
 use primacy_core::store::{Record, Txn};
-use primacy_core::{Command, Epoch, Lsn, Message};
+use primacy_core::{Command, Epoch, Input, Lsn};
 use std::collections::BTreeSet;
 
 /// One second in microseconds.
@@ -42,7 +42,7 @@ impl Run {
             return false;
         }
         self.repair(None);
-        (0..self.hosts()).for_each(|host| self.send_message(host, Message::StorageFails(false)));
+        (0..self.hosts()).for_each(|host| self.send_message(host, Input::StorageFails(false)));
         let (runners, deadline) =
             (vec![Runner::default(); self.world.hosts.len()], self.world.now + 30 * SECOND);
         self.procedure = Some(Simulated {
@@ -74,7 +74,7 @@ impl Run {
             self.apply_write(&mut this, host);
             let holds = this.watch(&self.world, host);
             if self.world.hosts[usize::from(host)].running().is_some_and(|node| node.is_held() != holds) {
-                self.send_message(host, Message::Hold(holds));
+                self.send_message(host, Input::Hold(holds));
             }
             if this.discard_leftovers(&self.world, host) {
                 let what =
@@ -283,13 +283,15 @@ fn check_upgrade(
     let (view, kept) = (&world.store.view, |data: &Data| {
         data.timeline().is_none_or(|it| copy.holds(it.epoch, it.by, data.end))
     });
-    let leader = view.rule.as_ref().and_then(|rule| world.setup.host(&rule.leader))?;
+    let leader = view.quorum_record.as_ref().and_then(|rule| world.setup.host(&rule.leader))?;
     if !world.hosts[usize::from(leader)].postgres.data.as_ref().is_none_or(kept) {
         return Some(format!("the new version lacks WAL of {}", name(leader)));
     }
-    let before = view.rule.as_ref().map(|rule| rule.quorum.acks.min(rule.quorum.members.len()))?;
-    let rule =
-        txn.put.iter().find_map(|record| if let Record::Rule(rule) = record { Some(rule) } else { None })?;
+    let before = view.quorum_record.as_ref().map(|rule| rule.quorum.acks.min(rule.quorum.members.len()))?;
+    let rule = txn
+        .put
+        .iter()
+        .find_map(|record| if let Record::Quorum(rule) = record { Some(rule) } else { None })?;
     let quorum = &rule.quorum;
     let mut installing =
         quorum.members.keys().chain([&rule.leader]).filter_map(|name| world.setup.host(name));

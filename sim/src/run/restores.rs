@@ -70,7 +70,8 @@ impl Restores {
         self.next_at = world.now + self.rng.between(1_000_000, 15_000_000);
         let host = self.rng.between(0, u64::from(HOSTS) - 1) as HostId;
         let (machine, name) = (&world.hosts[usize::from(host)], world.setup.name(host));
-        let (lease, quorum_record) = (world.store.view.reign.as_ref()?, world.store.view.rule.as_ref()?);
+        let (lease, quorum_record) =
+            (world.store.view.lease.as_ref()?, world.store.view.quorum_record.as_ref()?);
         let own =
             machine.postgres.data.as_ref().filter(|own| machine.awake() && !own.torn && !own.damaged)?;
         if self.rng.permille(600) {
@@ -116,7 +117,7 @@ impl Restores {
 
     /// Checks invariant I34.
     pub(super) fn check(&mut self, world: &World) -> Result<(), String> {
-        let Some(quorum_record) = &world.store.view.rule else { return Ok(()) };
+        let Some(quorum_record) = &world.store.view.quorum_record else { return Ok(()) };
         for (index, machine) in world.hosts.iter().enumerate().take(usize::from(HOSTS)) {
             let (name, id) = (world.setup.name(index as HostId), machine.saved.copy);
             if !self.unlisted[index] || machine.postgres.process == Process::Down {
@@ -159,7 +160,7 @@ impl Restores {
 }
 
 fn leader_data(world: &World) -> Option<&Data> {
-    let leader = world.setup.host(&world.store.view.rule.as_ref()?.leader)?;
+    let leader = world.setup.host(&world.store.view.quorum_record.as_ref()?.leader)?;
     world.hosts[usize::from(leader)].postgres.data.as_ref().filter(|data| !data.torn)
 }
 

@@ -8,7 +8,7 @@ use super::state::Run;
 use crate::invariants::Violation;
 use crate::world::event::HostId;
 use crate::world::postgres::Process;
-use primacy_core::{Message, Position};
+use primacy_core::{Input, Position};
 
 impl Run {
     /// Notes whether a primary that an operator has just started continues its timeline before the end that another host has.
@@ -38,7 +38,7 @@ impl Run {
         let Some(reverted) = self.reverted.as_mut().filter(|it| it.host == host) else { return };
         if machine.listens() && machine.postgres.process != Process::Down && !self.world.setup.outside {
             reverted.is_reported = true;
-            let message = Message::Reverted(reverted.data_dir);
+            let message = Input::Reverted(reverted.data_dir);
             self.apply_external(self.world.now, |world, output| _ = world.step_node(host, message, output));
         }
     }

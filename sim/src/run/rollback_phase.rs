@@ -106,7 +106,7 @@ impl Run {
 
     fn require_commits(&mut self, commits: &[Commit]) {
         let world = &self.world;
-        let leader = world.store.view.reign.as_ref().and_then(|lease| world.setup.host(&lease.holder));
+        let leader = world.store.view.lease.as_ref().and_then(|lease| world.setup.host(&lease.holder));
         let is_lost =
             |it: &&Commit| ![Some(it.host), leader].into_iter().flatten().any(|host| it.is_on(world, host));
         if let Some(commit) = commits.iter().find(is_lost) {

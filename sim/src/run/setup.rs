@@ -53,9 +53,9 @@ fn config(knobs: &Knobs, host: HostId) -> Config {
     config.strict = Some(knobs.strict).into();
     config.sync_priority += u32::from(host == knobs.hosts() - 1);
     config.suspect_after = if knobs.early { Span::millis(900) } else { Span::ZERO };
-    config.clone_patience = Span::secs(120);
-    config.instance_patience = Span::secs(20);
-    (config.start_patience, config.stop_patience) = (config.instance_patience, config.instance_patience);
+    config.clone_timeout = Span::secs(120);
+    config.instance_timeout = Span::secs(20);
+    (config.start_timeout, config.stop_timeout) = (config.instance_timeout, config.instance_timeout);
     config
 }
 

@@ -56,7 +56,7 @@ impl Run {
 
     /// Checks an event of the slow phase.
     pub(super) fn check_slow_phase(&mut self, host: HostId, event: &Event) {
-        if !quiescence::is_quiet(event) && *event != Event::LivesOnPromises {
+        if !quiescence::is_quiet(event) && *event != Event::EnteredFailsafe {
             let what = format!(
                 "slow hosts: {} reported \"{event}\" although every request succeeds within a quarter of ttl",
                 name(host)

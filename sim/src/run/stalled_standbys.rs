@@ -19,7 +19,7 @@ impl Run {
     pub(super) fn stall_standbys(&mut self) -> Option<(Stalled, u64)> {
         let world = &self.world;
         let leader = progress::healthy(world).ok().filter(|_| world.setup.remote_site().is_none())?;
-        let quorum = &world.store.view.rule.as_ref().filter(|record| record.quorum.acks > 0)?.quorum;
+        let quorum = &world.store.view.quorum_record.as_ref().filter(|record| record.quorum.acks > 0)?.quorum;
         let mut standbys: Vec<HostId> = (0..self.hosts()).filter(|host| *host != leader).collect();
         let wants_remote = world.setup.cross_site().is_some_and(|mode| mode.wants_remote());
         let successor = standbys.iter().copied().find(|host| world.setup.shares_site(leader, *host));
@@ -55,7 +55,7 @@ impl Run {
     }
 
     fn late_remote_problem(&self) -> Option<String> {
-        let record = self.world.store.view.rule.as_ref()?;
+        let record = self.world.store.view.quorum_record.as_ref()?;
         let leader = self.world.setup.host(&record.leader)?;
         if sites::survives(&self.world, leader, &record.quorum) {
             return None;
@@ -68,7 +68,7 @@ impl Run {
 
     fn lone_primary_problem(&self) -> Option<String> {
         let world = &self.world;
-        let name = &world.store.view.reign.as_ref()?.holder;
+        let name = &world.store.view.lease.as_ref()?.holder;
         let leader = world.setup.host(name)?;
         let machine = &world.hosts[usize::from(leader)];
         let node = machine.running()?;

@@ -21,7 +21,7 @@ use crate::recording::Recording;
 use crate::schedule::Schedule;
 use crate::world::event::{Event, Fault, HostId};
 use crate::world::{StepOutput, World};
-use primacy_core::{Config, Message};
+use primacy_core::{Config, Input};
 use std::sync::Arc;
 
 /// A run in progress. A clone continues exactly like the original.
@@ -32,7 +32,7 @@ pub struct Run {
     /// The queue of future events.
     pub schedule: Schedule,
     /// Inputs for externally driven agents that have not been delivered yet.
-    pub inputs: Vec<(HostId, Message)>,
+    pub inputs: Vec<(HostId, Input)>,
     /// The recording for a picture; `None` unless one was requested.
     pub film: Option<Recording>,
     /// Configurations for externally driven agents that have not been delivered yet.

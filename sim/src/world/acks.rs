@@ -160,9 +160,9 @@ impl World {
         let is_asynchronous =
             |record: &QuorumRecord| record.quorum.acks == 0 && !record.quorum.members.is_empty();
         let mut pending = self.pending_writes().flat_map(|(_, txn)| &txn.put);
-        let stored = self.store.view.rule.as_ref();
+        let stored = self.store.view.quorum_record.as_ref();
         stored.is_some_and(|record| record.epoch == epoch && !is_asynchronous(record))
-            && !pending.any(|record| matches!(record, Record::Rule(record) if is_asynchronous(record)))
+            && !pending.any(|record| matches!(record, Record::Quorum(record) if is_asynchronous(record)))
     }
 
     /// Checks that a leader replaced before its lease expired acknowledges no commit that its successor
@@ -171,7 +171,7 @@ impl World {
         if !self.record.is_outvoted(host, epoch) || self.record.loss_is_excused() {
             return;
         }
-        let successor = self.store.view.reign.as_ref().and_then(|lease| self.setup.host(&lease.holder));
+        let successor = self.store.view.lease.as_ref().and_then(|lease| self.setup.host(&lease.holder));
         let data = successor.and_then(|successor| self.hosts[usize::from(successor)].postgres.data.as_ref());
         if data.is_some_and(|data| !data.holds(epoch, by, end)) {
             self.record.wrong = Some((host, DataViolation::Forgotten));
@@ -187,7 +187,7 @@ impl World {
         output: &mut StepOutput,
     ) {
         let quorum_record = records.iter().find_map(|record| match record {
-            Record::Rule(quorum_record) => Some(quorum_record),
+            Record::Quorum(quorum_record) => Some(quorum_record),
             _ => None,
         });
         let Some((quorum_record, host)) = quorum_record

@@ -4,124 +4,141 @@ use super::event::{Event, Fault, HostId};
 use super::host::{Agent, Message, UNAWAITED};
 use super::output::StepOutput;
 use super::state::World;
-use primacy_core::effect::Reply;
 use primacy_core::inquiry::Answer;
 use primacy_core::instance::{Op, Operation};
+use primacy_core::output::Reply;
 use primacy_core::store::{Request, Response, TxnResult, WatchEvent};
 use primacy_core::{
-    Action, Command, Config, Effect, Input, MachineId, Message as NodeMessage, Node, OpId, Options, Span,
+    Command, Config, Event as NodeEvent, Input, MachineId, Node, OpId, Options, Output, Span,
 };
 use std::sync::Arc;
 
 const CONFIG_LABEL: &str = "configuration";
 
-/// Like [`input_label`], for any message.
-pub(crate) fn message_label(message: &NodeMessage) -> &'static str {
-    match message {
-        NodeMessage::Input(input) => input_label(input),
-        NodeMessage::Configure(..) | NodeMessage::Absence(_) => CONFIG_LABEL,
-        NodeMessage::SlotCopyAwaitsRestart | NodeMessage::RunningMembers(_) => "operator command",
-        NodeMessage::Answer(_, Answer::Unknown) => "no answer",
-        NodeMessage::Answer(_, Answer::ReplayBytes(_) | Answer::Inventory(_)) => "crash examined",
-        NodeMessage::Answer(_, Answer::Liveness(false)) => "leader unresponsive",
-        NodeMessage::Answer(_, Answer::Granted) => "failsafe grant",
-        NodeMessage::ReplayBacklog(_) | NodeMessage::Reverted(_) => "probe result",
-        NodeMessage::Answer(..) => "peer answered",
-        _ => "other message",
-    }
-}
-
 /// The label of an input's kind, for transition counts and the state machine page.
 pub fn input_label(input: &Input) -> &'static str {
     match input {
         Input::Wake => "timer",
-        Input::News(WatchEvent::Changed(..)) => "watch event",
-        Input::News(WatchEvent::Interrupted) => "watch interrupted",
-        Input::Answered(_, Response::Read(Some(_))) => "store read",
-        Input::Answered(_, Response::Read(None)) => "store read failed",
-        Input::Answered(_, Response::Transact(TxnResult::Committed(_))) => "write committed",
-        Input::Answered(_, Response::Transact(TxnResult::Refused(_))) => "write refused",
-        Input::Answered(_, Response::Transact(TxnResult::Unknown)) => "write outcome unknown",
+        Input::Watch(WatchEvent::Changed(..)) => "watch event",
+        Input::Watch(WatchEvent::Interrupted) => "watch interrupted",
+        Input::Response(_, Response::Read(Some(_))) => "store read",
+        Input::Response(_, Response::Read(None)) => "store read failed",
+        Input::Response(_, Response::Transact(TxnResult::Committed(_))) => "write committed",
+        Input::Response(_, Response::Transact(TxnResult::Refused(_))) => "write refused",
+        Input::Response(_, Response::Transact(TxnResult::Unknown)) => "write outcome unknown",
         Input::Performed(_, result) if result.failure.is_none() => "operation succeeded",
         Input::Performed(..) => "operation failed",
         Input::Instance(_) => "probe result",
         Input::Guard(_) => "guard status",
-        Input::Operator(_, Command::Promise { .. }) => "failsafe request",
-        Input::Operator(_, Command::Pause(true)) => "maintenance on",
-        Input::Operator(_, Command::Pause(false)) => "maintenance off",
-        Input::Operator(..) => "operator command",
+        Input::Command(_, Command::FailsafeRequest { .. }) => "failsafe request",
+        Input::Command(_, Command::Pause(true)) => "maintenance on",
+        Input::Command(_, Command::Pause(false)) => "maintenance off",
+        Input::Command(..) => "operator command",
+        Input::Configure(..) | Input::Absence(_) => CONFIG_LABEL,
+        Input::SlotCopyAwaitsRestart | Input::RunningMembers(_) => "operator command",
+        Input::Answer(_, Answer::Unknown) => "no answer",
+        Input::Answer(_, Answer::ReplayBytes(_) | Answer::Inventory(_)) => "crash examined",
+        Input::Answer(_, Answer::Liveness(false)) => "leader unresponsive",
+        Input::Answer(_, Answer::Granted) => "failsafe grant",
+        Input::ReplayBacklog(_) | Input::Reverted(_) => "probe result",
+        Input::Answer(..) => "peer answered",
+        _ => "other message",
     }
 }
 
 /// The label of an effect's kind, for the model checker's coverage report.
-pub fn effect_label(effect: &Effect) -> &'static str {
+pub fn effect_label(effect: &Output) -> &'static str {
     match effect {
-        Effect::Store { request: Request::Read, .. } => "read",
-        Effect::Store { request: Request::Transact(_), .. } => "write",
-        Effect::Postgres(_, operation) => match &operation.op {
-            Op::Look => "probe",
+        Output::Store { request: Request::Read, .. } => "read",
+        Output::Store { request: Request::Transact(_), .. } => "write",
+        Output::Postgres(_, operation) => match &operation.op {
+            Op::Probe => "probe",
             Op::Initdb => "initdb",
             Op::Clone(_) => "clone",
             Op::Rewind(_) => "rewind",
-            Op::SetAside => "quarantine",
+            Op::Quarantine => "quarantine",
             Op::StartStandby => "start standby",
             Op::StartInPlace => "start in place",
             Op::Follow(_) => "follow",
             Op::CloseSources => "stop WAL sources",
             Op::Promote => "promote",
-            Op::Settle => "finish promotion",
+            Op::FinishPromotion => "finish promotion",
             Op::Require(_) => "set synchronous standbys",
             Op::Checkpoint => "checkpoint",
             Op::Stop => "stop",
             Op::Kill => "kill",
         },
-        Effect::Arm { .. } => "arm",
-        Effect::Reply(..) => "reply",
-        Effect::Tell(_) => "emit event",
-        Effect::Exit => "exit",
+        Output::Arm { .. } => "arm",
+        Output::Reply(..) => "reply",
+        Output::Event(_) => "emit event",
+        Output::Ask(_) => "inquiry",
+        Output::Suspend { .. } => "suspend",
+        Output::Exit => "exit",
     }
+}
+
+/// Whether the event only explains a decision. Traces and most invariants see that decision in the other events and in the world.
+pub(crate) fn is_explanation(event: &NodeEvent) -> bool {
+    matches!(
+        event,
+        NodeEvent::CrashFailover { .. }
+            | NodeEvent::CrashRecovery { .. }
+            | NodeEvent::NoSuccessor { .. }
+            | NodeEvent::LeftSync
+            | NodeEvent::SlotRestart { .. }
+            | NodeEvent::LimitsRestart
+            | NodeEvent::StoppedForSpace
+            | NodeEvent::AwaitsStandby { .. }
+            | NodeEvent::AddressLost
+            | NodeEvent::RevertedPrimary
+            | NodeEvent::StorageFailed
+            | NodeEvent::CutOff { .. }
+            | NodeEvent::TtlPending { .. }
+            | NodeEvent::PrimarySuspended { .. }
+            | NodeEvent::PrimaryResumed
+            | NodeEvent::SwitchoverPostponed
+            | NodeEvent::CommitsStayInSite { .. }
+            | NodeEvent::CommitsReachOtherSite
+            | NodeEvent::CommitsAlone
+            | NodeEvent::CommitsReplicated
+            | NodeEvent::LacksWal { .. }
+    )
 }
 
 impl World {
     /// Gives an input to a node and executes its effects. Returns false if the agent cannot accept input.
     pub(crate) fn feed_input(&mut self, host: HostId, input: Input, output: &mut StepOutput) -> bool {
-        self.feed_message(host, input.into(), output)
-    }
-
-    pub(super) fn feed_message(
-        &mut self,
-        host: HostId,
-        message: NodeMessage,
-        output: &mut StepOutput,
-    ) -> bool {
         if !self.is_reachable(host) {
             return false;
         }
         if self.setup.outside {
-            output.inputs.push((host, message));
+            output.inputs.push((host, input));
             return true;
         }
-        self.step_node(host, message, output)
+        self.step_node(host, input, output)
     }
 
-    /// Gives a message to a node that the world owns, and executes its actions. Returns false if the agent is down or frozen.
-    pub(crate) fn step_node(&mut self, host: HostId, message: NodeMessage, output: &mut StepOutput) -> bool {
+    /// Gives an input to a node that the world owns, and executes its outputs. Returns false if the agent is down or frozen.
+    pub(crate) fn step_node(&mut self, host: HostId, input: Input, output: &mut StepOutput) -> bool {
         let now = self.local(host);
         let Agent::Up(node) = &mut self.host(host).agent else { return false };
-        let (before, kind) = (node.role().label(), message_label(&message));
+        let (before, kind) = (node.role().label(), input_label(&input));
         let health_age = node.config().health_age;
-        let actions = node.step(now, message);
+        let outputs = node.step(now, input);
         output.moves.push((before, kind, node.role().label()));
         self.note_health_age(host, health_age);
-        for action in &actions {
-            match action {
-                Action::Report(notice) => self.record_notice(host, notice, output),
-                Action::Ask(inquiry) => self.start_inquiry(host, inquiry, output),
-                Action::Suspend { .. } => self.request_suspension(host, output),
-                _ => {}
+        let mut effects = Vec::new();
+        for next in outputs {
+            match next {
+                Output::Event(event) if is_explanation(&event) => {
+                    self.record_explanation(host, &event, output)
+                }
+                Output::Ask(inquiry) => self.start_inquiry(host, &inquiry, output),
+                Output::Suspend { .. } => self.request_suspension(host, output),
+                effect => effects.push(effect),
             }
         }
-        self.execute_effects(host, actions.into_iter().filter_map(Action::into_effect).collect(), output);
+        self.execute_effects(host, effects, output);
         output.possible.push(Event::Wake(host));
         true
     }
@@ -170,7 +187,7 @@ impl World {
         let Agent::Up(_) = self.host(host).agent else { return };
         let config = self.config_file(host);
         self.update_start_mode(host, config.acks);
-        self.step_node(host, NodeMessage::Configure(config, None), output);
+        self.step_node(host, Input::Configure(config, None), output);
         if self.setup.instant {
             self.settle(output);
         }
@@ -190,12 +207,12 @@ impl World {
     }
 
     /// Executes a node's effects.
-    pub fn execute_effects(&mut self, host: HostId, effects: Vec<Effect>, output: &mut StepOutput) {
-        let sends_request = effects.iter().any(|effect| matches!(effect, Effect::Store { .. }));
+    pub fn execute_effects(&mut self, host: HostId, effects: Vec<Output>, output: &mut StepOutput) {
+        let sends_request = effects.iter().any(|effect| matches!(effect, Output::Store { .. }));
         output.effects.extend(effects.iter().map(effect_label));
         for effect in effects {
             match effect {
-                Effect::Store { id, until, request } => {
+                Output::Store { id, until, request } => {
                     // An externally driven agent enforces the timeout itself.
                     if !self.setup.outside {
                         let until = self.store_timeout(host, until);
@@ -204,23 +221,25 @@ impl World {
                     }
                     self.send(host, Message::Ask(id, request), output);
                 }
-                Effect::Postgres(id, operation) => {
+                Output::Postgres(id, operation) => {
                     self.start_operation(host, id, operation, output);
                     if matches!(self.hosts[usize::from(host)].agent, Agent::Down) {
                         return;
                     }
                 }
-                Effect::Arm { epoch, until } => self.send(host, Message::Arm(epoch, until), output),
-                Effect::Reply(request, Reply::Promises(granted)) => {
+                Output::Arm { epoch, until } => self.send(host, Message::Arm(epoch, until), output),
+                Output::Reply(request, Reply::Granted(granted)) => {
                     self.answer_failsafe_request(host, request, granted, output)
                 }
-                Effect::Reply(_, reply) => output.replies.push((host, reply)),
-                Effect::Tell(event) => {
+                Output::Reply(_, reply) => output.replies.push((host, reply)),
+                Output::Event(event) => {
                     self.audit_event(host, &event);
                     self.reinit_after_failed_rewind(host, &event, output);
                     output.told.push((host, event));
                 }
-                Effect::Exit => {
+                Output::Ask(inquiry) => self.start_inquiry(host, &inquiry, output),
+                Output::Suspend { .. } => self.request_suspension(host, output),
+                Output::Exit => {
                     self.host(host).agent = Agent::Down;
                     self.drop_agent_state(host);
                     output.exits.push(host);
@@ -235,13 +254,8 @@ impl World {
 
     /// If the fault `OperatorImpatient` is pending on this host, an operator requests a reinit as soon as a
     /// rewind fails.
-    fn reinit_after_failed_rewind(
-        &mut self,
-        host: HostId,
-        event: &primacy_core::Event,
-        output: &mut StepOutput,
-    ) {
-        let failed = matches!(event, primacy_core::Event::Failed { op: Op::Rewind(_), .. });
+    fn reinit_after_failed_rewind(&mut self, host: HostId, event: &NodeEvent, output: &mut StepOutput) {
+        let failed = matches!(event, NodeEvent::Failed { op: Op::Rewind(_), .. });
         if failed && std::mem::take(&mut self.host(host).impatient) {
             output.possible.push(Event::Operate(host, Command::Reinit { consent: false }));
         }
@@ -300,8 +314,8 @@ impl World {
         }
         if self.hosts[usize::from(host)].patient {
             let config = Arc::make_mut(&mut config);
-            let doubled = [config.ttl, config.drift, config.beat_every].map(|span| span.times(2));
-            [config.ttl, config.drift, config.beat_every] = doubled;
+            let doubled = [config.ttl, config.drift, config.heartbeat_interval].map(|span| span.times(2));
+            [config.ttl, config.drift, config.heartbeat_interval] = doubled;
         }
         if self.hosts[usize::from(host)].trusting {
             Arc::make_mut(&mut config).acks = 0;

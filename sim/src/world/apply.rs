@@ -48,7 +48,7 @@ impl World {
                 if *command == (Command::Failover { consent: true }) {
                     self.power_off_old_leader(*host, output);
                 }
-                self.feed_input(*host, Input::Operator(request, command.clone()), output)
+                self.feed_input(*host, Input::Command(request, command.clone()), output)
             }
         }
     }

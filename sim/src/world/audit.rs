@@ -50,7 +50,7 @@ impl World {
             let is_uninformed = machine.given_up == Some(machine.saved.copy)
                 && machine.node().is_some_and(|node| node.view().epoch() < self.store.view.epoch());
             // The agent compares the WAL of a member that has missed a promotion, and reports that result before the consent.
-            let leader = self.store.view.reign.as_ref().and_then(|lease| self.setup.host(&lease.holder));
+            let leader = self.store.view.lease.as_ref().and_then(|lease| self.setup.host(&lease.holder));
             let is_compared = machine.given_up == Some(machine.saved.copy)
                 && leader.is_some_and(|leader| self.is_unrewindable(host, leader));
             // A rewind reports before it begins. Its source keeps the shared commits, and reports those that a later leader lacks.
@@ -100,10 +100,10 @@ impl World {
         // In synchronous mode, a leader needs standbys with its WAL before it can be activated. A diverged
         // member may therefore rejoin it early: by quarantine and clone at once, or by rewind if no other
         // standby has attached. If the newest epoch has no timeline yet, the previous one counts.
-        let leader = self.store.view.reign.as_ref().and_then(|lease| self.setup.host(&lease.holder));
+        let leader = self.store.view.lease.as_ref().and_then(|lease| self.setup.host(&lease.holder));
         let is_synchronous =
             leader.into_iter().chain([host]).any(|member| self.setup.configs[usize::from(member)].acks > 0)
-                || self.store.view.rule.as_ref().is_some_and(|record| record.quorum.acks > 0);
+                || self.store.view.quorum_record.as_ref().is_some_and(|record| record.quorum.acks > 0);
         let last = if is_synchronous && self.may_precede_activation(operation) {
             // Another leader may have been elected while a rewind was running.
             let is_target = |epoch: &Epoch| {
@@ -139,7 +139,7 @@ impl World {
     fn may_precede_activation(&self, operation: &Operation) -> bool {
         let Op::Rewind(from) = &operation.op else { return true };
         let timeout =
-            self.setup.host(from).map(|from| &self.setup.configs[usize::from(from)].handover_patience);
+            self.setup.host(from).map(|from| &self.setup.configs[usize::from(from)].handover_timeout);
         let late = |opened: &u64| timeout.is_some_and(|timeout| self.now >= opened + timeout.0 * 9 / 10);
         self.activated_epoch() < operation.epoch
             && (self.setup.instant || self.record.opened.get(&operation.epoch).is_some_and(late))
@@ -174,7 +174,7 @@ impl World {
         let unused = machine.saved.lineage.is_empty();
         let configured = self.setup.configs[usize::from(host)].ttl;
         let effective = machine.node().map_or(configured, |node| node.config().ttl);
-        let lease = self.store.view.reign.as_ref().filter(|lease| lease.ttl != FOREVER);
+        let lease = self.store.view.lease.as_ref().filter(|lease| lease.ttl != FOREVER);
         let ttl = lease.map_or(effective, |lease| lease.ttl.max(effective)).0;
         // An agent that has just started or resumed waits a full TTL before it treats the lease as expired.
         let since = self.record.beaten.max(machine.postgres.hangs_since).max(machine.heard_of_lease);
@@ -208,7 +208,7 @@ impl World {
         let promised = self
             .store
             .view
-            .rule
+            .quorum_record
             .as_ref()
             .is_some_and(|quorum_record| guarantees_no_loss(quorum_record) && !is_rebuilt(quorum_record));
         let newest = self.end_in_history_of(
@@ -232,7 +232,7 @@ impl World {
     }
 
     fn activated_epoch(&self) -> Epoch {
-        self.store.view.rule.as_ref().map_or(Epoch(0), |quorum_record| quorum_record.epoch)
+        self.store.view.quorum_record.as_ref().map_or(Epoch(0), |quorum_record| quorum_record.epoch)
     }
 
     /// The end of the timeline (`epoch`, `by`) within the history of the epoch `last`, or 0 if it is not part
@@ -267,7 +267,7 @@ impl World {
         let (new_id, view) = (operation.saved.copy, &self.store.view);
         let me = self.setup.name(host);
         let known = view.members.get(me).is_some_and(|member| member.copy == new_id);
-        let listed = view.rule.as_ref().is_some_and(|quorum_record| {
+        let listed = view.quorum_record.as_ref().is_some_and(|quorum_record| {
             quorum_record.leader_copy == new_id
                 || quorum_record.quorum.members.values().any(|data_dir| *data_dir == new_id)
         });
@@ -279,8 +279,8 @@ impl World {
     /// Audits an event that a node emits.
     pub(crate) fn audit_event(&mut self, host: HostId, event: &Event) {
         match event {
-            Event::Stands { epoch, right: eligibility, .. } => {
-                let (machine, sealed) = (self.host(host), *eligibility == Eligibility::Pledged);
+            Event::ClaimsLease { epoch, right: eligibility, .. } => {
+                let (machine, sealed) = (self.host(host), *eligibility == Eligibility::Sealed);
                 machine.elected = if sealed { *epoch } else { Epoch(0) };
                 machine.doubts = if sealed { machine.doubts } else { Epoch(0) };
                 // In a seeded run, invariant I46 checks the consent, because a later request may have changed `consents`.
@@ -292,19 +292,19 @@ impl World {
                 }
                 self.audit_candidate(host, *epoch, *eligibility);
             }
-            Event::HolderIsBack { .. } | Event::Lapsed { .. } => self.host(host).doubts = Epoch(0),
+            Event::LeaderAlive { .. } | Event::LeaseExpired { .. } => self.host(host).doubts = Epoch(0),
             // A cascaded standby may get the WAL from another standby before it has stopped for the re-clone.
-            Event::Starved { .. } if self.setup.replicates_from(host).is_some() => {
+            Event::WalMissing { .. } if self.setup.replicates_from(host).is_some() => {
                 let machine = self.host(host);
                 machine.given_up = Some(machine.saved.copy);
             }
-            Event::LacksRoom { to } if !self.is_standby_cluster() => self.audit_full_disk_target(host, to),
+            Event::DiskFull { to } if !self.is_standby_cluster() => self.audit_full_disk_target(host, to),
             Event::Reinitializes { .. } => self.audit_reinit(host),
-            Event::HolderIsSilent { .. } => {
+            Event::LeaderUnresponsive { .. } => {
                 let known = self.hosts[usize::from(host)].node().map(|node| node.view().epoch());
                 self.host(host).doubts = known.unwrap_or_default();
             }
-            Event::Took { .. } | Event::Resumed { .. } => self.restart_hang_timer(host),
+            Event::Elected { .. } | Event::Resumed { .. } => self.restart_hang_timer(host),
             Event::Consented { .. } if !self.hosts[usize::from(host)].consents => {
                 self.record.wrong = Some((host, DataViolation::Unasked));
             }
@@ -320,9 +320,9 @@ impl World {
             data.filter(|data| !data.torn).map(|data| data.end)
         };
         let node = self.hosts[usize::from(host)].node();
-        let published = node.and_then(|node| Some(node.view().beat.as_ref()?.end)).min(end(host));
+        let published = node.and_then(|node| Some(node.view().heartbeat.as_ref()?.end)).min(end(host));
         // A directory that has just replaced the listed one cannot take the lease.
-        let listed = node.and_then(|node| node.view().rule.as_ref()?.quorum.members.get(to));
+        let listed = node.and_then(|node| node.view().quorum_record.as_ref()?.quorum.members.get(to));
         let is_listed = |to: &HostId| listed.is_none_or(|id| self.hosts[usize::from(*to)].saved.copy == *id);
         let reached = self.setup.host(to).filter(is_listed).and_then(end);
         if reached.is_some() && reached < published && !self.record.forgetful {
@@ -334,7 +334,7 @@ impl World {
     pub(crate) fn audit_claimed_number(&mut self, request: &Request) {
         let (Request::Transact(txn), view) = (request, &self.store.view) else { return };
         for record in &txn.put {
-            if let Record::Reign(next) = record
+            if let Record::Lease(next) = record
                 && self.record.forgotten.is_some()
                 && next.epoch > view.epoch()
                 && view.epochs.range(next.epoch..).next().is_some()
@@ -404,7 +404,7 @@ impl World {
         let machine = &self.hosts[usize::from(host)];
         let (Some(node), Some(data)) = (machine.node(), &machine.postgres.data) else { return false };
         let (Some(heartbeat), Some(quorum_record), Some(lease)) =
-            (&node.view().beat, &node.view().rule, &node.view().reign)
+            (&node.view().heartbeat, &node.view().quorum_record, &node.view().lease)
         else {
             return false;
         };

@@ -35,7 +35,7 @@ impl World {
             .filter(|_| self.setup.replicates_from(host) == Some(upstream));
         let leader = |view: &primacy_core::store::View| {
             // A standby leader writes no epoch record.
-            let lease = view.reign.as_ref().filter(|lease| lease.epoch == epoch).map(|lease| &lease.holder);
+            let lease = view.lease.as_ref().filter(|lease| lease.epoch == epoch).map(|lease| &lease.holder);
             self.setup.host(lease.or(view.epochs.get(&epoch).map(|record| &record.holder))?)
         };
         node.and_then(|node| leader(node.view())).unwrap_or(upstream)

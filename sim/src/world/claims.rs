@@ -10,16 +10,16 @@ impl World {
     /// because all others could have changed while it was in flight.
     pub(crate) fn is_unelected(&self, host: HostId, txn: &Txn) -> bool {
         let view = &self.store.view;
-        let (Some(record), Some(lease)) = (&view.rule, &view.reign) else { return false };
-        let claims = |put: &Record| matches!(put, Record::Reign(next) if next.epoch > lease.epoch);
+        let (Some(record), Some(lease)) = (&view.quorum_record, &view.lease) else { return false };
+        let claims = |put: &Record| matches!(put, Record::Lease(next) if next.epoch > lease.epoch);
         if !txn.put.iter().any(claims) || self.record.may_elect_any_member() || self.is_standby_cluster() {
             return false;
         }
         let me = self.setup.name(host);
         let is_listed = record.quorum.acks == 0
             && record.quorum.members.contains_key(me)
-            && compares(txn, &Key::Pledge(me.clone()));
-        let is_fenced = [Key::Reign, Key::Beat, Key::Rule].iter().all(|key| compares(txn, key));
+            && compares(txn, &Key::WalSeal(me.clone()));
+        let is_fenced = [Key::Lease, Key::Heartbeat, Key::Quorum].iter().all(|key| compares(txn, key));
         !(is_fenced
             && (is_listed
                 || self.is_elected_by_seals(host, txn)
@@ -30,16 +30,16 @@ impl World {
     /// newer than the quorum record, comes from a listed data directory, and is not ahead of this host's.
     pub(crate) fn is_elected_by_seals(&self, host: HostId, txn: &Txn) -> bool {
         let (view, me) = (&self.store.view, self.setup.name(host));
-        let (Some(record), Some(lease)) = (&view.rule, &view.reign) else { return false };
-        let own = view.pledges.get(me).map(|seal| seal.position);
+        let (Some(record), Some(lease)) = (&view.quorum_record, &view.lease) else { return false };
+        let own = view.wal_seals.get(me).map(|seal| seal.position);
         let backs = |(name, data_dir): &(&Name, &DataDirId)| {
             let same = view.members.get(*name).is_none_or(|member| member.copy == **data_dir);
-            let is_valid = view.pledges.get(*name).is_some_and(|seal| {
+            let is_valid = view.wal_seals.get(*name).is_some_and(|seal| {
                 let present = seal.held && seal.epoch == lease.epoch && seal.revision > record.revision;
                 present && seal.copy == **data_dir && Some(seal.position) <= own
             });
             same && is_valid
-                && [Key::Pledge, Key::Member].iter().all(|key| compares(txn, &key((*name).clone())))
+                && [Key::WalSeal, Key::Member].iter().all(|key| compares(txn, &key((*name).clone())))
         };
         let (members, acks) = (&record.quorum.members, record.quorum.acks);
         members.contains_key(me) && members.iter().filter(backs).count() + acks > members.len()
@@ -53,7 +53,7 @@ impl World {
         let is_handed_over = released.is_some_and(|end| data.is_some_and(|data| data.end >= end));
         // The data directory may have changed since an earlier agent sent the claim. No agent will then promote it.
         let machine = &self.hosts[usize::from(host)];
-        let is_awaited = |put: &Record| matches!(put, Record::Reign(next) if next.boot == machine.boot);
+        let is_awaited = |put: &Record| matches!(put, Record::Lease(next) if next.boot == machine.boot);
         let is_abandoned = machine.node().is_none() || !txn.put.iter().any(is_awaited);
         let may_have_had = is_abandoned && (released.is_some() || lease.epoch > record.epoch);
         record.leader == *self.setup.name(host) || is_newer || is_handed_over || may_have_had
@@ -76,21 +76,21 @@ mod tests {
     fn claim_must_compare_enough_valid_seals() {
         let mut world = with_primary();
         epoch(&mut world, 1, None);
-        let mut record = QuorumRecord::clone(&world.store.view.rule.as_ref().unwrap().value);
+        let mut record = QuorumRecord::clone(&world.store.view.quorum_record.as_ref().unwrap().value);
         record.quorum =
             Quorum { members: [("b".into(), DataDirId(2)), ("c".into(), DataDirId(3))].into(), acks: 1 };
-        Arc::make_mut(&mut world.store.view).put(Record::Rule(record), Revision(9));
+        Arc::make_mut(&mut world.store.view).put(Record::Quorum(record), Revision(9));
         let lease = LeaseRecord { epoch: Epoch(2), ..world.lease_record().unwrap().clone() };
         let electors =
-            ["b", "c"].into_iter().flat_map(|name| [Key::Pledge(name.into()), Key::Member(name.into())]);
-        let keys = electors.chain([Key::Reign, Key::Beat, Key::Rule]);
+            ["b", "c"].into_iter().flat_map(|name| [Key::WalSeal(name.into()), Key::Member(name.into())]);
+        let keys = electors.chain([Key::Lease, Key::Heartbeat, Key::Quorum]);
         let txn =
-            Txn { compare: keys.map(|key| (key, Revision(0))).collect(), put: vec![Record::Reign(lease)] };
+            Txn { compare: keys.map(|key| (key, Revision(0))).collect(), put: vec![Record::Lease(lease)] };
         let mut lacks = |name: &str, data_dir, lsn, revision| {
             let position = Position { epoch: Epoch(1), lsn: Lsn(lsn) };
             let (member, data_dir) = (name.into(), DataDirId(data_dir));
             let seal = WalSeal { member, epoch: Epoch(1), held: true, position, copy: data_dir };
-            Arc::make_mut(&mut world.store.view).put(Record::Pledge(seal), Revision(revision));
+            Arc::make_mut(&mut world.store.view).put(Record::WalSeal(seal), Revision(revision));
             world.is_unelected(1, &txn)
         };
         assert!(lacks("b", 2, 5, 10), "both members must seal");
@@ -103,7 +103,7 @@ mod tests {
             let (key, _) = fewer.compare.remove(at);
             assert!(world.is_unelected(1, &fewer), "{key:?} is not compared");
         }
-        Arc::make_mut(&mut world.store.view).pledges.clear();
+        Arc::make_mut(&mut world.store.view).wal_seals.clear();
         assert!(!world.is_unelected(0, &txn), "the last leader needs no seals");
     }
 }

@@ -256,7 +256,7 @@ fn command_text(command: &Command) -> String {
         Command::Failover { consent } => format!("become primary{}", loss(*consent)),
         Command::Reinit { consent } => format!("re-clone{}", loss(*consent)),
         Command::Restart => "restart PostgreSQL".into(),
-        Command::Promise { epoch, .. } => format!("grant failsafe mode for epoch {epoch}"),
+        Command::FailsafeRequest { epoch, .. } => format!("grant failsafe mode for epoch {epoch}"),
         Command::Pause(true) => "enter maintenance mode".into(),
         Command::Pause(false) => "leave maintenance mode".into(),
         Command::Shutdown => "shut down".into(),

@@ -335,11 +335,11 @@ impl World {
     }
 
     fn restore_drill(&mut self, output: &mut StepOutput) -> bool {
-        if !self.store.up || self.store.view.rule.is_none() || self.record.forgotten.is_some() {
+        if !self.store.up || self.store.view.quorum_record.is_none() || self.record.forgotten.is_some() {
             return false;
         }
         let reservation = primacy_core::archive::reservation(self.store.view.epoch().next());
-        let records = [primacy_core::store::Record::Pledge(reservation)];
+        let records = [primacy_core::store::Record::WalSeal(reservation)];
         let revision = self.store.write(&records);
         self.notify_watches(revision, &records, output);
         true

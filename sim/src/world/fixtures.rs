@@ -45,7 +45,7 @@ pub fn epoch(world: &mut World, number: u32, fork: Option<Position>) {
     let view = Arc::make_mut(&mut world.store.view);
     let next = Revision(view.as_of.0 + 1);
     view.put(Record::Epoch(record), next);
-    view.put(Record::Rule(quorum_record), next);
+    view.put(Record::Quorum(quorum_record), next);
 }
 
 /// Writes a lease record and a heartbeat to the store.
@@ -63,6 +63,6 @@ pub fn lease_record(world: &mut World, epoch: u32, leader: &str) {
     };
     let view = Arc::make_mut(&mut world.store.view);
     let next = Revision(view.as_of.0 + 1);
-    view.put(Record::Reign(lease), next);
-    view.put(Record::Beat(Heartbeat::new(epoch, Lsn(0), Nonce(0))), next);
+    view.put(Record::Lease(lease), next);
+    view.put(Record::Heartbeat(Heartbeat::new(epoch, Lsn(0), Nonce(0))), next);
 }

@@ -8,7 +8,7 @@ use super::state::World;
 use primacy_core::inquiry::{Answer, Inquiry, Inventory, Question};
 use primacy_core::quorum::Quorum;
 use primacy_core::successor::BACKLOG_MARGIN;
-use primacy_core::{Command, FailsafeGrant, Incarnation, Message, Notice, OpId, Options};
+use primacy_core::{Command, Event, FailsafeGrant, Incarnation, Input, OpId, Options};
 use std::collections::BTreeSet;
 
 impl World {
@@ -41,19 +41,19 @@ impl World {
         if let Question::Grant { ref member, epoch, nonce, ttl, end } = inquiry.question
             && let Some(member) = self.setup.host(member)
         {
-            let command = Command::Promise { epoch, nonce, ttl, end };
+            let command = Command::FailsafeRequest { epoch, nonce, ttl, end };
             self.send(member, host::Message::Plea { by, asked: inquiry.asked, command }, output);
         }
     }
 
     /// The answer to the inquiry that has asked for this grant.
-    pub(super) fn answer_with_grant(&self, host: HostId, grant: &FailsafeGrant) -> Message {
+    pub(super) fn answer_with_grant(&self, host: HostId, grant: &FailsafeGrant) -> Input {
         let has_asked = |open: &&Inquiry| {
             open.asked == grant.asked
                 && matches!(&open.question, Question::Grant { member, .. } if *member == grant.member)
         };
         let inquiry = self.hosts[usize::from(host)].node().and_then(|node| node.inquiries().find(has_asked));
-        Message::Answer(inquiry.map_or(UNAWAITED, |inquiry| inquiry.id), Answer::Granted)
+        Input::Answer(inquiry.map_or(UNAWAITED, |inquiry| inquiry.id), Answer::Granted)
     }
 
     /// What the agent on `host` would find out now. The world has no checkpoints, so every recovery is long.
@@ -120,14 +120,14 @@ impl World {
             Answer::Inventory(inventory) => inventory.commits_end = None,
             other => *other = Answer::Unknown,
         }
-        self.step_node(host, Message::Answer(inquiry.id, answer), output)
+        self.step_node(host, Input::Answer(inquiry.id, answer), output)
     }
 
     /// A failover in place of crash recovery must keep all WAL of the crashed server, so that WAL counts as synchronous commits
     /// from here on. Invariant I4 then checks every later primary.
-    pub(crate) fn record_notice(&mut self, host: HostId, notice: &Notice, output: &mut StepOutput) {
-        output.effects.push(notice.name());
-        if let Notice::CrashFailover { .. } = notice
+    pub(crate) fn record_explanation(&mut self, host: HostId, event: &Event, output: &mut StepOutput) {
+        output.effects.push(event.name());
+        if let Event::CrashFailover { .. } = event
             && !self.record.forgetful
             && let Some(data) = &self.hosts[usize::from(host)].postgres.data
             && let Some(timeline) = data.timeline().filter(|timeline| timeline.epoch == self.epoch())

@@ -15,7 +15,7 @@ impl World {
 
     /// The store's lease record.
     pub fn lease_record(&self) -> Option<&LeaseRecord> {
-        self.store.view.reign.as_deref()
+        self.store.view.lease.as_deref()
     }
 
     /// Whether this member was the leader when an operator broke an assumption, so that it may have been replaced without its knowledge.
@@ -59,7 +59,7 @@ impl World {
     /// Records an early failover: the new leader replaced an unresponsive one whose lease had not expired.
     /// `last_heartbeat` is the true time of the last heartbeat.
     pub(crate) fn audit_early_failover(&mut self, before: Option<&LeaseRecord>, last_heartbeat: u64) {
-        let (Some(before), Some(now)) = (before, self.store.view.reign.as_ref()) else { return };
+        let (Some(before), Some(now)) = (before, self.store.view.lease.as_ref()) else { return };
         let Some(by) = self.setup.host(&now.holder) else { return };
         let expired = !self.setup.instant && self.now >= last_heartbeat + before.ttl.0;
         if now.epoch > before.epoch

@@ -57,35 +57,35 @@ impl World {
             Message::Answer(op, response) => {
                 self.note_lease_activity(host);
                 self.host(host).waiting.retain(|(id, _)| *id != op);
-                return self.feed_input(host, Input::Answered(op, response), output);
+                return self.feed_input(host, Input::Response(op, response), output);
             }
             Message::News(watch_event) => {
                 if matches!(&watch_event, WatchEvent::Changed(_, records) if records.iter().any(is_lease_record))
                 {
                     self.note_lease_activity(host);
                 }
-                return self.feed_input(host, Input::News(watch_event), output);
+                return self.feed_input(host, Input::Watch(watch_event), output);
             }
             Message::Done(op, result) => return self.feed_input(host, Input::Performed(op, result), output),
             Message::Guard(guard) => return self.feed_input(host, Input::Guard(guard), output),
             Message::Arm(epoch, until) => self.arm(host, epoch, until, output),
             Message::Plea { by, asked, command } => {
-                let Command::Promise { epoch, .. } = command else { return false };
+                let Command::FailsafeRequest { epoch, .. } = command else { return false };
                 // Operator requests use IDs below 1,000.
                 let request = RequestId(1_000 + u64::from(id));
                 let member = self.setup.name(host).clone();
                 self.host(host).asked.push((request, by, FailsafeGrant { member, epoch, asked }));
-                return self.feed_input(host, Input::Operator(request, command), output);
+                return self.feed_input(host, Input::Command(request, command), output);
             }
             Message::Promise(grant) => {
-                return self.feed_message(host, self.answer_with_grant(host, &grant), output);
+                return self.feed_input(host, self.answer_with_grant(host, &grant), output);
             }
             Message::Pause(paused) => {
                 self.host(host).paused = paused;
                 self.restart_hang_timer(host);
                 return self.feed_input(
                     host,
-                    Input::Operator(SETTINGS_REQUEST, Command::Pause(paused)),
+                    Input::Command(SETTINGS_REQUEST, Command::Pause(paused)),
                     output,
                 );
             }
@@ -124,23 +124,25 @@ impl World {
     /// have one.
     fn write_label(&self, request: &Request) -> Option<&'static str> {
         let (Request::Transact(txn), view) = (request, &self.store.view) else { return None };
-        let (lease, quorum_record) =
-            (view.reign.as_ref()?, view.rule.as_ref().filter(|quorum_record| quorum_record.quorum.acks > 0)?);
+        let (lease, quorum_record) = (
+            view.lease.as_ref()?,
+            view.quorum_record.as_ref().filter(|quorum_record| quorum_record.quorum.acks > 0)?,
+        );
         // Count a takeover as early only within 90% of the TTL, when not even the fastest clock can show the
         // lease as expired.
         let lasts = || lease.released.is_none() && self.now < self.record.beaten + lease.ttl.0 / 10 * 9;
         txn.put.iter().find_map(|record| match record {
-            Record::Reign(next)
+            Record::Lease(next)
                 if next.holder != lease.holder && lasts() && !self.has_non_expiring_lease() =>
             {
                 Some("early failover")
             }
-            Record::Pledge(seal)
-                if !seal.held && view.pledges.get(&seal.member).is_some_and(|was| was.held) =>
+            Record::WalSeal(seal)
+                if !seal.held && view.wal_seals.get(&seal.member).is_some_and(|was| was.held) =>
             {
                 Some("WAL seal withdrawn")
             }
-            Record::Rule(next)
+            Record::Quorum(next)
                 if next.epoch == quorum_record.epoch && next.quorum != quorum_record.quorum =>
             {
                 Some("quorum record changed")
@@ -151,8 +153,8 @@ impl World {
 
     /// Applies a request to the store and sends the response.
     fn apply_store_request(&mut self, host: HostId, op: OpId, request: &Request, output: &mut StepOutput) {
-        let (before, last_heartbeat) = (self.store.view.reign.clone(), self.record.beaten);
-        let quorum_record = self.store.view.rule.clone();
+        let (before, last_heartbeat) = (self.store.view.lease.clone(), self.record.beaten);
+        let quorum_record = self.store.view.quorum_record.clone();
         let is_unelected = matches!(request, Request::Transact(txn) if self.is_unelected(host, txn));
         self.audit_claimed_number(request);
         let kind = self.write_label(request);
@@ -168,7 +170,7 @@ impl World {
         {
             self.record.beaten = self.now;
         }
-        let granted = |record: &Record| matches!(record, Record::Reign(lease) if lease.released.is_none());
+        let granted = |record: &Record| matches!(record, Record::Lease(lease) if lease.released.is_none());
         if written.as_ref().is_some_and(|(_, records)| records.iter().any(granted)) {
             self.audit_early_failover(before.as_deref(), last_heartbeat);
             self.audit_forced_failover(before.as_deref(), host);
@@ -222,10 +224,10 @@ impl World {
         });
         // A node matches responses by ID, so the kind of an empty response does not matter to it.
         let response = if reads { Response::Read(None) } else { Response::Transact(TxnResult::Unknown) };
-        self.feed_input(host, Input::Answered(op, response), output)
+        self.feed_input(host, Input::Response(op, response), output)
     }
 }
 
 fn is_lease_record(record: &Record) -> bool {
-    matches!(record, Record::Reign(_) | Record::Beat(_))
+    matches!(record, Record::Lease(_) | Record::Heartbeat(_))
 }

@@ -11,16 +11,16 @@ use super::output::StepOutput;
 use super::state::World;
 use primacy_core::inquiry::{Answer, Inquiry, Question};
 use primacy_core::store::{Response, TxnResult};
-use primacy_core::{Input, Message as NodeMessage, Node, OpId, Span, Time};
+use primacy_core::{Input, Node, OpId, Span, Time};
 
 fn unknown_outcome(op: OpId) -> Input {
-    Input::Answered(op, Response::Transact(TxnResult::Unknown))
+    Input::Response(op, Response::Transact(TxnResult::Unknown))
 }
 
 /// Whether a timer input would change the node or produce an effect.
 pub(super) fn timer_has_work(node: &Node, now: Time) -> bool {
     let mut after = node.clone();
-    let actions = after.step(now, Input::Wake.into());
+    let actions = after.step(now, Input::Wake);
     !actions.is_empty() || after != *node
 }
 
@@ -30,7 +30,7 @@ impl World {
         if !self.setup.instant || self.setup.bounds.late_answers {
             return until;
         }
-        until.min(self.local(host) + self.setup.configs[usize::from(host)].store_patience)
+        until.min(self.local(host) + self.setup.configs[usize::from(host)].store_timeout)
     }
 
     fn open_probe(&self, host: HostId) -> Option<&Inquiry> {
@@ -41,7 +41,7 @@ impl World {
     /// Answers the host's open probe. Returns whether there is one.
     pub(super) fn answer_probe(&mut self, host: HostId, answered: bool, output: &mut StepOutput) -> bool {
         let Some(id) = self.open_probe(host).map(|probe| probe.id) else { return false };
-        self.step_node(host, NodeMessage::Answer(id, Answer::Liveness(answered)), output)
+        self.step_node(host, Input::Answer(id, Answer::Liveness(answered)), output)
     }
 
     fn is_comparing_wal(&self, host: HostId) -> bool {
@@ -96,7 +96,7 @@ impl World {
         let Some(id) = node.and_then(|node| node.inquiries().find(is_lost)).map(|open| open.id) else {
             return false;
         };
-        self.step_node(host, NodeMessage::Answer(id, Answer::Unknown), output)
+        self.step_node(host, Input::Answer(id, Answer::Unknown), output)
     }
 
     /// Times out one of the host's lost store requests that the node has already repeated. Returns whether there was any. The node
@@ -111,8 +111,8 @@ impl World {
         };
         let config = node.config();
         let timeout = Span(config.ttl.0 / 2);
-        // Only heartbeats and reads are awaited for longer than `store_patience`, which is one tick.
-        let is_overdue = |until: Time| now + config.store_patience < until && until < now + timeout;
+        // Only heartbeats and reads are awaited for longer than `store_timeout`, which is one tick.
+        let is_overdue = |until: Time| now + config.store_timeout < until && until < now + timeout;
         let lost = machine.waiting.iter().position(|(op, until)| is_overdue(*until) && !is_in_flight(*op));
         // Any input also fires the timers that are due, and their order among the hosts must remain open.
         let Some(at) = lost.filter(|_| !timer_has_work(node, now)) else { return false };

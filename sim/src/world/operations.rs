@@ -93,18 +93,18 @@ impl World {
             }
         }
         let machine = &self.hosts[usize::from(host)].postgres;
-        if !matches!(operation.op, Op::Look | Op::Kill) && machine.hangs() {
+        if !matches!(operation.op, Op::Probe | Op::Kill) && machine.hangs() {
             return Err(Failure::TimedOut);
         }
         if !operation.op.replaces_data() && !machine.stuck {
             let saved = self.save(host, &operation.saved);
-            let identifies = saved.is_err() && operation.op == Op::Look && self.awaits_identity(host);
-            if identifies || !matches!(operation.op, Op::Look | Op::Stop | Op::Kill) {
+            let identifies = saved.is_err() && operation.op == Op::Probe && self.awaits_identity(host);
+            if identifies || !matches!(operation.op, Op::Probe | Op::Stop | Op::Kill) {
                 saved?;
             }
         }
         match &operation.op {
-            Op::Look => Ok(()),
+            Op::Probe => Ok(()),
             Op::Initdb => self.initdb(host, operation),
             Op::Clone(from) if from.as_str() == RESTORED => self.install_copy(host, operation),
             Op::Clone(from) => {
@@ -115,7 +115,7 @@ impl World {
                 let from = self.setup.host(from).ok_or(Failure::TimedOut)?;
                 self.rewind(host, from, operation)
             }
-            Op::SetAside => self.quarantine(host, operation),
+            Op::Quarantine => self.quarantine(host, operation),
             Op::StartStandby => self.start_standby(host, output),
             Op::StartInPlace => self.start_in_place(host, output),
             Op::Follow(from) => {
@@ -125,8 +125,10 @@ impl World {
             Op::CloseSources if self.hosts[usize::from(host)].postgres.replays => Err(Failure::TimedOut),
             Op::CloseSources => self.set_source(host, None),
             Op::Promote => self.promote(host, operation.epoch, output),
-            Op::Settle | Op::Require(_) | Op::Checkpoint if !self.has_sql(host) => Err(Failure::TimedOut),
-            Op::Settle => self.finish_promotion(host, output),
+            Op::FinishPromotion | Op::Require(_) | Op::Checkpoint if !self.has_sql(host) => {
+                Err(Failure::TimedOut)
+            }
+            Op::FinishPromotion => self.finish_promotion(host, output),
             Op::Require(acks) if self.set_sync_standbys(host, acks, output) => Ok(()),
             Op::Require(_) => Err(Failure::TimedOut),
             Op::Checkpoint => {
@@ -208,7 +210,7 @@ impl World {
         self.audit_data_dir_id(host, operation);
         let machine = self.host(host);
         machine.postgres.data = Some(data.rewound(&theirs));
-        machine.saved = PersistentState { mending: false, ..operation.saved.clone() };
+        machine.saved = PersistentState { rewinding: false, ..operation.saved.clone() };
         Ok(())
     }
 

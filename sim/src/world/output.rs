@@ -16,9 +16,9 @@ pub struct StepOutput {
     /// The labels of notable store writes for which no node emits an event.
     pub written: Vec<&'static str>,
     /// Inputs for externally driven agents.
-    pub inputs: Vec<(HostId, primacy_core::Message)>,
+    pub inputs: Vec<(HostId, primacy_core::Input)>,
     /// Replies to operators.
-    pub replies: Vec<(HostId, primacy_core::effect::Reply)>,
+    pub replies: Vec<(HostId, primacy_core::output::Reply)>,
     /// The hosts whose agents shut down cleanly.
     pub exits: Vec<HostId>,
 }

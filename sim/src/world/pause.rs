@@ -23,7 +23,7 @@ impl World {
 
     /// Whether the store holds a lease that never expires, as it does in maintenance mode.
     pub fn has_non_expiring_lease(&self) -> bool {
-        let lease = self.store.view.reign.as_ref();
+        let lease = self.store.view.lease.as_ref();
         lease.is_some_and(|lease| lease.ttl == FOREVER && lease.released.is_none())
     }
 
@@ -41,7 +41,7 @@ impl World {
     /// An operator who forces a failover must ensure that the old primary is stopped. If it can stay writable
     /// without the store (failsafe or maintenance mode), the only way is to power its host off.
     pub(crate) fn power_off_old_leader(&mut self, host: HostId, output: &mut StepOutput) {
-        let lease = self.store.view.reign.as_ref().filter(|lease| lease.released.is_none());
+        let lease = self.store.view.lease.as_ref().filter(|lease| lease.released.is_none());
         let Some(leader) = lease.and_then(|lease| self.setup.host(&lease.holder)) else { return };
         let promised = self.hosts[usize::from(leader)].node().is_some_and(Node::is_in_failsafe);
         if leader != host && (promised || self.has_non_expiring_lease()) {
@@ -66,7 +66,7 @@ impl World {
         let machine = &self.hosts[usize::from(host)];
         // The guard is idle if the host rebooted meanwhile.
         let unfenced = matches!(machine.guard, SimGuard::Idle | SimGuard::Armed { until: NEVER, .. });
-        let lease = self.store.view.reign.as_ref();
+        let lease = self.store.view.lease.as_ref();
         let leads = self.has_non_expiring_lease()
             && lease.is_some_and(|lease| lease.holder == *self.setup.name(host));
         let standby = machine.postgres.data.as_ref().is_none_or(|data| data.signal);

@@ -70,7 +70,7 @@ impl World {
     /// Whether enough live standbys that `view` lists satisfy `fit` to elect a successor to a leader whose WAL ends at `end`.
     fn has_electorate(&self, leader: HostId, view: &View, end: Lsn, fit: impl Fn(&Node) -> bool) -> bool {
         let Some(node) = self.hosts[usize::from(leader)].node() else { return false };
-        let Some(quorum_record) = &view.rule else { return false };
+        let Some(quorum_record) = &view.quorum_record else { return false };
         let listed = quorum_record.quorum.members.keys().filter_map(|name| self.setup.host(name));
         let voters = listed.filter_map(|peer| self.live_standby(peer, leader)).filter(|peer| {
             let lag = end.0.saturating_sub(peer.instance().data().map_or(0, |data| data.position.lsn.0));
@@ -97,7 +97,8 @@ impl World {
         let (Some(node), Some(data)) = (machine.node(), &machine.postgres.data) else { return false };
         self.has_electorate(leader, node.view(), data.end.max(node.published_wal_end()), |peer| {
             let (view, name) = (node.view(), &peer.config().me);
-            let listed = view.rule.as_ref().and_then(|quorum_record| quorum_record.quorum.members.get(name));
+            let listed =
+                view.quorum_record.as_ref().and_then(|quorum_record| quorum_record.quorum.members.get(name));
             let able = view
                 .members
                 .get(name)

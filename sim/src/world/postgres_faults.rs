@@ -147,7 +147,7 @@ impl World {
         // A long lease can outlast an outage of the store without failsafe mode.
         let is_cut_off = machine.running().is_some_and(|node| {
             self.local(host)
-                > node.unchanged_since() + node.config().beat_every + node.config().store_patience
+                > node.unchanged_since() + node.config().heartbeat_interval + node.config().store_timeout
         });
         let probes = &mut self.host(host).postgres.clung;
         *probes = if keeps_lease { probes.saturating_add(u8::from(!is_cut_off)) } else { 0 };
@@ -160,7 +160,7 @@ impl World {
             |host: HostId| self.hosts[usize::from(host)].postgres.data.as_ref().map_or(0, |data| data.end.0);
         let view = &self.store.view;
         let listed = view
-            .rule
+            .quorum_record
             .as_ref()
             .is_some_and(|quorum_record| quorum_record.quorum.members.get(&config.me) == Some(&data_dir));
         let able = view.members.get(&config.me).is_some_and(|member| member.priority > 0);

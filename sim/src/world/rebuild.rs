@@ -43,7 +43,7 @@ impl World {
     fn replace_store(&mut self, view: View, output: &mut StepOutput) {
         let lost = self.history().clone();
         if self.hosts.iter().any(|machine| machine.node().is_some() || machine.postgres.can_acknowledge()) {
-            self.record.break_assumption(lost.reign.as_deref());
+            self.record.break_assumption(lost.lease.as_deref());
         }
         self.record.forgotten = Some(Arc::new(lost));
         self.store.view = Arc::new(view);
@@ -86,7 +86,8 @@ impl World {
                 || self.hosts.iter().any(|machine| !machine.up)
                 || self.record.is_assumption_broken();
             self.store.write(&mistake.map_or(best, |(_, records)| records));
-            let chosen = self.store.view.rule.as_ref().and_then(|record| self.setup.host(&record.leader));
+            let chosen =
+                self.store.view.quorum_record.as_ref().and_then(|record| self.setup.host(&record.leader));
             if let Some(chosen) = chosen.filter(|_| is_lossy) {
                 // The operator gives up the WAL that only the other hosts have.
                 self.excuse_commits_missing_on(chosen);

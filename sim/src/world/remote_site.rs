@@ -58,7 +58,7 @@ impl World {
 
     /// Whether an operator has requested a re-clone of the only data directory that could lead this standby cluster.
     pub(crate) fn has_discarded_standby_leader(&self) -> bool {
-        let record = self.store.view.rule.as_ref().filter(|record| record.quorum.members.is_empty());
+        let record = self.store.view.quorum_record.as_ref().filter(|record| record.quorum.members.is_empty());
         record.filter(|_| self.is_standby_cluster()).is_some_and(|record| {
             let is_discarded = |host: &Host| {
                 host.given_up == Some(record.leader_copy) && host.saved.copy != record.leader_copy
@@ -72,7 +72,7 @@ impl World {
         let site = self.host(remote);
         (site.trusting, site.consents) = (!site.trusting, true);
         // A cluster that has had no leader cannot pass its data to the other site, even if a member has run initdb.
-        if site.trusting && site.postgres.data.is_none() && self.store.view.reign.is_none() {
+        if site.trusting && site.postgres.data.is_none() && self.store.view.lease.is_none() {
             self.take_over_remotely(remote, Data::new(remote));
         }
         true
@@ -179,7 +179,7 @@ impl World {
     /// Completes the options of a starting agent with the worst case: settings from before the last change.
     pub(super) fn with_initial_site_options(&self, node: Node) -> Node {
         let mut options = node.options().clone();
-        let is_outdated = self.setup.remote_site().is_some() && self.store.view.reign.is_some();
+        let is_outdated = self.setup.remote_site().is_some() && self.store.view.lease.is_some();
         options.standby_cluster = self.wants_standby_cluster() != is_outdated;
         // A model has too few epochs to skip any.
         if self.setup.remote_site().is_some() && !self.setup.instant {
@@ -205,7 +205,7 @@ impl World {
         {
             return false;
         }
-        let message = primacy_core::Message::Configure(node.config().clone().into(), Some(options));
+        let message = primacy_core::Input::Configure(node.config().clone().into(), Some(options));
         self.step_node(host, message, output)
     }
 }

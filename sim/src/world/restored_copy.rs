@@ -34,7 +34,7 @@ impl World {
     }
 
     fn restore_mark(&self) -> Option<&WalSeal> {
-        self.store.view.pledges.values().find(|seal| seal.member.as_str() == RESTORED).map(|it| &**it)
+        self.store.view.wal_seals.values().find(|seal| seal.member.as_str() == RESTORED).map(|it| &**it)
     }
 
     /// Whether `data` is from before the switch.
@@ -52,7 +52,7 @@ impl World {
         let (source, system) = (timelines.last()?.by, self.store.view.initialize.as_ref()?.system?);
         let machine = &self.hosts[usize::from(host)];
         let is_installed = machine.saved.lineage.iter().any(|it| it.0 == mark.epoch);
-        let rule = self.store.view.rule.as_ref().filter(|rule| rule.epoch == mark.epoch);
+        let rule = self.store.view.quorum_record.as_ref().filter(|rule| rule.epoch == mark.epoch);
         let is_linked = rule.is_some_and(|rule| rule.quorum.members.contains_key(self.setup.name(host)));
         ((host == source || is_linked) && !is_installed).then(|| Data {
             system,

@@ -123,7 +123,7 @@ impl World {
         let Some(node) = machine.running().filter(|_| !machine.postgres.is_suspended()) else { return false };
         let (known, observed) = (node.instance(), self.instance(host));
         // A node sees a half-rewound data directory as incomplete, whatever it contains.
-        let torn = *known == Instance::Incomplete && machine.saved.mending;
+        let torn = *known == Instance::Incomplete && machine.saved.rewinding;
         if machine.order.is_some()
             || *known == observed
             || torn && matches!(observed, Instance::Stopped { .. })

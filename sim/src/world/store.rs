@@ -52,11 +52,11 @@ impl Store {
     fn mirror(&self, records: &[Record]) -> Option<Record> {
         let known = self.view.leader.as_ref().and_then(|leader| leader.name.clone());
         let lease = records.iter().find_map(|record| match record {
-            Record::Reign(lease) => Some(lease),
+            Record::Lease(lease) => Some(lease),
             _ => None,
         });
-        let has_heartbeat = records.iter().any(|record| matches!(record, Record::Beat(_)));
-        let name = match (lease, &self.view.reign) {
+        let has_heartbeat = records.iter().any(|record| matches!(record, Record::Heartbeat(_)));
+        let name = match (lease, &self.view.lease) {
             (Some(lease), _) => lease.released.is_none().then(|| lease.holder.clone()),
             (None, Some(lease)) if has_heartbeat => lease.released.is_none().then(|| lease.holder.clone()),
             (None, _) => return None,

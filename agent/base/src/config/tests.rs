@@ -438,7 +438,7 @@ fn stop_timeout_has_lower_bound() {
     for (seconds, expected) in [(0, 86_400), (1, 5), (30, 30)] {
         let text = GOOD.replace("loop_wait: 2", &format!("primary_stop_timeout: {seconds}"));
         let settings = Settings::parse(&text).expect("a valid file");
-        assert_eq!(settings.core.stop_patience, Span::secs(expected), "{seconds}");
+        assert_eq!(settings.core.stop_timeout, Span::secs(expected), "{seconds}");
     }
 }
 

@@ -9,7 +9,7 @@ use crate::host::clock::calendar_now;
 use primacy_core::event::Eligibility;
 use primacy_core::instance::Instance;
 use primacy_core::policy::restore::awaited_source;
-use primacy_core::{DataDirId, Epoch, Event, Node, Notice, rebuild};
+use primacy_core::{DataDirId, Epoch, Event, Node, rebuild};
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use std::cell::RefCell;
@@ -58,22 +58,18 @@ struct Seen {
 }
 
 impl Elections {
-    /// Remembers the reason that `notice` gives for the end of this member's lease, if any.
-    pub fn observe_notice(&self, notice: &Notice, status: &StatusHandle) {
-        if matches!(notice, Notice::AddressLost | Notice::StorageFailed | Notice::CutOff { .. }) {
-            self.0.borrow_mut().ending = status.node().map(|node| (node.view().epoch(), notice.name()));
-        }
-    }
-
     /// Publishes the note that `event` completes, if any.
     pub fn observe(&self, event: &Event, status: &StatusHandle) {
         let mut seen = self.0.borrow_mut();
         let node = status.node();
+        if matches!(event, Event::AddressLost | Event::StorageFailed | Event::CutOff { .. }) {
+            seen.ending = node.as_ref().map(|node| (node.view().epoch(), event.name()));
+        }
         seen.remember(event, node.as_deref());
         if let Some((key, note)) = seen.complete(event, node.as_deref()) {
             status.note(key, note);
         }
-        if let Event::Leads { epoch, .. } | Event::Resumed { epoch } = event
+        if let Event::BecamePrimary { epoch, .. } | Event::Resumed { epoch } = event
             && status.notes.get().contains_key(&end_key(*epoch))
         {
             status.note(end_key(*epoch), json!({}));
@@ -85,25 +81,27 @@ impl Seen {
     fn remember(&mut self, event: &Event, node: Option<&Node>) {
         let ends = |reason| Some((node?.view().epoch(), reason));
         match event {
-            Event::Lapsed { .. } => self.trigger = Some("expired"),
-            Event::HolderIsSilent { .. } => self.trigger = Some("unresponsive"),
+            Event::LeaseExpired { .. } => self.trigger = Some("expired"),
+            Event::LeaderUnresponsive { .. } => self.trigger = Some("unresponsive"),
             Event::SawRelease { .. } => self.trigger = Some("released"),
-            Event::HolderIsBack { .. } | Event::LostElection { .. } => self.trigger = None,
-            Event::Stands { epoch, right, .. } => self.claim = Some((*epoch, self.election(*right, node))),
+            Event::LeaderAlive { .. } | Event::LostElection { .. } => self.trigger = None,
+            Event::ClaimsLease { epoch, right, .. } => {
+                self.claim = Some((*epoch, self.election(*right, node)))
+            }
             Event::HandsOver { .. } => self.ending = self.ending.or(ends("requested")),
-            Event::LacksRoom { .. } => self.ending = ends("disk_full"),
+            Event::DiskFull { .. } => self.ending = ends("disk_full"),
             Event::PrimaryHangs { .. } => self.ending = ends("postgres_hung"),
             Event::PrimaryGivenUp => self.ending = self.ending.or(ends("postgres_failed")),
             Event::LeaseEnds { .. } => self.ending = ends("lease_not_renewed"),
-            Event::Rewinds { .. } | Event::NotContained { .. } => self.has_diverged = true,
+            Event::Rewinds { .. } | Event::CannotRewind { .. } => self.has_diverged = true,
             Event::SwitchoverRefused { .. } | Event::Resumed { .. } => self.ending = None,
-            Event::Leads { .. } => *self = Seen::default(),
+            Event::BecamePrimary { .. } => *self = Seen::default(),
             _ => {}
         }
     }
 
     fn election(&self, grounds: Eligibility, node: Option<&Node>) -> Election {
-        let last = node.and_then(|node| node.view().rule.as_ref());
+        let last = node.and_then(|node| node.view().quorum_record.as_ref());
         let stays_standby = |node: &Node| {
             node.options().standby_cluster && !matches!(node.instance(), Instance::Primary { .. })
         };
@@ -127,7 +125,7 @@ impl Seen {
 
     fn complete(&mut self, event: &Event, node: Option<&Node>) -> Option<(String, Value)> {
         match event {
-            Event::Took { epoch, .. } => {
+            Event::Elected { epoch, .. } => {
                 let (_, election) = self.claim.take().filter(|(claimed, _)| claimed == epoch)?;
                 self.trigger = None;
                 self.ending = None;
@@ -198,7 +196,7 @@ fn rejoin_key(epoch: Epoch) -> String {
 fn describe(grounds: Eligibility) -> &'static str {
     match grounds {
         Eligibility::HandedOver => "switchover",
-        Eligibility::Listed | Eligibility::Pledged | Eligibility::Complete => "failover",
+        Eligibility::Listed | Eligibility::Sealed | Eligibility::Complete => "failover",
         Eligibility::Consented => "manual failover",
         Eligibility::Leader => "leader returned",
     }
@@ -214,9 +212,9 @@ mod tests {
         let elections = Elections::default();
         let (status, _commands) = StatusHandle::new();
         let claim =
-            |epoch, right| Event::Stands { epoch: Epoch(epoch), right, position: Position::default() };
-        let silent = Event::HolderIsSilent { holder: "a".into() };
-        let won = Event::Took { epoch: Epoch(3), fence_in: Span::ZERO };
+            |epoch, right| Event::ClaimsLease { epoch: Epoch(epoch), right, position: Position::default() };
+        let silent = Event::LeaderUnresponsive { holder: "a".into() };
+        let won = Event::Elected { epoch: Epoch(3), fence_in: Span::ZERO };
         for event in [claim(2, Eligibility::HandedOver), silent, claim(3, Eligibility::Listed), won] {
             elections.observe(&event, &status);
         }

@@ -194,7 +194,8 @@ mod tests {
     #[tokio::test(flavor = "current_thread")]
     async fn core_events_have_kind_sentence_and_fields() {
         let events = Events::default();
-        let leads = Event::Leads { epoch: Epoch(2), fork: Position { epoch: Epoch(1), lsn: Lsn(96) } };
+        let leads =
+            Event::BecamePrimary { epoch: Epoch(2), fork: Position { epoch: Epoch(1), lsn: Lsn(96) } };
         events.emit_core(&leads, &leads.to_string());
         events.emit_core(&Event::Stopped, &Event::Stopped.to_string());
         let lines = listen(&events, None).next().await.expect("not too slow").expect("two lines");

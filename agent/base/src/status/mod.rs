@@ -31,11 +31,11 @@ use crate::status::archive::ArchiveStatus;
 use crate::status::events::Events;
 use crate::status::progress::ProgressReport;
 use crate::status::restart::{PendingRestart, ScheduledRestart};
-use primacy_core::effect::Reply;
+use primacy_core::output::Reply;
 use primacy_core::policy::reclone_space::Consent;
 use primacy_core::policy::slots::logical::SlotHealth;
 use primacy_core::policy::standby_cluster::Verdict;
-use primacy_core::{Command, DataDirId, Epoch, Lsn, Message, Node, Position, Status, Time};
+use primacy_core::{Command, DataDirId, Epoch, Input, Lsn, Node, Position, Status, Time};
 use primacy_postgres::{ChecksumStatus, CommitLibrary, Timestamp};
 use serde_json::Value;
 use std::collections::{BTreeMap, BTreeSet};
@@ -73,9 +73,9 @@ pub struct StatusHandle {
     pub extra: Arc<ExtraTopics>,
     topics: Arc<Topics>,
     commands: mpsc::UnboundedSender<Request>,
-    messages: mpsc::UnboundedSender<Message>,
+    messages: mpsc::UnboundedSender<Input>,
     /// Only the event loop receives.
-    inbox: Arc<Mutex<mpsc::UnboundedReceiver<Message>>>,
+    inbox: Arc<Mutex<mpsc::UnboundedReceiver<Input>>>,
 }
 
 /// Informational records that this member publishes in the store, such as loss reports, by key below `primacy/`. The core
@@ -464,13 +464,13 @@ impl StatusHandle {
     }
 
     /// Passes an observation to the node.
-    pub fn tell(&self, message: Message) {
+    pub fn tell(&self, message: Input) {
         // Sending cannot fail, because this handle keeps the receiver.
         let _ = self.messages.send(message);
     }
 
     /// Waits for the next observation.
-    pub async fn next_message(&self) -> Option<Message> {
+    pub async fn next_message(&self) -> Option<Input> {
         self.inbox.lock().await.recv().await
     }
 

@@ -22,7 +22,7 @@ pub fn wait_reason(node: &Node, now: Time, prefix: &str) -> Option<String> {
     {
         let own = node.instance().data().map(|data| data.system);
         let cluster = node.view().initialize.as_ref()?.system;
-        let has_copy = node.view().rule.as_ref()?.quorum.members.contains_key(&node.config().me);
+        let has_copy = node.view().quorum_record.as_ref()?.quorum.members.contains_key(&node.config().me);
         if own != cluster {
             return (!has_copy).then(|| format!("the cluster has been upgraded; waiting to clone {source}, or another member that has the new version"));
         }
@@ -122,11 +122,12 @@ fn kept_objects(prefix: &str) -> String {
 fn has_more_wal(node: &Node) -> Option<bool> {
     let view = node.view();
     let data = node.instance().data()?;
-    let record = view.rule.as_ref()?;
+    let record = view.quorum_record.as_ref()?;
     let is_leaders = view.epochs.get(&data.position.epoch).is_some_and(|it| it.holder == record.leader);
     // A forced claim publishes the end of its WAL, and has no timeline until its promotion.
     let is_forced = record.quorum.members.is_empty() && record.epoch < view.epoch();
-    let is_ahead = || Some(data.position > Position { epoch: record.epoch, lsn: view.beat.as_ref()?.end });
+    let is_ahead =
+        || Some(data.position > Position { epoch: record.epoch, lsn: view.heartbeat.as_ref()?.end });
     let has_diverged = data.position.epoch < record.epoch
         && !lineage::contains(view, record.epoch, node.persistent_state(), data)?;
     Some(has_diverged || is_forced && !is_leaders && is_ahead()?)
@@ -134,7 +135,10 @@ fn has_more_wal(node: &Node) -> Option<bool> {
 
 /// Whether the local data directory is not the one of the last leader.
 fn has_other_data_dir(node: &Node) -> bool {
-    node.view().rule.as_ref().is_some_and(|record| record.leader_copy != node.persistent_state().copy)
+    node.view()
+        .quorum_record
+        .as_ref()
+        .is_some_and(|record| record.leader_copy != node.persistent_state().copy)
 }
 
 fn list(names: &[Name]) -> String {
@@ -185,14 +189,14 @@ mod tests {
             quorum: Quorum { members, acks },
         };
         let c = Member { name: "c".into(), copy: DataDirId(u64::from(data)), priority: 0, sync_priority: 1 };
-        let records = vec![Record::Reign(lease), Record::Rule(rule), Record::Member(c)];
+        let records = vec![Record::Lease(lease), Record::Quorum(rule), Record::Member(c)];
         let event = WatchEvent::Changed(Revision(9), records);
         let at = Time(1_000_000_000);
-        drop(node.step(at, Input::Instance(Observation { instance, ..Observation::NOTHING }).into()));
-        drop(node.step(at, Input::News(event).into()));
+        drop(node.step(at, Input::Instance(Observation { instance, ..Observation::NOTHING })));
+        drop(node.step(at, Input::Watch(event)));
         let view = View { as_of: Revision(9), ..node.view().clone() };
         for id in 1..9 {
-            drop(node.step(at, Input::Answered(OpId(id), Response::Read(Some(view.clone()))).into()));
+            drop(node.step(at, Input::Response(OpId(id), Response::Read(Some(view.clone())))));
         }
         (node, at)
     }
@@ -202,7 +206,7 @@ mod tests {
         let data = Data { system: SystemId(1), position: Position::default(), forks: Arc::default() };
         let standby = Instance::Standby { data, source: None, streaming: false, ready: true, starved: false };
         let (mut node, at) = node(standby, "a", &["b"], 0, true);
-        drop(node.step(at, Input::News(WatchEvent::Interrupted).into()));
+        drop(node.step(at, Input::Watch(WatchEvent::Interrupted)));
         let text = wait_reason(&node, at + TTL + ELECTION, "/service/x/").expect("no leader");
         assert!(text.contains("cannot read from etcd") && !text.contains("primacy failover"), "{text}");
     }
@@ -218,9 +222,9 @@ mod tests {
                 let member = (*name).into();
                 let epoch = Epoch(1);
                 let copy = DataDirId(4);
-                Record::Pledge(WalSeal { member, epoch, held: true, position: position(*lsn), copy })
+                Record::WalSeal(WalSeal { member, epoch, held: true, position: position(*lsn), copy })
             });
-            drop(node.step(at, Input::News(WatchEvent::Changed(Revision(10), seals.collect())).into()));
+            drop(node.step(at, Input::Watch(WatchEvent::Changed(Revision(10), seals.collect()))));
             wait_reason(&node, at + after, "/service/x/")
         };
         let late = TTL + ELECTION;
@@ -244,10 +248,10 @@ mod tests {
         for (end, advice) in [(Lsn(8), "failover --candidate b"), (Lsn(9), "loses nothing")] {
             let (mut node, at) = node(standby.clone(), "a", &[], 0, true);
             let lease =
-                LeaseRecord { epoch: Epoch(2), ..LeaseRecord::clone(node.view().reign.as_ref().unwrap()) };
+                LeaseRecord { epoch: Epoch(2), ..LeaseRecord::clone(node.view().lease.as_ref().unwrap()) };
             let heartbeat = primacy_core::store::Heartbeat::new(Epoch(2), end, Nonce(0));
-            let claim = vec![Record::Reign(lease), Record::Beat(heartbeat)];
-            drop(node.step(at, Input::News(WatchEvent::Changed(Revision(10), claim)).into()));
+            let claim = vec![Record::Lease(lease), Record::Heartbeat(heartbeat)];
+            drop(node.step(at, Input::Watch(WatchEvent::Changed(Revision(10), claim))));
             let text = wait_reason(&node, at + TTL + ELECTION, "/service/x/").expect("no leader");
             assert!(text.contains(advice), "{text}");
         }
@@ -258,11 +262,11 @@ mod tests {
         let data = Data { system: SystemId(1), position: Position::default(), forks: Arc::default() };
         let standby = Instance::Standby { data, source: None, streaming: false, ready: true, starved: false };
         let (mut node, at) = node(standby, "a", &["b"], 0, true);
-        drop(node.step(at, Input::News(WatchEvent::Interrupted).into()));
+        drop(node.step(at, Input::Watch(WatchEvent::Interrupted)));
         let read = (1..9).map(OpId).find(|id| {
-            let view = View { as_of: Revision(11), rule: None, ..node.view().clone() };
+            let view = View { as_of: Revision(11), quorum_record: None, ..node.view().clone() };
             let before = node.view().as_of;
-            drop(node.step(at, Input::Answered(*id, Response::Read(Some(view))).into()));
+            drop(node.step(at, Input::Response(*id, Response::Read(Some(view)))));
             node.view().as_of > before
         });
         assert!(read.is_some(), "the node has read the store again");

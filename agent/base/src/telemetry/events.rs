@@ -2,7 +2,7 @@
 
 use super::format::push_field;
 use super::log::is_json;
-use primacy_core::{Event, Name, Notice};
+use primacy_core::Event;
 
 /// Logs an event with its name and fields. Events that need an operator's attention are warnings.
 pub fn log_event(event: &Event, message: &str) {
@@ -19,25 +19,6 @@ pub fn log_event(event: &Event, message: &str) {
     }
 }
 
-/// Logs a notice like an event.
-pub fn log_notice(notice: &Notice) {
-    let name =
-        if is_json() { serde_json::to_string(notice).unwrap_or_default() } else { notice.name().to_owned() };
-    match notice {
-        Notice::CrashRecovery { .. }
-        | Notice::AwaitsStandby { .. }
-        | Notice::LeftSync
-        | Notice::CommitsReachOtherSite
-        | Notice::PrimaryResumed
-        | Notice::SlotRestart { postponed: false } => tracing::info!(event = name, "{notice}"),
-        Notice::NoSuccessor { live_standbys } => {
-            let live_standbys = live_standbys.iter().map(Name::as_str).collect::<Vec<_>>().join(",");
-            tracing::warn!(event = name, live_standbys, "{notice}");
-        }
-        _ => tracing::warn!(event = name, "{notice}"),
-    }
-}
-
 fn plain_fields(event: &Event) -> String {
     let mut fields = String::new();
     for (key, value) in event.fields() {
@@ -50,46 +31,67 @@ fn is_warning(event: &Event) -> bool {
     match event {
         Event::Consented { .. }
         | Event::TooFarBehind { .. }
-        | Event::LacksPledges { .. }
-        | Event::BeatMissed { .. }
-        | Event::LivesOnPromises
+        | Event::LacksWalSeals { .. }
+        | Event::HeartbeatMissed { .. }
+        | Event::EnteredFailsafe
         | Event::LeaseEnds { .. }
         | Event::LostLease { .. }
         | Event::PrimaryDied { .. }
         | Event::PrimaryGivenUp
         | Event::PrimaryHangs { .. }
-        | Event::LacksRoom { .. }
+        | Event::DiskFull { .. }
         | Event::GuardLost
         | Event::UnorderedPromotion { .. }
         | Event::WrongTimeline { .. }
         | Event::SwitchoverRefused { .. }
-        | Event::NotContained { .. }
+        | Event::CannotRewind { .. }
         | Event::Rewinds { .. }
-        | Event::Starved { .. }
+        | Event::WalMissing { .. }
         | Event::Reinitializes { .. }
         | Event::Failed { .. }
-        | Event::LeftAlone
-        | Event::Deserted { .. }
-        | Event::Froze { .. } => true,
+        | Event::LeaseLostInMaintenance
+        | Event::LeaderMissing { .. }
+        | Event::Halted { .. }
+        | Event::CrashFailover { .. }
+        | Event::NoSuccessor { .. }
+        | Event::LimitsRestart
+        | Event::StoppedForSpace
+        | Event::AddressLost
+        | Event::RevertedPrimary
+        | Event::StorageFailed
+        | Event::CutOff { .. }
+        | Event::TtlPending { .. }
+        | Event::PrimarySuspended { .. }
+        | Event::SwitchoverPostponed
+        | Event::CommitsStayInSite { .. }
+        | Event::CommitsAlone
+        | Event::CommitsReplicated
+        | Event::LacksWal { .. } => true,
+        Event::SlotRestart { postponed } => *postponed,
         Event::ClaimedBootstrap
-        | Event::Lapsed { .. }
+        | Event::LeaseExpired { .. }
         | Event::SawRelease { .. }
-        | Event::HolderIsSilent { .. }
-        | Event::Stands { .. }
+        | Event::LeaderUnresponsive { .. }
+        | Event::ClaimsLease { .. }
         | Event::NotBest { .. }
-        | Event::HolderIsBack { .. }
-        | Event::Took { .. }
+        | Event::LeaderAlive { .. }
+        | Event::Elected { .. }
         | Event::LostElection { .. }
         | Event::Resumed { .. }
-        | Event::Leads { .. }
+        | Event::BecamePrimary { .. }
         | Event::Follows { .. }
         | Event::Rewound { .. }
         | Event::Restarts
         | Event::HandsOver { .. }
         | Event::Released { .. }
-        | Event::LetGoOfFence
-        | Event::FencedAgain
-        | Event::Went
-        | Event::Stopped => false,
+        | Event::FencingDisabled
+        | Event::FencingEnabled
+        | Event::Detached
+        | Event::Stopped
+        | Event::CrashRecovery { .. }
+        | Event::LeftSync
+        | Event::AwaitsStandby { .. }
+        | Event::PrimaryResumed
+        | Event::CommitsReachOtherSite => false,
     }
 }

@@ -6,7 +6,7 @@ pub mod reader;
 use super::writer::NonBlockingWriter;
 use crate::host::clock::tick;
 use primacy_core::journal::CORE_VERSION;
-use primacy_core::{Config, Event, Incarnation, Input, Message, Node, Notice, Options, Time};
+use primacy_core::{Config, Event, Incarnation, Input, Node, Options, Time};
 use primacy_postgres::format;
 use serde::Serialize;
 use serde_json::json;
@@ -85,16 +85,14 @@ impl Journal {
         Ok(journal)
     }
 
-    /// Records a message. Periodically it also records a snapshot of `node` after that message, because rotation
+    /// Records an input. Periodically it also records a snapshot of `node` after that input, because rotation
     /// may have deleted the start line.
-    pub fn message(&self, now: Time, message: &Message, node: &Node) {
+    pub fn input(&self, now: Time, input: &Input, node: &Node) {
         self.mark_gap(now);
-        match message {
-            Message::Input(input) => self.collect(&InputLine { t: now, input }),
-            Message::Configure(config, _) => {
-                self.write(&json!({"t": now, "config": config, "options": node.options()}))
-            }
-            message => self.collect(&json!({"t": now, "message": message})),
+        if let Input::Configure(config, _) = input {
+            self.write(&json!({"t": now, "config": config, "options": node.options()}));
+        } else {
+            self.collect(&InputLine { t: now, input });
         }
         if self.bytes.get() >= FILE_BYTES_MAX / 4 {
             let mut line = header();
@@ -109,12 +107,6 @@ impl Journal {
     pub fn event(&self, now: Time, event: &Event) {
         self.mark_gap(now);
         self.write(&json!({"t": now, "event": event}));
-    }
-
-    /// Records a notice.
-    pub fn notice(&self, now: Time, notice: &Notice) {
-        self.mark_gap(now);
-        self.write(&json!({"t": now, "notice": notice}));
     }
 
     /// Waits up to 200 ms for queued lines to be written.
@@ -252,12 +244,12 @@ mod tests {
                 .map(str::to_owned)
                 .collect::<Vec<_>>()
         };
-        journal.message(Time(1), &Input::Wake.into(), &node);
+        journal.input(Time(1), &Input::Wake, &node);
         assert!(written().is_empty());
-        journal.event(Time(1), &Event::LivesOnPromises);
+        journal.event(Time(1), &Event::EnteredFailsafe);
         assert_eq!((written().len(), &*written()[0]), (2, r#"{"t":1,"input":"wake"}"#));
         tokio::task::yield_now().await;
-        journal.message(Time(2), &Input::Wake.into(), &node);
+        journal.input(Time(2), &Input::Wake, &node);
         tokio::time::sleep(WRITE_DELAY * 2).await;
         assert_eq!(written().len(), 3);
     }
@@ -292,7 +284,7 @@ mod tests {
         .expect("a file");
         journal.write(&json!({"t": 1_000_000, "input": "wake"}));
         let node = Node::new(config(30).into(), Incarnation(1), PersistentState::default());
-        journal.message(Time(11_000_000), &Message::Configure(config(30).into(), None), &node);
+        journal.input(Time(11_000_000), &Input::Configure(config(30).into(), None), &node);
         journal.batch.writer.flush(Duration::from_secs(20));
         let text = std::fs::read_to_string(&path).expect("the journal");
         std::fs::remove_file(path).expect("removed");

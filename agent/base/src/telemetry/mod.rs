@@ -12,5 +12,5 @@ pub mod standing;
 mod target;
 mod writer;
 
-pub use events::{log_event, log_notice};
+pub use events::log_event;
 pub use log::{flush, init, reconfigure};

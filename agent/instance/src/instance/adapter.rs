@@ -142,7 +142,7 @@ fn convert(settings: &Settings, bin_dir: PathBuf, run_dir: PathBuf) -> primacy_p
         synchronous: is_synchronous(settings, &postgres.data_dir),
         chosen: settings.core.chosen,
         ends_synchronous: settings.core.acks == 0,
-        wishes: desired_config(postgres),
+        desired: desired_config(postgres),
         initdb: settings.bootstrap.initdb.iter().map(|option| format!("--{option}")).collect(),
         basebackup: settings.bootstrap.basebackup.iter().map(|option| format!("--{option}")).collect(),
         stall: primacy_postgres::STALL_TIMEOUT,

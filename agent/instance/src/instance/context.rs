@@ -163,7 +163,7 @@ mod tests {
         let nonce = Nonce(1);
         let suspect_after = Span::ZERO;
         let lease = LeaseRecord { epoch, holder, boot, machine, nonce, ttl, suspect_after, released: None };
-        view.put(Record::Reign(lease), Revision(2));
+        view.put(Record::Lease(lease), Revision(2));
         let position = |timeline, lsn| Position { timeline, lsn };
         assert_eq!(
             history(&view, view.epoch()),

@@ -39,7 +39,7 @@ impl Delivery {
 /// Whether the same WAL could now arrive by streaming.
 fn follows(node: &Node, epoch: Epoch, nonce: Nonce) -> bool {
     let Instance::Standby { data, source: Some((_, followed)), .. } = node.instance() else { return false };
-    let lease = node.view().reign.as_ref().filter(|lease| lease.released.is_none());
+    let lease = node.view().lease.as_ref().filter(|lease| lease.released.is_none());
     matches!(node.role(), Role::Standby)
         && (data.position.epoch, *followed) == (epoch, epoch)
         && lease.is_some_and(|lease| (lease.epoch, lease.nonce) == (epoch, nonce))

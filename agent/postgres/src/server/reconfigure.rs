@@ -173,7 +173,7 @@ impl Postgres {
         Ok(true)
     }
 
-    /// Checks that the server would start with [`Settings::wishes`](crate::Settings::wishes). It succeeds if
+    /// Checks that the server would start with [`Settings::desired`](crate::Settings::desired). It succeeds if
     /// there is no data directory yet.
     ///
     /// # Errors
@@ -183,7 +183,7 @@ impl Postgres {
         if self.identity().is_none() || !files::exists(&self.setup().data_dir.join(SOURCES_CONF))? {
             return Ok(());
         }
-        self.validate(&self.setup().wishes, deadline).await
+        self.validate(&self.setup().desired, deadline).await
     }
 
     /// Checks that this PostgreSQL version accepts the values of the parameters, except the

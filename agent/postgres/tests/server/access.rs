@@ -54,7 +54,7 @@ fn generated_lines_name_only_members_also_while_clients_are_rejected() {
         runtime().block_on(async {
             let a = start_new_primary(Node::new("a").reconfigured(|settings| {
                 settings.synchronous = true;
-                settings.wishes.pg_hba = vec!["local all ann peer".into()];
+                settings.desired.pg_hba = vec!["local all ann peer".into()];
             }))
             .await;
             for address in ["127.0.0.2", "::1"] {
@@ -78,7 +78,7 @@ fn an_unmarked_file_keeps_its_bootstrap_lines_and_loses_its_open_ones() {
                 fs::write(a.root.join("data/pg_hba.conf"), UNMARKED).unwrap();
                 let mut settings = a.postgres.current_settings().as_ref().clone();
                 let mut options = Options::default();
-                settings.wishes = lines(&a, dynamic);
+                settings.desired = lines(&a, dynamic);
                 options.bootstrap_hba = vec!["local all ann peer".into()];
                 let upgraded = Postgres::with_options(settings, options);
                 upgraded.refresh_hba().await.unwrap();
@@ -146,8 +146,8 @@ fn a_source_applies_after_a_reload_and_is_never_written() {
             fs::write(dir.join("admins"), "ann\n").unwrap();
             fs::write(&source, "local all @admins peer\n").unwrap();
             let a = start_new_primary(a.reconfigured(|settings| {
-                settings.wishes.pg_hba.clear();
-                settings.wishes.parameters.insert("hba_file".into(), source.display().to_string());
+                settings.desired.pg_hba.clear();
+                settings.desired.parameters.insert("hba_file".into(), source.display().to_string());
             }))
             .await;
             assert_eq!(a.query(LOCAL), "ann");
@@ -178,7 +178,7 @@ fn a_stale_file_in_config_dir_does_not_replace_edited_lines() {
             fs::write(&source, "local all eve peer\n").unwrap();
             let mut settings = a.postgres.current_settings().as_ref().clone();
             let mut options = Options::default();
-            settings.wishes.pg_hba.clear();
+            settings.desired.pg_hba.clear();
             let earlier = Postgres::with_options(settings.clone(), options.clone());
             deploy(&earlier, &own, "local all ann peer\n").await.unwrap();
 
@@ -198,8 +198,9 @@ fn a_stale_file_in_config_dir_does_not_replace_edited_lines() {
 fn the_target_of_a_link_stays_the_source() {
     if as_postgres("access::the_target_of_a_link_stays_the_source") {
         runtime().block_on(async {
-            let a = start_new_primary(Node::new("a").reconfigured(|settings| settings.wishes.pg_hba.clear()))
-                .await;
+            let a =
+                start_new_primary(Node::new("a").reconfigured(|settings| settings.desired.pg_hba.clear()))
+                    .await;
             let own = a.root.join("data/pg_hba.conf");
             let target = a.root.join("rules.conf");
             a.postgres.stop(&a.runner, soon()).await.unwrap();
@@ -221,7 +222,7 @@ fn files_that_appear_in_config_dir_apply_at_the_next_start() {
             let mut a = primary("a").await;
             let mut settings = a.postgres.current_settings().as_ref().clone();
             let mut options = Options::default();
-            settings.wishes.pg_hba.clear();
+            settings.desired.pg_hba.clear();
             options.external_conf = Some(a.root.join("postgresql.conf"));
             a.postgres.stop(&a.runner, soon()).await.unwrap();
             a.postgres = Postgres::with_options(settings, options);

@@ -10,7 +10,7 @@ use tokio::time::sleep;
 fn node(name: &str) -> Node {
     Node::new(name).reconfigured(|settings| {
         settings.synchronous = true;
-        settings.wishes.pg_hba = vec!["host all all 127.0.0.1/32 trust".to_owned()];
+        settings.desired.pg_hba = vec!["host all all 127.0.0.1/32 trust".to_owned()];
     })
 }
 
@@ -53,7 +53,7 @@ fn clients_are_rejected_until_synchronous_standbys_are_set() {
             // A new agent takes over the running server.
             let next = a.with_settings(|_| ());
             next.adopt_sync_mode(soon()).await.unwrap();
-            next.reconfigure(next.current_settings().wishes.clone(), soon()).await.unwrap();
+            next.reconfigure(next.current_settings().desired.clone(), soon()).await.unwrap();
             assert!(is_rejected(&a), "after a new agent took over");
             let next = a.with_settings(|settings| settings.rewind.name = "another".to_owned());
             next.adopt_sync_mode(soon()).await.unwrap();

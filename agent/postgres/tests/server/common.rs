@@ -167,7 +167,7 @@ impl Node {
             synchronous: false,
             chosen: false,
             ends_synchronous: false,
-            wishes: DesiredConfig {
+            desired: DesiredConfig {
                 parameters: parameters
                     .map(|(name, value)| ((*name).to_owned(), (*value).to_owned()))
                     .collect(),

@@ -40,7 +40,7 @@ fn a_change_that_a_standby_without_sql_received_is_in_force_after_promotion() {
             let b = standby("b", &a).await;
             b.postgres.stop(&b.runner, soon()).await.unwrap();
             let b = b.reconfigured(|settings| {
-                drop(settings.wishes.parameters.insert("hot_standby".into(), "off".into()))
+                drop(settings.desired.parameters.insert("hot_standby".into(), "off".into()))
             });
             b.postgres.start_standby(&b.runner, soon()).await.unwrap();
             let mut config = b.postgres.desired_config();

@@ -32,7 +32,7 @@ fn custom_conf_replaces_the_base_configuration() {
             std::fs::write(&path, "work_mem = '7MB'\n").unwrap();
             let custom = a.with_settings(|settings| settings.custom_conf = Some(path.clone()));
             custom.validate_config(soon()).await.unwrap();
-            custom.reconfigure(custom.current_settings().wishes.clone(), soon()).await.unwrap();
+            custom.reconfigure(custom.current_settings().desired.clone(), soon()).await.unwrap();
             assert_eq!(a.query("SHOW work_mem"), "7MB");
             std::fs::write(&path, "data_directory = '/tmp'\n").unwrap();
             let why = custom.validate_config(soon()).await.unwrap_err().to_string();

@@ -103,7 +103,7 @@ fn failed_reconfigure_does_not_write_the_initial_configuration() {
                 ..DesiredConfig::default()
             };
             // A restarted agent has an invalid parameter in its configuration file.
-            let again = a.with_settings(|settings| settings.wishes = wrong("shared_buffers"));
+            let again = a.with_settings(|settings| settings.desired = wrong("shared_buffers"));
             again.reconfigure(wrong("work_mem"), soon()).await.unwrap_err();
             // Without an identity file, the server does not belong to this agent.
             std::fs::remove_file(a.root.join("data/primacy.json")).unwrap();
@@ -140,7 +140,7 @@ fn pg_ident_follows_the_configuration() {
             let a = primary("d").await;
             let wants = async |lines: &[&str]| {
                 let pg_ident = lines.iter().map(ToString::to_string).collect();
-                let config = DesiredConfig { pg_ident, ..a.postgres.current_settings().wishes.clone() };
+                let config = DesiredConfig { pg_ident, ..a.postgres.current_settings().desired.clone() };
                 a.postgres.reconfigure(config, soon()).await.map_err(|error| error.to_string())
             };
             let path = a.root.join("data/pg_ident.conf");
@@ -149,14 +149,14 @@ fn pg_ident_follows_the_configuration() {
             assert_eq!(wants(&[]).await, Ok(true), "the user's own file");
             assert_eq!(std::fs::read(&path).unwrap(), own);
             std::fs::write(&path, "mine a b\n").unwrap();
-            let mut for_primary = a.postgres.current_settings().wishes.clone();
+            let mut for_primary = a.postgres.current_settings().desired.clone();
             let pg_ident = vec!["map x y".to_owned()];
             for_primary.primary = Some(Arc::new(DesiredConfig { pg_ident, ..for_primary.clone() }));
             a.postgres.reconfigure(for_primary, soon()).await.unwrap();
             assert!(std::fs::read_to_string(&path).unwrap().contains("map x y"));
             let wrong = DesiredConfig {
                 pg_hba: vec!["local al".into()],
-                ..a.postgres.current_settings().wishes.clone()
+                ..a.postgres.current_settings().desired.clone()
             };
             a.postgres.reconfigure(wrong, soon()).await.unwrap_err();
             assert!(std::fs::read_to_string(&path).unwrap().contains("map x y"), "the file is unchanged");
@@ -188,7 +188,7 @@ fn primary_gets_the_primary_configuration() {
             let a = primary("d").await;
             let b = standby("e", &primary("f").await).await;
             for node in [&a, &b] {
-                let mut standby = node.postgres.current_settings().wishes.clone();
+                let mut standby = node.postgres.current_settings().desired.clone();
                 let mut primary = standby.clone();
                 standby.parameters.insert("work_mem".into(), "3MB".into());
                 primary.parameters.insert("work_mem".into(), "9MB".into());
@@ -198,7 +198,7 @@ fn primary_gets_the_primary_configuration() {
                     .await
                     .unwrap();
             }
-            let good = b.postgres.current_settings().wishes.clone();
+            let good = b.postgres.current_settings().desired.clone();
             let now = b.query("SHOW work_mem");
             let wrong = DesiredConfig { pg_hba: vec!["local al".into()], ..good.clone() };
             let refused = b
@@ -252,14 +252,14 @@ fn invalid_primary_configuration_prevents_neither_promotion_nor_restart() {
             let b = standby("h", &primary("i").await).await;
             let next = b.with_settings(|settings| {
                 let pg_hba = vec!["local al".to_owned()];
-                let wrong = DesiredConfig { pg_hba, ..settings.wishes.clone() };
-                settings.wishes.primary = Some(Arc::new(wrong));
+                let wrong = DesiredConfig { pg_hba, ..settings.desired.clone() };
+                settings.desired.primary = Some(Arc::new(wrong));
             });
             b.sealed_position(soon()).await;
             next.promote(2, soon()).await.unwrap();
             next.apply_primary_config(soon()).await.unwrap();
             // The agent retries its initial configuration.
-            next.reconfigure(next.current_settings().wishes.clone(), soon()).await.unwrap_err();
+            next.reconfigure(next.current_settings().desired.clone(), soon()).await.unwrap_err();
             next.stop(&b.runner, soon()).await.unwrap();
             next.start_primary(&b.runner, soon()).await.unwrap();
             assert_eq!(b.query("SELECT pg_is_in_recovery()"), "f");
@@ -279,7 +279,7 @@ fn detects_configuration_changed_while_no_agent_ran() {
                 |config| config.pg_ident.push("staff bob postgres".into()),
             ];
             for change in changes {
-                assert!(a.with_settings(|settings| change(&mut settings.wishes)).has_stale_config().await);
+                assert!(a.with_settings(|settings| change(&mut settings.desired)).has_stale_config().await);
             }
         });
     }
@@ -305,7 +305,7 @@ fn start_falls_back_to_the_last_accepted_pg_hba() {
             let a = primary("a").await;
             a.reconfigure_with(&[], &["local all bob reject"]).await.unwrap();
             a.postgres.stop(&a.runner, soon()).await.unwrap();
-            let a = a.reconfigured(|settings| settings.wishes.pg_hba = vec!["local all all maybe".into()]);
+            let a = a.reconfigured(|settings| settings.desired.pg_hba = vec!["local all all maybe".into()]);
             a.reconfigure_with(&[("work_mem", "much")], &[]).await.unwrap_err();
             let why = a.postgres.start_primary(&a.runner, soon()).await.unwrap_err().to_string();
             assert!(why.contains("pg_hba") && !why.contains("maybe"), "{why}");

@@ -115,7 +115,7 @@ fn detects_insufficient_limits_and_restarts_with_higher_ones() {
             assert!(!b.postgres.has_insufficient_limits(promptly()).await.unwrap());
             a.postgres.stop(&a.runner, promptly()).await.unwrap();
             let larger = a.with_settings(|settings| {
-                settings.wishes.parameters.insert("max_connections".into(), "150".into());
+                settings.desired.parameters.insert("max_connections".into(), "150".into());
             });
             larger.start_primary(&a.runner, promptly()).await.unwrap();
             while !b.postgres.probe(promptly()).await.unwrap().paused {

@@ -44,7 +44,7 @@ fn tls_member_rejects_a_source_with_another_certificate() {
                 let text = |path: &Path| path.to_string_lossy().into_owned();
                 let files =
                     [("ssl", "on".into()), ("ssl_cert_file", text(&own)), ("ssl_key_file", text(&key))];
-                let config = &mut settings.wishes;
+                let config = &mut settings.desired;
                 config.parameters.extend(files.map(|(name, value)| (name.to_owned(), value)));
                 config.pg_hba =
                     ["all", "replication"].map(|what| format!("hostnossl {what} all all reject")).into();

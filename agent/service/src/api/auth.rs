@@ -46,7 +46,7 @@ pub(super) fn may_be_leader(api: &Api, client: &ClientInfo, headers: &HeaderMap)
     if rest.authenticates() {
         return true;
     }
-    let leader = api.status.node().and_then(|node| Some(node.view().reign.as_ref()?.holder.clone()));
+    let leader = api.status.node().and_then(|node| Some(node.view().lease.as_ref()?.holder.clone()));
     let contents = api.directory.get();
     let given = headers.get(header::AUTHORIZATION).map(|value| secret::digest(value.as_bytes()));
     if given.is_some() && contents.last_seen.values().any(|it| it.get(field::BEARER_DIGEST).known() == given)

@@ -12,7 +12,7 @@ use crate::store::addresses;
 use crate::store::directory::Directory;
 use axum::extract::State;
 use axum::http::StatusCode;
-use primacy_core::effect::Reply;
+use primacy_core::output::Reply;
 use primacy_core::{Command, Node, Position};
 use serde::Deserialize as _;
 use serde_json::Value;
@@ -84,7 +84,7 @@ async fn check_members(
     let view = api.status.view();
     let known = addresses::in_store(&api.directory.get(), &view);
     let members = Contacts::ask(&settings, known).await;
-    let last_leader = view.reign.as_ref().map(|lease| lease.holder.as_str());
+    let last_leader = view.lease.as_ref().map(|lease| lease.holder.as_str());
     let failover = ForcedFailover { candidate, last_leader, excluded };
     failover
         .check(&members, Some(end))
@@ -125,7 +125,7 @@ fn to_response(reply: &Reply, candidate: &str) -> ApiResponse {
             (StatusCode::OK, format!("Failed over to \"{name}\" instead of \"{candidate}\""))
         }
         Reply::MayLose { ours, published } => return ask_consent(candidate, *ours, *published).into(),
-        Reply::HolderLives => (
+        Reply::LeaderAlive => (
             refused,
             "failover refused: the leader is still renewing its lease. Use a switchover, which loses no data. To force \
              the failover, stop the leader's agent and PostgreSQL, then retry"
@@ -148,7 +148,7 @@ fn to_response(reply: &Reply, candidate: &str) -> ApiResponse {
         | Reply::Restarted
         | Reply::NotStarted(_)
         | Reply::NoStore
-        | Reply::Promises(_)
+        | Reply::Granted(_)
         | Reply::Unknown => {
             let text = "Failover status unknown: there is no leader yet; operation may still be in progress";
             return Answer::unavailable(Outcome::Unknown, text).into();

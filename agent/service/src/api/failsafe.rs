@@ -6,10 +6,10 @@ use super::state::Api;
 use crate::peer::failsafe::Body;
 use axum::extract::State;
 use axum::http::StatusCode;
-use primacy_core::effect::Reply;
+use primacy_core::output::Reply;
 use primacy_core::policy::standby_cluster::is_standby_cluster;
 use primacy_core::store::View;
-use primacy_core::{Message, Name};
+use primacy_core::{Input, Name};
 use primacy_postgres::format;
 use serde_json::Value;
 
@@ -36,7 +36,7 @@ pub(super) async fn get(State(api): State<Api>) -> ApiResponse {
 
 /// Whether a leader has seen this running member. As in Patroni, one that starts while there is no leader is not listed.
 fn is_listed(view: &View, name: &Name) -> bool {
-    let (Some(lease), Some(record)) = (&view.reign, &view.rule) else { return true };
+    let (Some(lease), Some(record)) = (&view.lease, &view.quorum_record) else { return true };
     let has_leader = lease.released.is_none() && (record.epoch == lease.epoch || is_standby_cluster(view));
     has_leader || record.leader == *name || record.quorum.members.contains_key(name)
 }
@@ -51,11 +51,11 @@ pub(super) async fn post(State(api): State<Api>, RequiredBody(body): RequiredBod
         return Err(ApiResponse::text(StatusCode::CONFLICT, text));
     }
     if let Some(release) = release {
-        api.status.tell(Message::Release(release));
+        api.status.tell(Input::Release(release));
         return Ok(ApiResponse::text(StatusCode::OK, request.accepted()));
     }
     match api.status.command(request.command()).await.ok_or_else(ApiResponse::exiting)? {
-        Reply::Promises(true) => Ok(ApiResponse::text(StatusCode::OK, request.accepted())),
+        Reply::Granted(true) => Ok(ApiResponse::text(StatusCode::OK, request.accepted())),
         _ => Err(ApiResponse::text(
             StatusCode::CONFLICT,
             "no failsafe grant: this member is taking part in an election or knows of a different leader",
@@ -94,8 +94,8 @@ mod tests {
         for (given, code) in [(true, 200), (false, 409)] {
             let (actual, ()) = tokio::join!(code_for(body("x", "a")), async {
                 let (command, reply, _) = commands.recv().await.expect("a command");
-                assert_eq!(command, Command::Promise { epoch, nonce, ttl, end: Lsn(9) });
-                reply.send(Reply::Promises(given)).expect("the handler is waiting");
+                assert_eq!(command, Command::FailsafeRequest { epoch, nonce, ttl, end: Lsn(9) });
+                reply.send(Reply::Granted(given)).expect("the handler is waiting");
             });
             assert_eq!(actual, code);
         }

@@ -13,8 +13,8 @@ use crate::status::CloneOptions;
 use crate::store::addresses;
 use axum::extract::State;
 use axum::http::StatusCode;
-use primacy_core::effect::Reply;
 use primacy_core::event::NeedsOperator;
+use primacy_core::output::Reply;
 use primacy_core::policy::reclone_space::Consent;
 use primacy_core::{Command, Node, Position};
 use std::time::{Duration, Instant};
@@ -71,7 +71,7 @@ async fn check_leader(api: &Api, consent: bool) -> Result<(), ApiResponse> {
     let settings = api.settings.get();
     let node = api.status.node();
     let Some(node) = node else { return Ok(()) };
-    let lease = node.view().reign.as_ref().filter(|lease| lease.holder != settings.name);
+    let lease = node.view().lease.as_ref().filter(|lease| lease.holder != settings.name);
     let lease = lease.filter(|lease| lease.released.is_none() && now() < node.lease_expiry(lease));
     let (Some(lease), Some(data)) = (lease, node.instance().data()) else { return Ok(()) };
     let name = lease.holder.as_str();
@@ -143,8 +143,8 @@ fn to_response(reply: &Reply, needs_operator: Option<NeedsOperator>) -> ApiRespo
         | Reply::Restarted
         | Reply::NotStarted(_)
         | Reply::NoStore
-        | Reply::HolderLives
-        | Reply::Promises(_)
+        | Reply::LeaderAlive
+        | Reply::Granted(_)
         | Reply::Unknown => Answer::unavailable(Outcome::Busy, crate::control::restart::BUSY).into(),
     }
 }

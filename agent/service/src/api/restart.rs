@@ -123,7 +123,7 @@ mod tests {
     use super::*;
     use crate::api::state::test_api;
     use crate::status::StatusHandle;
-    use primacy_core::effect::Reply;
+    use primacy_core::output::Reply;
 
     #[test]
     fn parses_patroni_bodies() {

@@ -76,7 +76,7 @@ fn version(offer: Offer) -> String {
 }
 
 fn members(api: &Api) -> BTreeMap<String, MemberUrls> {
-    let leader = api.status.node().and_then(|node| node.view().reign.clone());
+    let leader = api.status.node().and_then(|node| node.view().lease.clone());
     let contents = api.directory.get();
     // In maintenance mode the leader's key expires while its agent is stopped.
     let leader = leader.and_then(|lease| contents.last_seen.get_key_value(lease.holder.as_str()));

@@ -11,7 +11,7 @@ use crate::patroni;
 use crate::status::restart::{RestartConditions, ScheduledRestart};
 use crate::status::{Overview, StatusHandle, Writer};
 use jiff::Timestamp;
-use primacy_core::effect::Reply;
+use primacy_core::output::Reply;
 use primacy_core::policy::schedule::{CancelReason, Decision, Restart};
 use primacy_core::{Command, Node, Role};
 use primacy_postgres::{files, format};

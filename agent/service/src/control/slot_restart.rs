@@ -7,7 +7,7 @@ use crate::store::member_key::field;
 use primacy_core::instance::Instance;
 use primacy_core::policy::slots::logical::SlotHealth;
 use primacy_core::policy::slots::restart::{CopyRestarts, OtherStandby, is_indispensable};
-use primacy_core::{Message, Name, Node, Span};
+use primacy_core::{Input, Name, Node, Span};
 use std::time::Duration;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
@@ -37,7 +37,7 @@ pub async fn run(me: Name, status: StatusHandle, directory: Directory) {
         let must_wait =
             wanted && status.node_is(|node| is_indispensable(&me, node.config().acks, node.view(), &others));
         if restarts.is_due(now(), wanted && !must_wait, &me, &others) {
-            status.tell(Message::SlotCopyAwaitsRestart);
+            status.tell(Input::SlotCopyAwaitsRestart);
             tick(POLL_INTERVAL).await;
             while status.node_is(Node::is_restarting) {
                 tick(POLL_INTERVAL).await;

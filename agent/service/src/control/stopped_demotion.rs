@@ -10,7 +10,7 @@ use crate::status::Writer;
 use crate::store::dynamic_config::{Change, change};
 use anyhow::Context;
 use primacy_core::policy::standby_cluster::is_promotion;
-use primacy_core::{Epoch, Finding, Message, Node, rebuild};
+use primacy_core::{Epoch, Finding, Input, Node, rebuild};
 use primacy_postgres::{files, format};
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
@@ -99,13 +99,13 @@ impl Demoter {
 
     fn set_pending(&self, is_pending: bool) {
         self.pending.set(is_pending);
-        self.agent.status.tell(Message::Found(Finding::DemotionPending(is_pending)));
+        self.agent.status.tell(Input::Found(Finding::DemotionPending(is_pending)));
     }
 
     /// Whether the node knows of the demotion, or the request is outdated. Otherwise it tries to store the demotion.
     async fn is_settled(&self, request: &Request) -> bool {
         let epochs =
-            |node: &Node| Some((rebuild::last_epoch(node.view()), node.view().reign.as_ref()?.epoch));
+            |node: &Node| Some((rebuild::last_epoch(node.view()), node.view().lease.as_ref()?.epoch));
         let Some((rebuilt, epoch)) = self.agent.status.node().as_deref().and_then(epochs) else {
             return false;
         };

@@ -15,7 +15,7 @@ use crate::store::sites;
 use crate::store::switchover::{self, ScheduledSwitchover};
 use hyper::StatusCode;
 use jiff::Timestamp;
-use primacy_core::effect::Reply;
+use primacy_core::output::Reply;
 use primacy_core::policy::disk_space::stops_writes;
 use primacy_core::policy::schedule::{Decision, Switchover};
 use primacy_core::{Command, Name, Node, Span, Time};
@@ -154,8 +154,8 @@ fn answer(reply: &Reply, leader: Option<&str>, candidate: Option<&str>, requeste
         | Reply::Restarted
         | Reply::NotStarted(_)
         | Reply::NoStore
-        | Reply::HolderLives
-        | Reply::Promises(_)
+        | Reply::LeaderAlive
+        | Reply::Granted(_)
         | Reply::Unknown => Answer::unavailable(
             Outcome::Unknown,
             "Switchover status unknown after 20 seconds; operation may still be in progress",

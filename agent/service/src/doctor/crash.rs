@@ -64,14 +64,14 @@ impl CrashHandling {
             });
         }
         // The leader only sends WAL, which its own allowlist does not affect.
-        let leads = view.reign.as_ref().is_some_and(|lease| lease.holder == settings.name);
+        let leads = view.lease.as_ref().is_some_and(|lease| lease.holder == settings.name);
         if !denied.is_empty() && !leads {
             obstacles.push(Obstacle {
                 cause: format!("its restapi.allowlist denies {}", denied.join(", ")),
                 remedy: "add them to restapi.allowlist, or set restapi.allowlist_include_members".to_owned(),
             });
         }
-        let electable = view.rule.iter().flat_map(|record| record.quorum.members.keys());
+        let electable = view.quorum_record.iter().flat_map(|record| record.quorum.members.keys());
         let electable = electable.map(ToString::to_string).collect();
         CrashHandling { reaction: reaction(settings), acks: settings.core.acks, electable, obstacles }
     }

@@ -35,7 +35,7 @@ impl SiteFacts {
             config: settings.core.clone(),
             has_mode: settings.dynamic.contains_key("synchronous_cross_site"),
             is_strict: snapshot.view.is_strict(&settings.core),
-            record: snapshot.view.rule.as_deref().cloned(),
+            record: snapshot.view.quorum_record.as_deref().cloned(),
             promotable: records().filter(|it| it.priority > 0).map(|it| it.name.clone()).collect(),
             acknowledging: records().filter(|it| it.may_acknowledge()).map(|it| it.name.clone()).collect(),
         }

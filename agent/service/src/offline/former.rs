@@ -67,10 +67,10 @@ impl LastLeader {
             return Some(LastLeader { name, system, end, is_final: false });
         }
         // The lease of a later epoch may never have been activated, and a standby cluster has no epoch of its own.
-        let active = view.rule.as_ref().filter(|record| record.epoch.0 > 0)?;
-        let lease = view.reign.as_ref().filter(|lease| lease.epoch == active.epoch);
+        let active = view.quorum_record.as_ref().filter(|record| record.epoch.0 > 0)?;
+        let lease = view.lease.as_ref().filter(|lease| lease.epoch == active.epoch);
         let released = lease.and_then(|lease| lease.released.as_ref()?.end);
-        let lsn = released.or(view.beat.as_ref().map(|heartbeat| heartbeat.end))?;
+        let lsn = released.or(view.heartbeat.as_ref().map(|heartbeat| heartbeat.end))?;
         Some(LastLeader {
             name: Some(active.leader.to_string()),
             system,

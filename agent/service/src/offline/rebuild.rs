@@ -33,7 +33,7 @@ pub async fn run(
     let me = &settings.name;
     let saved = &instance.saved;
     let data = &instance.data;
-    if view.reign.is_none() && Intent::find(&snapshot.contents.notes).is_some() {
+    if view.lease.is_none() && Intent::find(&snapshot.contents.notes).is_some() {
         return Err(Failure::not_done(
             "this cluster was removed for a restore, which a rebuild would undo. To continue the restore, move the old data and \
              run directories away on every host, and repeat `primacy remove --for-restore`. To return to the old data, run \
@@ -41,8 +41,8 @@ pub async fn run(
         ));
     }
     let stored = view.highest_epoch();
-    let has_current_lease = view.reign.as_ref().is_some_and(|lease| lease.epoch >= stored);
-    let is_complete = stored >= saved.highest && has_current_lease && view.rule.is_some();
+    let has_current_lease = view.lease.as_ref().is_some_and(|lease| lease.epoch >= stored);
+    let is_complete = stored >= saved.highest && has_current_lease && view.quorum_record.is_some();
     let is_restored = instance.last_seen.is_some_and(|seen| rebuild::is_restored(view, saved, &seen));
     if is_complete && !is_restored && !rebuild::corrects_last(view, saved, data) {
         return Err(Failure::not_done(format!(
@@ -210,7 +210,7 @@ pub fn unknown_members() -> Failure {
 
 /// Compares `end` with the last heartbeat, which may itself be outdated.
 fn known_loss(view: &View, end: Position) -> String {
-    let last = view.beat.as_ref().zip(view.rule.as_ref());
+    let last = view.heartbeat.as_ref().zip(view.quorum_record.as_ref());
     let Some((beat, active)) = last.filter(|(beat, _)| beat.epoch >= end.epoch && beat.end > end.lsn) else {
         return String::new();
     };

@@ -44,7 +44,7 @@ pub async fn run(operator: &dyn Operator, settings: &Settings, args: &Removal) -
             last.end
         ));
     }
-    if !args.for_restore && snapshot.view.reign.is_none() && Intent::find(&snapshot.contents.notes).is_some()
+    if !args.for_restore && snapshot.view.lease.is_none() && Intent::find(&snapshot.contents.notes).is_some()
     {
         operator.notify(
             "warning: this cancels a pending restore, and deletes the settings for archiving and synchronous replication that \
@@ -106,7 +106,8 @@ async fn announce_restore(
     let view = &removed.view;
     let earlier = Intent::find(&removed.contents.notes).unwrap_or_default();
     let system = view.initialize.as_ref().and_then(|initialize| initialize.system);
-    let elected = system.zip(view.rule.as_ref().map(|record| record.epoch).filter(|epoch| epoch.0 > 0));
+    let elected =
+        system.zip(view.quorum_record.as_ref().map(|record| record.epoch).filter(|epoch| epoch.0 > 0));
     let timeline = view.highest_epoch().max(earlier.timeline);
     let elected = elected.or(earlier.elected);
     let mut abandoned = earlier.abandoned;

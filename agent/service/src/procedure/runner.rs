@@ -11,7 +11,7 @@ use crate::store::procedure::{self as stored, find, is_unreadable, update};
 use crate::telemetry::standing;
 use primacy_core::instance::Data;
 use primacy_core::policy::procedure::{Facts, Goal, Procedure, Stage, Step, next, switch};
-use primacy_core::{DataDirId, Message, Name, Node, Time};
+use primacy_core::{DataDirId, Input, Name, Node, Time};
 use primacy_postgres::Postgres;
 use serde_json::json;
 use std::time::Duration;
@@ -47,7 +47,7 @@ pub async fn run(agent: Handles, postgres: Postgres) {
         let must_hold = must_hold(procedure.as_ref(), &agent.settings.get().name, is_held);
         if must_hold != is_held {
             is_held = must_hold;
-            agent.status.tell(Message::Hold(is_held));
+            agent.status.tell(Input::Hold(is_held));
         }
         match procedure {
             Some(procedure) if !procedure.has_ended() => {

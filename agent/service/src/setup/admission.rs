@@ -201,7 +201,7 @@ async fn check_replacement(
                 "a member named {name} is running ({old}); it can be replaced only after its agent and PostgreSQL have stopped"
             )));
         }
-        if snapshot.view.rule.as_ref().is_some_and(|active| active.leader.as_str() == name) {
+        if snapshot.view.quorum_record.as_ref().is_some_and(|active| active.leader.as_str() == name) {
             return Err(Denial::Conflict(format!(
                 "{name} is the last leader, and no other member has taken over, so it may have the only copy of some \
                  commits. Start it, or wait for the failover; see \"No leader is elected\" in /usr/share/primacy/docs/operations/runbook.md"

@@ -126,7 +126,7 @@ impl Worker {
             && node.instance().is_running()
             && view.members.get(&node.config().me).is_some_and(|me| me.priority > 0);
         let has_leader = node.is_leader_current(now) && node.probe_target(now).is_none();
-        match &view.reign {
+        match &view.lease {
             _ if node.is_paused() || is_standby_cluster(view) => Part::None,
             _ if node.is_primary(now) => Part::Primary,
             Some(lease) if is_candidate && has_leader && lease.released.is_none() => {

@@ -185,7 +185,7 @@ pub(super) fn has_prepared(settings: &Settings, names: &[String]) -> bool {
 /// Fails if the cluster is switching to this copy, or has switched and not moved it into place yet.
 pub(super) fn require_unused(settings: &Settings, snapshot: &Snapshot, name: &str) -> Result<(), Failure> {
     let own_id = Accepted::open(settings, name).ok().and_then(|copy| copy.data_dir());
-    let leaders_id = snapshot.view.rule.as_ref().map(|record| record.leader_copy);
+    let leaders_id = snapshot.view.quorum_record.as_ref().map(|record| record.leader_copy);
     let is_awaited = awaited_source(&snapshot.view).is_some() && leaders_id == own_id;
     if is_awaited || in_progress(&snapshot.contents, settings, name).is_some() {
         return Err(Failure::not_done(format!(

@@ -59,7 +59,7 @@ async fn leave(settings: &Settings, force: bool) -> Result<(), Failure> {
         None => notify(&format!("{me} runs no etcd member now; this keeps it from joining later.")),
     }
     // In the removal of a member, the next step deletes its data directory.
-    if read_store(settings).await?.view.rule.is_some_and(|active| active.leader == *me) {
+    if read_store(settings).await?.view.quorum_record.is_some_and(|active| active.leader == *me) {
         notify(&format!(
             "warning: {me} is the last leader, so its data directory may hold the only copy of some commits; keep it until \
              another member is the primary"

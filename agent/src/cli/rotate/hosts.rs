@@ -81,7 +81,7 @@ impl Survey {
         let mut hosts = discover(settings, &snapshot).await?;
         let mut absent = hosts::claimed_in(&snapshot.contents.notes);
         absent.retain(|name| !hosts.contains_key(name));
-        let record = snapshot.view.rule.as_ref();
+        let record = snapshot.view.quorum_record.as_ref();
         for name in excluded {
             let host = hosts.get(name).ok_or_else(|| {
                 Failure::not_done(format!("--exclude: the cluster has no host named {name:?}"))

@@ -59,7 +59,7 @@ pub(super) async fn of_promotion(
 async fn standby_leader(settings: &Settings, site: &OtherSite) -> Result<Promotion, Failure> {
     let Snapshot { view, contents, .. } = read_cluster(settings).await?;
     let system = view.initialize.as_ref().and_then(|initialize| initialize.system).ok_or_else(no_history)?;
-    let heartbeat = view.beat.as_ref().ok_or_else(no_history)?;
+    let heartbeat = view.heartbeat.as_ref().ok_or_else(no_history)?;
     let leader = contents.leader_name().and_then(|name| contents.members.get(name)).ok_or_else(no_history)?;
     let mut facts = Promotion::new(system, heartbeat.end);
     facts.has_diverged = leader.is_set(field::DIVERGED);
@@ -100,7 +100,7 @@ pub(super) async fn of_demotion(settings: &Settings, upstream: &StandbyCluster, 
 /// The WAL of the last active leader, as the store describes it.
 pub(super) fn elected_wal(view: &View) -> Option<Data> {
     let system = view.initialize.as_ref()?.system?;
-    let position = Position { epoch: view.rule.as_ref()?.epoch, lsn: view.beat.as_ref()?.end };
+    let position = Position { epoch: view.quorum_record.as_ref()?.epoch, lsn: view.heartbeat.as_ref()?.end };
     let mut forks = BTreeMap::new();
     for (epoch, _) in lineage::path(view, position.epoch)? {
         forks.insert(epoch, view.epochs.get(&epoch)?.fork?);

@@ -75,7 +75,7 @@ fn files_are_found_by_their_names_and_read_whole() {
         Some(round_trip(&fixture("primary/data.run/primacy.json")))
     );
     let marker: PersistentState = round_trip(&fixture("rewinding/data.mending"));
-    assert!(marker.mending);
+    assert!(marker.rewinding);
     assert_eq!(
         state_file::load(&path("rewinding/data"), &path("rewinding/data.run")).expect("the marker"),
         marker

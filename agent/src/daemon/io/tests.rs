@@ -38,8 +38,8 @@ async fn a_stalled_reader_or_writer_does_not_delay_the_event_loop() {
     });
     is_stalled.recv().expect("the thread runs");
     io.directory.update(|contents| contents.update_member("b", b"{}"));
-    io.stepped(Time(1), &Input::Wake.into(), &node);
-    io.tell(Time(1), &Event::LivesOnPromises);
+    io.stepped(Time(1), &Input::Wake, &node);
+    io.tell(Time(1), &Event::EnteredFailsafe);
     let _ = stepped.send(());
     assert_eq!(other.join().expect("no panic"), Ok(()), "the step has waited for the other thread");
     assert!(io.status.node().is_some() && io.published.borrow().member.state == "unknown");
@@ -48,7 +48,7 @@ async fn a_stalled_reader_or_writer_does_not_delay_the_event_loop() {
 #[tokio::test]
 async fn only_the_program_announces_procedures() {
     let (io, node) = start();
-    io.stepped(Time(1), &Input::Wake.into(), &node);
+    io.stepped(Time(1), &Input::Wake, &node);
     assert_eq!(io.published.borrow().member.more["procedures"], true);
     let key = crate::patroni::member(&io.status.overview(), &io.settings.get(), Time(1));
     assert!(!key.more.contains_key("procedures"));

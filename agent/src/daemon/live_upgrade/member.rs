@@ -10,7 +10,7 @@ use crate::instance::GuardClient;
 use crate::status::{Overview, StatusHandle};
 use crate::store::{StoreClient, dynamic_config};
 use primacy_core::status::ServiceRole;
-use primacy_core::{Message, Node, Role, Span};
+use primacy_core::{Input, Node, Role, Span};
 use std::time::Duration;
 
 const STORE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -43,7 +43,7 @@ impl Member<'_> {
         let unreachable = dynamic_config::read(&self.store, STORE_TIMEOUT).await.is_err();
         let obstacle = unreachable.then(|| format!("{STORE} is unreachable")).or_else(|| self.activity());
         let extends = obstacle.is_none() && self.has_expiring_lease();
-        self.status.tell(Message::Absence(extends.then_some(needed)));
+        self.status.tell(Input::Absence(extends.then_some(needed)));
         if extends && !self.is_lease_extended(needed).await {
             return Some(format!("{STORE} has not confirmed a longer lease yet"));
         }
@@ -104,7 +104,7 @@ fn activity(snapshot: &Overview) -> Option<String> {
     } else if node.is_restarting() {
         Some("PostgreSQL is restarting".to_owned())
     } else if switchover.is_some()
-        && view.reign.as_ref().is_some_and(|lease| now() < node.lease_expiry(lease))
+        && view.lease.as_ref().is_some_and(|lease| now() < node.lease_expiry(lease))
     {
         Some("a switchover is in progress".to_owned())
     } else {

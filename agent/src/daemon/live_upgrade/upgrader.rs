@@ -14,7 +14,7 @@ use crate::config::Settings;
 use crate::host::clock::{now, sleep};
 use crate::telemetry;
 use anyhow::{Context as _, anyhow, bail, ensure};
-use primacy_core::{Message, Span, Time};
+use primacy_core::{Input, Span, Time};
 use primacy_guard::client::check_executable;
 use primacy_guard::exec::{self, Executable, FileId, HeldSignals};
 use std::convert::Infallible;
@@ -78,7 +78,7 @@ impl<'a> Upgrader<'a> {
     async fn serve(&self, attempt: Attempt, agent_upgraded: bool) {
         let result = self.upgrade(&attempt, agent_upgraded).await;
         if let Some(member) = &self.member {
-            member.status.tell(Message::Absence(None));
+            member.status.tell(Input::Absence(None));
         }
         let report = match result {
             Ok(text) => {
@@ -163,7 +163,7 @@ impl<'a> Upgrader<'a> {
             let mut obstacle = self.activity();
             match &self.member {
                 Some(member) if obstacle.is_none() => obstacle = member.prepare(needed).await,
-                Some(member) => member.status.tell(Message::Absence(None)),
+                Some(member) => member.status.tell(Input::Absence(None)),
                 None => {}
             }
             let Some(obstacle) = obstacle else { return Ok(()) };

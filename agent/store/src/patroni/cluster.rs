@@ -149,8 +149,8 @@ mod tests {
             released: None,
         };
         let records =
-            vec![Record::Reign(lease), Record::Beat(Heartbeat::new(Epoch(3), Lsn(1_000), Nonce(0)))];
-        drop(node.step(received, Input::News(WatchEvent::Changed(Revision(5), records)).into()));
+            vec![Record::Lease(lease), Record::Heartbeat(Heartbeat::new(Epoch(3), Lsn(1_000), Nonce(0)))];
+        drop(node.step(received, Input::Watch(WatchEvent::Changed(Revision(5), records))));
         node
     }
 
@@ -219,7 +219,7 @@ mod tests {
         };
         let rule = |acks| {
             let members = [("b".into(), DataDirId(2)), ("c".into(), DataDirId(3))].into();
-            Record::Rule(QuorumRecord {
+            Record::Quorum(QuorumRecord {
                 epoch: Epoch(3),
                 leader: "a".into(),
                 leader_copy: DataDirId(1),
@@ -229,7 +229,7 @@ mod tests {
         let mut kinds = Vec::new();
         for (at, acks) in [(6, 1), (7, 2), (8, 0)] {
             let records = vec![member("b", 2), member("c", 4), rule(acks)];
-            drop(node.step(received, Input::News(WatchEvent::Changed(Revision(at), records)).into()));
+            drop(node.step(received, Input::Watch(WatchEvent::Changed(Revision(at), records))));
             let kind = |name: &str| node.view().sync_role(&name.into());
             let early = received + Span::secs(1);
             let now = [Time(early.0 - 1), early].map(|now| node.status(now).sync_role);

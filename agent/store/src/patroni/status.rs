@@ -265,9 +265,7 @@ mod tests {
                 Incarnation(1),
                 PersistentState::default(),
             );
-            drop(
-                node.step(Time(1), Input::Instance(Observation { instance, ..Observation::NOTHING }).into()),
-            );
+            drop(node.step(Time(1), Input::Instance(Observation { instance, ..Observation::NOTHING })));
             super::state(&Overview::default(), Some(&node.status(Time(1))))
         };
         assert_eq!((state(true), state(false)), ("running", "starting"));
@@ -287,7 +285,7 @@ mod tests {
             acks: Default::default(),
         };
         let mut node = Node::new(Arc::new(settings.core.clone()), Incarnation(1), PersistentState::default());
-        drop(node.step(Time(1), Input::Instance(Observation { instance, ..Observation::NOTHING }).into()));
+        drop(node.step(Time(1), Input::Instance(Observation { instance, ..Observation::NOTHING })));
         let is_unknown = |has_checked: bool, slots: &[&str]| {
             let logical_slots = slots.iter().map(|name| (name.to_string(), SlotHealth::Ready)).collect();
             let node = Some(Arc::new(node.clone()));

@@ -36,7 +36,7 @@ pub struct Request {
 impl Request {
     /// The command for the receiver's node.
     pub fn command(&self) -> Command {
-        Command::Promise { epoch: self.epoch, nonce: self.nonce, ttl: self.ttl, end: self.end }
+        Command::FailsafeRequest { epoch: self.epoch, nonce: self.nonce, ttl: self.ttl, end: self.end }
     }
 
     /// The body of a positive reply. Agents of all releases compare it byte for byte, so its wording is protocol.

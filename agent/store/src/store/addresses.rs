@@ -55,7 +55,7 @@ pub fn urls_at(settings: &Settings, host: Option<&str>) -> MemberUrls {
 /// Every member of which the store has a trace, except those that `primacy forget` has recorded as removed.
 pub fn in_store(contents: &Contents, view: &View) -> Addresses {
     let mut all: Addresses = view.members.keys().map(|name| (name.to_string(), None)).collect();
-    all.extend(view.reign.iter().map(|lease| (lease.holder.to_string(), None)));
+    all.extend(view.lease.iter().map(|lease| (lease.holder.to_string(), None)));
     all.extend(contents.last_seen.iter().map(|(name, key)| (name.clone(), Some(key.urls()))));
     for (key, value) in &contents.notes {
         if let Some(name) =

@@ -174,7 +174,7 @@ impl FormerKeys {
         snapshot: &Snapshot,
         dynamic: Option<&Section>,
     ) -> Result<bool, StoreError> {
-        write(store, snapshot, [store.paths().of(&Key::Reign)], self.imports(store, dynamic), None).await
+        write(store, snapshot, [store.paths().of(&Key::Lease)], self.imports(store, dynamic), None).await
     }
 
     /// Takes over a running cluster in one transaction: writes `records` and the addresses of their `members`, imports the
@@ -195,7 +195,7 @@ impl FormerKeys {
         let mut puts = self.imports(store, dynamic);
         for record in records {
             puts.push((paths.of(&record.key()), records::encode(record)));
-            if let Record::Member(MemberRecord { name, .. }) | Record::Reign(LeaseRecord { holder: name, .. }) =
+            if let Record::Member(MemberRecord { name, .. }) | Record::Lease(LeaseRecord { holder: name, .. }) =
                 record
                 && let Some(Some(urls)) = members.get(name.as_str())
             {
@@ -229,7 +229,7 @@ pub async fn register(
     let key = paths.patroni(&format!("{REGISTRATIONS}{}", registration.standby.member.name));
     // The type has text keys and plain values only, so it always has a JSON form.
     let put = (key, format::encode(registration).unwrap_or_default());
-    write(store, snapshot, [paths.of(&Key::Reign), paths.patroni("config")], vec![put], None).await
+    write(store, snapshot, [paths.of(&Key::Lease), paths.patroni("config")], vec![put], None).await
 }
 
 /// Deletes all of Primacy's records and registrations, and leaves Patroni's keys. Returns false, and deletes nothing,
@@ -239,8 +239,14 @@ pub async fn register(
 /// If the store did not confirm the transaction.
 pub async fn delete_records(store: &impl Backend, snapshot: &Snapshot) -> Result<bool, StoreError> {
     let paths = store.paths();
-    write(store, snapshot, [paths.of(&Key::Beat), paths.patroni("config")], Vec::new(), Some(paths.note("")))
-        .await
+    write(
+        store,
+        snapshot,
+        [paths.of(&Key::Heartbeat), paths.patroni("config")],
+        Vec::new(),
+        Some(paths.note("")),
+    )
+    .await
 }
 
 /// Whether the records of a cluster exist.
@@ -248,7 +254,7 @@ pub async fn delete_records(store: &impl Backend, snapshot: &Snapshot) -> Result
 /// # Errors
 /// If the store is unreachable.
 pub async fn is_taken_over(store: &impl Backend) -> Result<bool, StoreError> {
-    Ok(store.get(store.paths().of(&Key::Reign), REQUEST_TIMEOUT).await?.is_some())
+    Ok(store.get(store.paths().of(&Key::Lease), REQUEST_TIMEOUT).await?.is_some())
 }
 
 /// Applies `puts` and deletes the keys below `deleted`, if the written and the `compared` keys are as in `snapshot`.
@@ -305,7 +311,7 @@ mod tests {
         let store = TestStore::start().await;
         let client = store.client();
         let former = keys(&[("members/b", "{}")]);
-        let records = [Record::Beat(Heartbeat::new(Epoch(1), Lsn(1), Nonce(1)))];
+        let records = [Record::Heartbeat(Heartbeat::new(Epoch(1), Lsn(1), Nonce(1)))];
         for name in ["config", "leader", "members/b", "status"] {
             let snapshot = Snapshot::read(&client).await.expect("an answer");
             let put = vec![Write::Put(client.paths().patroni(name), "{}".into())];

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 /// The limit to which the timeout of an attempt may grow: a client must leave a server before the core gives up.
 pub fn timeout_limit(core: &primacy_core::Config) -> Duration {
-    duration(core.store_patience - Span::millis(50))
+    duration(core.store_timeout - Span::millis(50))
 }
 
 /// Identifies a store lease, with which keys expire.

@@ -57,8 +57,8 @@ impl StoreClient {
     fn sighting(&self, entry: &Entry, asked: Time) -> Option<Sighting> {
         match self.paths().meaning(&entry.key) {
             Meaning::Member(name) => Some(Sighting::Member(name, serde_json::from_slice(&entry.value).ok()?)),
-            Meaning::Record(key @ Key::Reign) => match decode(&key, &entry.key, &entry.value) {
-                Ok(Record::Reign(lease)) => Some(Sighting::Lease(lease, asked)),
+            Meaning::Record(key @ Key::Lease) => match decode(&key, &entry.key, &entry.value) {
+                Ok(Record::Lease(lease)) => Some(Sighting::Lease(lease, asked)),
                 _ => None,
             },
             _ => None,

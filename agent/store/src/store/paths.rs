@@ -39,13 +39,13 @@ impl Paths {
         let prefix = &self.prefix;
         match key {
             Key::Initialize => format!("{prefix}primacy/initialize"),
-            Key::Reign => format!("{prefix}primacy/reign"),
-            Key::Beat => format!("{prefix}primacy/beat"),
-            Key::Rule => format!("{prefix}primacy/rule"),
+            Key::Lease => format!("{prefix}primacy/reign"),
+            Key::Heartbeat => format!("{prefix}primacy/beat"),
+            Key::Quorum => format!("{prefix}primacy/rule"),
             Key::Switchover => format!("{prefix}primacy/switchover"),
             Key::Leader => format!("{prefix}leader"),
             Key::Epoch(epoch) => format!("{prefix}primacy/epochs/{epoch}"),
-            Key::Pledge(name) => format!("{prefix}primacy/pledge/{name}"),
+            Key::WalSeal(name) => format!("{prefix}primacy/pledge/{name}"),
             Key::Member(name) => format!("{prefix}primacy/members/{name}"),
         }
     }
@@ -68,15 +68,15 @@ impl Paths {
         let record = match relative.split_once('/') {
             None => match relative {
                 "initialize" => Some(Key::Initialize),
-                "reign" => Some(Key::Reign),
-                "beat" => Some(Key::Beat),
-                "rule" => Some(Key::Rule),
+                "reign" => Some(Key::Lease),
+                "beat" => Some(Key::Heartbeat),
+                "rule" => Some(Key::Quorum),
                 "switchover" => Some(Key::Switchover),
                 "procedure" | "tokens" => return Meaning::Note(relative.to_owned()),
                 _ => None,
             },
             Some(("epochs", epoch)) => epoch.parse().ok().map(|epoch| Key::Epoch(Epoch(epoch))),
-            Some(("pledge", name)) => Some(Key::Pledge(Name::from(name))),
+            Some(("pledge", name)) => Some(Key::WalSeal(Name::from(name))),
             Some(("members", name)) => Some(Key::Member(Name::from(name))),
             Some((
                 "addresses" | "bootstrap" | "elections" | "generations" | "hosts" | "jobs" | "losses"

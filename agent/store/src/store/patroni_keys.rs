@@ -36,11 +36,11 @@ impl Published {
     /// Combines the member key and the reports with the records that `node` has written as the leader.
     pub fn new(member: Member, node: &Node, notes: Notes) -> Published {
         let view = node.lease().map(|_| node.view());
-        let lease_revision = view.and_then(|view| view.reign.as_ref()).map(|record| record.revision);
+        let lease_revision = view.and_then(|view| view.lease.as_ref()).map(|record| record.revision);
         Published {
             member,
             lease_revision,
-            quorum: view.and_then(|view| view.rule.clone()),
+            quorum: view.and_then(|view| view.quorum_record.clone()),
             notes,
             ttl: node.config().ttl,
         }
@@ -63,7 +63,7 @@ impl Published {
 
 impl LeaderChange {
     fn of(node: &Node) -> LeaderChange {
-        let records = node.view().reign.as_ref().zip(node.view().rule.as_ref());
+        let records = node.view().lease.as_ref().zip(node.view().quorum_record.as_ref());
         LeaderChange {
             promoting: node
                 .lease()

@@ -113,8 +113,10 @@ pub async fn switch(
 
 /// The name and the value of the note by which `primacy history` tells the switch from an election.
 fn cause_of_timeline(procedure: &Procedure, txn: &Txn) -> Option<(String, Vec<u8>)> {
-    let rule =
-        txn.put.iter().find_map(|record| if let Record::Rule(rule) = record { Some(rule) } else { None })?;
+    let rule = txn
+        .put
+        .iter()
+        .find_map(|record| if let Record::Quorum(rule) = record { Some(rule) } else { None })?;
     let cause =
         if matches!(procedure.goal, Goal::Upgrade(_)) { elections::UPGRADE } else { elections::RESTORE };
     let election = Election {

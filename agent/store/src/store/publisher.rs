@@ -227,7 +227,7 @@ impl<B: Backend> Publisher<B> {
         }
         let write = patroni_keys::sync_key(self.client.paths(), record, configured);
         // A refusal needs no retry, because the newer record causes another call.
-        self.write(Some((Key::Rule, record.revision)), write).await?;
+        self.write(Some((Key::Quorum, record.revision)), write).await?;
         self.written_sync = Some((record.revision, configured));
         Ok(())
     }
@@ -262,7 +262,7 @@ impl<B: Backend> Publisher<B> {
             return Ok(());
         }
         let write = patroni_keys::leader(self.client.paths(), &self.me, lease);
-        if self.write(Some((Key::Reign, lease_revision)), write).await? {
+        if self.write(Some((Key::Lease, lease_revision)), write).await? {
             self.directory.update(|contents| contents.leader = expected);
         }
         Ok(())

@@ -29,8 +29,8 @@ pub struct InvalidRecord {
 /// other record, only information about one member is missing.
 fn is_essential(key: &Key) -> bool {
     match key {
-        Key::Initialize | Key::Reign | Key::Beat | Key::Rule | Key::Epoch(_) => true,
-        Key::Switchover | Key::Leader | Key::Pledge(_) | Key::Member(_) => false,
+        Key::Initialize | Key::Lease | Key::Heartbeat | Key::Quorum | Key::Epoch(_) => true,
+        Key::Switchover | Key::Leader | Key::WalSeal(_) | Key::Member(_) => false,
     }
 }
 
@@ -67,13 +67,13 @@ impl InvalidRecordLog {
 pub fn encode(record: &Record) -> Vec<u8> {
     let encoded = match record {
         Record::Initialize(v) => format::encode(v),
-        Record::Reign(v) => format::encode(v),
-        Record::Beat(v) => format::encode(v),
-        Record::Rule(v) => format::encode(v),
+        Record::Lease(v) => format::encode(v),
+        Record::Heartbeat(v) => format::encode(v),
+        Record::Quorum(v) => format::encode(v),
         Record::Switchover(v) => format::encode(v),
         Record::Leader(v) => Ok(v.name.as_ref().map(|name| name.as_str().into()).unwrap_or_default()),
         Record::Epoch(v) => format::encode(v),
-        Record::Pledge(v) => format::encode(v),
+        Record::WalSeal(v) => format::encode(v),
         Record::Member(v) => format::encode(v),
     };
     // The core's types have text keys and plain values only, so they always have a JSON form.
@@ -87,13 +87,13 @@ pub fn decode(key: &Key, path: &[u8], value: &[u8]) -> Result<Record, InvalidRec
     }
     let record = match key {
         Key::Initialize => json(value, Record::Initialize),
-        Key::Reign => json(value, Record::Reign),
-        Key::Beat => json(value, Record::Beat),
-        Key::Rule => json(value, Record::Rule),
+        Key::Lease => json(value, Record::Lease),
+        Key::Heartbeat => json(value, Record::Heartbeat),
+        Key::Quorum => json(value, Record::Quorum),
         Key::Switchover => json(value, Record::Switchover),
         Key::Leader => Ok(Record::Leader(Leader { name: std::str::from_utf8(value).ok().map(Name::from) })),
         Key::Epoch(_) => json(value, Record::Epoch),
-        Key::Pledge(_) => json(value, Record::Pledge),
+        Key::WalSeal(_) => json(value, Record::WalSeal),
         Key::Member(_) => json(value, Record::Member),
     };
     let record = record.and_then(|record| match record.key() == *key {
@@ -116,14 +116,14 @@ pub fn decode(key: &Key, path: &[u8], value: &[u8]) -> Result<Record, InvalidRec
 /// Whether the record has the highest possible epoch, which would leave no number for the next leader.
 fn has_last_epoch(record: &Record) -> bool {
     match record {
-        Record::Reign(lease) => lease.epoch == Epoch(u32::MAX),
+        Record::Lease(lease) => lease.epoch == Epoch(u32::MAX),
         Record::Epoch(epoch) => epoch.epoch == Epoch(u32::MAX),
         Record::Initialize(_)
-        | Record::Beat(_)
-        | Record::Rule(_)
+        | Record::Heartbeat(_)
+        | Record::Quorum(_)
         | Record::Switchover(_)
         | Record::Leader(_)
-        | Record::Pledge(_)
+        | Record::WalSeal(_)
         | Record::Member(_) => false,
     }
 }

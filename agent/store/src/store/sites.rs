@@ -87,8 +87,10 @@ pub fn switchover_target(
     let ranked =
         in_site().filter(|(name, key)| *name != leader && key.is_streaming()).filter_map(|(name, key)| {
             let record = view.members.get(&name.as_str().into()).filter(|record| record.priority > 0)?;
-            let is_listed =
-                view.rule.as_ref().is_some_and(|rule| rule.quorum.members.contains_key(&record.name));
+            let is_listed = view
+                .quorum_record
+                .as_ref()
+                .is_some_and(|rule| rule.quorum.members.contains_key(&record.name));
             let is_direct = key.tags().replicate_from().is_none() && !key.is_set(field::DELAYED_REPLAY);
             Some((
                 is_listed,

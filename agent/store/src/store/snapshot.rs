@@ -56,7 +56,7 @@ impl Snapshot {
             format::check(&entry.value).map_err(|newer| {
                 ReadError::NewerFormat(String::from_utf8_lossy(&entry.key).into_owned(), newer)
             })?;
-            if let Ok(Record::Beat(heartbeat)) = records::decode(&key, &entry.key, &entry.value) {
+            if let Ok(Record::Heartbeat(heartbeat)) = records::decode(&key, &entry.key, &entry.value) {
                 snapshot.wal_end = heartbeat.end;
             }
         }
@@ -97,7 +97,7 @@ impl Snapshot {
     /// # Errors
     /// If the store did not confirm the transaction.
     pub async fn delete_cluster(&self, store: &impl Backend) -> Result<bool, StoreError> {
-        let no_heartbeat = vec![self.unchanged(store.paths().of(&Key::Beat))];
+        let no_heartbeat = vec![self.unchanged(store.paths().of(&Key::Heartbeat))];
         let delete = vec![Write::DeletePrefix(store.paths().prefix.clone())];
         store.compare_and_swap(no_heartbeat, delete, REQUEST_TIMEOUT).await
     }

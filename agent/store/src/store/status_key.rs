@@ -27,7 +27,7 @@ pub(super) async fn run(client: impl Backend, directory: Directory, published: w
         };
         let Some((revision, end)) = revision.zip(end) else { continue };
         let site = published.borrow().member.get(field::SITE).known();
-        let still_leader = unchanged(client.paths(), &Key::Reign, revision);
+        let still_leader = unchanged(client.paths(), &Key::Lease, revision);
         let put = patroni_keys::status(client.paths(), &status, end, site.as_deref());
         if let Err(error) = client.compare_and_swap(vec![still_leader], vec![put], REQUEST_TIMEOUT).await {
             tracing::debug!(target: "primacy::store::etcd::status_key", %error, "could not write the status key; a heartbeat will");

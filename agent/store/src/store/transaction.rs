@@ -83,11 +83,11 @@ impl Translator {
                 let (key, value) = patroni_keys::initialize(paths, initialize.system);
                 Some(Write::Put(key, value))
             }
-            Record::Reign(record) if record.released.is_some() => Some(Write::Delete(paths.of(&Key::Leader))),
-            Record::Reign(record) if record.holder == settings.name => {
+            Record::Lease(record) if record.released.is_some() => Some(Write::Delete(paths.of(&Key::Leader))),
+            Record::Lease(record) if record.holder == settings.name => {
                 Some(patroni_keys::leader(paths, &record.holder, lease?))
             }
-            Record::Beat(heartbeat) => {
+            Record::Heartbeat(heartbeat) => {
                 let due = self.status.get().is_none_or(|(end, at)| {
                     at.elapsed() >= if end == heartbeat.end { STATUS_REFRESH } else { STATUS_INTERVAL }
                 });
@@ -101,12 +101,12 @@ impl Translator {
                     )
                 })
             }
-            Record::Rule(quorum) => Some(patroni_keys::sync_key(paths, quorum, settings.core.acks > 0)),
-            Record::Reign(_)
+            Record::Quorum(quorum) => Some(patroni_keys::sync_key(paths, quorum, settings.core.acks > 0)),
+            Record::Lease(_)
             | Record::Epoch(_)
             | Record::Switchover(_)
             | Record::Leader(_)
-            | Record::Pledge(_)
+            | Record::WalSeal(_)
             | Record::Member(_) => None,
         }
     }

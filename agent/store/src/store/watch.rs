@@ -34,7 +34,7 @@ impl Watcher {
     pub(super) async fn run(self) {
         // A leader changes a key with every heartbeat.
         let mut position = None;
-        let quiet = || self.settings.get().core.beat_every.times(2);
+        let quiet = || self.settings.get().core.heartbeat_interval.times(2);
         // Sending fails only while the agent shuts down.
         let send = |event| drop(self.events.send(event));
         while !self.events.is_closed() {

@@ -246,11 +246,11 @@ pub fn blockers(view: &View, cluster: &Cluster, server: &Server, state: &Persist
 /// Whether a server may be prepared after the records have been written: a standby of the recorded history, or the
 /// recorded primary before its agent has claimed the lease.
 fn may_repeat(view: &View, server: &Server, state: &PersistentState) -> bool {
-    let Some(lease) = view.reign.as_ref().filter(|lease| lease.released.is_none()) else { return false };
+    let Some(lease) = view.lease.as_ref().filter(|lease| lease.released.is_none()) else { return false };
     let in_history = server.data.position.epoch == lease.epoch
         && lineage::contains(view, lease.epoch, state, &server.data) == Some(true);
     let is_leader = lease.holder == server.name;
-    let has_leader_data = view.rule.as_ref().is_some_and(|record| record.leader_copy == state.copy);
+    let has_leader_data = view.quorum_record.as_ref().is_some_and(|record| record.leader_copy == state.copy);
     match server.role {
         Role::Primary { .. } => in_history && is_leader && has_leader_data && lease.boot == Incarnation(0),
         Role::Standby { .. } => in_history && !is_leader,
@@ -338,7 +338,7 @@ pub fn records(
     let (holder, machine, suspect_after) = (me.clone(), MachineId(0), Span::ZERO);
     let leadership = [
         Record::Initialize(Initialize { by: me.clone(), boot, system: Some(data.system), foreign: false }),
-        Record::Reign(LeaseRecord {
+        Record::Lease(LeaseRecord {
             epoch,
             holder,
             boot,
@@ -348,8 +348,8 @@ pub fn records(
             suspect_after,
             released: None,
         }),
-        Record::Beat(Heartbeat::new(epoch, data.position.lsn, nonce)),
-        Record::Rule(QuorumRecord {
+        Record::Heartbeat(Heartbeat::new(epoch, data.position.lsn, nonce)),
+        Record::Quorum(QuorumRecord {
             epoch,
             leader: me.clone(),
             leader_copy: state.copy,

@@ -119,7 +119,7 @@ fn segments_that_an_upgrade_has_skipped_are_no_gap() {
     old.record(&before, SIZE, Epoch(1), 4, &BTreeSet::new());
     let (member, position) = (restore::RESTORED.into(), at(4, 80));
     view.put(
-        Record::Pledge(WalSeal { member, epoch: Epoch(4), held: false, position, copy: DataDirId(1) }),
+        Record::WalSeal(WalSeal { member, epoch: Epoch(4), held: false, position, copy: DataDirId(1) }),
         Revision(2),
     );
     let mut ledger = Ledger::merged(&view, &history, SIZE, [&old]);

@@ -67,7 +67,7 @@ impl Member {
             is_stopping,
             is_last: node.is_exiting() && is_alone,
             is_held: node.is_held(),
-            epoch: node.view().rule.as_ref().map(|record| record.epoch).unwrap_or_default(),
+            epoch: node.view().quorum_record.as_ref().map(|record| record.epoch).unwrap_or_default(),
         }
     }
 

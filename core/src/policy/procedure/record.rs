@@ -196,7 +196,7 @@ pub enum Stage {
     Check,
     /// The source shuts the copy down, or creates the new version's data directory. The cluster still serves.
     Prepare,
-    /// All members are [held](crate::Message::Hold), the source of an upgrade last. In a restore the stage
+    /// All members are [held](crate::Input::Hold), the source of an upgrade last. In a restore the stage
     /// ends with the switch, which is the point of no return.
     Stop,
     /// The source runs `pg_upgrade` on the data whose WAL has this `end`. It has released its lease at the
@@ -317,7 +317,7 @@ impl Procedure {
         }
     }
 
-    /// The value of [`Message::Hold`](crate::Message::Hold) for this member.
+    /// The value of [`Input::Hold`](crate::Input::Hold) for this member.
     pub fn holds(&self, member: &Name) -> bool {
         match (&self.stage, &self.goal) {
             // A standby that has not seen this stage would take the released lease.

@@ -115,8 +115,8 @@ fn start(procedure: &Procedure, facts: &Facts<'_>) -> Step {
 /// The holder of an expired lease, if the members that have not `stood_down` could still keep it in failsafe
 /// mode.
 fn possible_writer(view: &View, stood_down: impl Fn(&Name) -> bool) -> Option<&Name> {
-    let lease = view.reign.as_ref().filter(|lease| lease.released.is_none() && !stood_down(&lease.holder))?;
-    let quorum = &view.rule.as_ref().filter(|record| record.epoch == lease.epoch)?.quorum;
+    let lease = view.lease.as_ref().filter(|lease| lease.released.is_none() && !stood_down(&lease.holder))?;
+    let quorum = &view.quorum_record.as_ref().filter(|record| record.epoch == lease.epoch)?.quorum;
     let needed = quorum.members.len() + 1 - quorum.seals_needed();
     (quorum.members.keys().filter(|name| !stood_down(name)).count() >= needed).then_some(&lease.holder)
 }
@@ -131,7 +131,9 @@ pub fn check_copy(view: &View, copy: &Data) -> Result<(), String> {
         Err("a standby cluster has the data of its upstream; restore that, or run `primacy promote-cluster` \
              first"
             .into())
-    } else if view.rule.is_none() || view.initialize.as_ref().and_then(|it| it.system) != Some(copy.system) {
+    } else if view.quorum_record.is_none()
+        || view.initialize.as_ref().and_then(|it| it.system) != Some(copy.system)
+    {
         Err("the copy is not of this cluster's database system; create a new cluster with `primacy init \
              --from-backup`"
             .into())
@@ -163,7 +165,8 @@ pub(super) fn switch(
     // The WAL of an older timeline may have been abandoned by a failover, and that of an unknown one comes
     // from a manual promotion.
     let is_elected = |timeline| {
-        view.epochs.contains_key(&timeline) && view.rule.as_ref().is_some_and(|it| it.epoch <= timeline)
+        view.epochs.contains_key(&timeline)
+            && view.quorum_record.as_ref().is_some_and(|it| it.epoch <= timeline)
     };
     let newest = ends.filter(|(end, _)| is_elected(end.epoch)).max();
     let stage = newest.map_or(Stage::Start, |(end, member)| Stage::Archive { member, end });

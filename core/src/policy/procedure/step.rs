@@ -86,7 +86,7 @@ pub(super) fn work_of(member: &Name, facts: &Facts<'_>) -> Step {
 
 /// The revision of the last write that has begun, renewed or released the lease.
 pub(super) fn lease_revision(view: &View) -> Revision {
-    view.revision(&Key::Reign).max(view.revision(&Key::Beat))
+    view.revision(&Key::Lease).max(view.revision(&Key::Heartbeat))
 }
 
 /// This member's work, until it has reported.

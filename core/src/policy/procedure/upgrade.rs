@@ -157,7 +157,7 @@ fn resume(procedure: &Procedure, source: &Name, reason: &str, facts: &Facts<'_>)
 /// Whether the other members are still held after an abort, so that the `source` is elected.
 fn awaits_source(source: &Name, facts: &Facts<'_>) -> bool {
     let node = facts.node;
-    let has_successor = node.view().reign.as_ref().is_some_and(|lease| lease.holder != *source);
+    let has_successor = node.view().lease.as_ref().is_some_and(|lease| lease.holder != *source);
     let can_return = facts.running.contains(source) && !has_successor && !node.is_paused();
     can_return && !node.is_primary(facts.now)
 }
@@ -175,7 +175,7 @@ fn missing_checksums(goal: &Upgrade, view: &View) -> Option<String> {
 
 /// The number of standbys that commits wait for.
 fn required_acks(view: &View) -> usize {
-    view.rule.as_ref().map_or(0, |record| record.quorum.acks.min(record.quorum.members.len()))
+    view.quorum_record.as_ref().map_or(0, |record| record.quorum.acks.min(record.quorum.members.len()))
 }
 
 /// Whether the quorum of the new version may have this standby.
@@ -196,7 +196,7 @@ fn obstacle(procedure: &Procedure, goal: &Upgrade, facts: &Facts<'_>) -> Option<
         return Some("the cluster is in maintenance mode; run `primacy resume` first".into());
     }
     // Another member's view may be older than the procedure.
-    let lease = view.reign.as_ref().filter(|_| facts.me() == source && !node.is_store_stale())?;
+    let lease = view.lease.as_ref().filter(|_| facts.me() == source && !node.is_store_stale())?;
     let has_changed = match procedure.stage {
         Stage::Convert { lease, .. } | Stage::Link { lease, .. } => lease_revision(view) != lease,
         _ => lease.holder != *source,
@@ -211,7 +211,7 @@ fn obstacle(procedure: &Procedure, goal: &Upgrade, facts: &Facts<'_>) -> Option<
 fn stopped(procedure: &Procedure, node: &Node) -> Step {
     let view = node.view();
     let released = view
-        .reign
+        .lease
         .as_ref()
         .and_then(|lease| Some(Position { epoch: lease.epoch, lsn: lease.released.as_ref()?.end? }));
     match (node.instance(), released) {

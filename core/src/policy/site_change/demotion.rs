@@ -100,7 +100,7 @@ impl Finding<'_> {
             Finding::ArchiveUnchecked
             | Finding::ArchiveContinues(_)
             | Finding::DivergedPrimary { .. }
-            | Finding::AlreadyPromoted => Severity::Notice,
+            | Finding::AlreadyPromoted => Severity::Event,
             Finding::ArchiveEnds
             | Finding::UnknownWal
             | Finding::Unreached

@@ -152,7 +152,7 @@ impl Finding<'_> {
     fn risk(&self, end: Lsn) -> Risk {
         let severity = match self {
             Finding::Complete => Severity::Lossless,
-            Finding::Crashed => Severity::Notice,
+            Finding::Crashed => Severity::Event,
             Finding::MemberAhead { .. } => Severity::Refused,
             Finding::OtherSystem(_)
             | Finding::StillWritable { .. }

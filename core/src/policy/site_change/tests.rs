@@ -35,7 +35,7 @@ fn promotion_needs_an_upstream_that_has_stopped_writing() {
     let foreign = Server::Standby(Data { system: SystemId(2), ..wal(1, 90) });
     for (servers, has_shutdown, severity) in [
         (vec![Server::Standby(wal(1, 90)), Server::Unreached], true, Severity::Lossless),
-        (vec![Server::Stopped, Server::Stopped], false, Severity::Notice),
+        (vec![Server::Stopped, Server::Stopped], false, Severity::Event),
         (vec![Server::Stopped, Server::Stopped], true, Severity::Loss),
         (vec![], true, Severity::Lossless),
         (vec![], false, Severity::Loss),
@@ -79,7 +79,7 @@ fn demotion_needs_the_right_upstream() {
         (Server::Unreached, wal(1, 90), false, Severity::Loss),
         (Server::Standby(wal(1, 90)), wal(1, 90), false, Severity::Lossless),
         (Server::Standby(wal(1, 90)), wal(1, 90), true, Severity::Loss),
-        (Server::Primary(wal(150, 90)), wal(2, 60), true, Severity::Notice),
+        (Server::Primary(wal(150, 90)), wal(2, 60), true, Severity::Event),
         (Server::Primary(wal(2, 60)), wal(150, 90), false, Severity::Loss),
         (Server::Standby(wal(2, 60)), wal(150, 90), false, Severity::Loss),
         (Server::Standby(wal(3, 60)), wal(2, 90), false, Severity::Loss),

@@ -81,7 +81,7 @@ pub enum Severity {
     Lossless,
     /// It needs no consent, because it gives up only what the disaster or an earlier promotion has lost
     /// already.
-    Notice,
+    Event,
     /// It needs the consent to a loss, or cannot be verified.
     Loss,
     /// It is refused even with that consent.
@@ -107,6 +107,6 @@ impl Risk {
 
     /// Whether the change may go ahead without the operator's consent to a loss.
     pub fn is_permitted(&self) -> bool {
-        matches!(self.severity, Severity::Lossless | Severity::Notice)
+        matches!(self.severity, Severity::Lossless | Severity::Event)
     }
 }

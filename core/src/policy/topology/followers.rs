@@ -87,7 +87,9 @@ impl Topology {
         let is_reserve = |name: &Name| commits.strict || (stays(name) && !commits.remote_apply);
         // Removing a synchronous standby before its replacement has caught up would empty the election quorum.
         let is_listed = |name: &Name| {
-            view.rule.as_ref().is_some_and(|it| it.quorum.acks > 0 && it.quorum.members.contains_key(name))
+            view.quorum_record
+                .as_ref()
+                .is_some_and(|it| it.quorum.acks > 0 && it.quorum.members.contains_key(name))
         };
         let awaits_replacement = |flushed: &Lsn| {
             let is_ready =

@@ -92,7 +92,7 @@ fn view(nofailover: &str, listed: &[&str], acks: usize) -> View {
     let quorum =
         Quorum { members: listed.iter().map(|name| (Name::from(*name), DataDirId(0))).collect(), acks };
     let record = QuorumRecord { epoch: Epoch(2), leader: "a".into(), leader_copy: DataDirId(0), quorum };
-    view.put(Record::Rule(record), Revision(1));
+    view.put(Record::Quorum(record), Revision(1));
     view
 }
 
@@ -212,7 +212,7 @@ fn a_cascaded_standby_streams_from_a_strict_leader_that_has_too_few() {
         }
         let (leader_copy, quorum) = (DataDirId(1), Quorum::default());
         view.put(
-            Record::Rule(QuorumRecord { epoch: Epoch(epoch), leader: "a".into(), leader_copy, quorum }),
+            Record::Quorum(QuorumRecord { epoch: Epoch(epoch), leader: "a".into(), leader_copy, quorum }),
             Revision(1),
         );
         let mut topology = cluster(&[("b", ""), ("c", "b"), ("d", "")]);

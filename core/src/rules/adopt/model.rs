@@ -85,10 +85,10 @@ fn start_cluster(data: &Data, rng: &mut Rng) -> Option<View> {
     records.into_iter().for_each(|record| view.put(record, Revision(1)));
     if rng.permille(500) {
         let (epoch, nonce) = (Epoch(used.0 + 1), fresh_ids(rng).nonce);
-        let lease = LeaseRecord { epoch, nonce, released: None, ..LeaseRecord::clone(view.reign.as_ref()?) };
+        let lease = LeaseRecord { epoch, nonce, released: None, ..LeaseRecord::clone(view.lease.as_ref()?) };
         let fork = rng.permille(700).then_some(data.position);
         let record = EpochRecord { epoch, holder: lease.holder.clone(), nonce, fork, checkpointed: false };
-        view.put(Record::Reign(lease), Revision(2));
+        view.put(Record::Lease(lease), Revision(2));
         view.put(Record::Epoch(record), Revision(2));
     }
     Some(view)

@@ -153,7 +153,7 @@ impl Network {
             self.watched = None;
             return;
         }
-        let Some(record) = world.store.view.reign.as_ref().map(|record| &record.value) else { return };
+        let Some(record) = world.store.view.lease.as_ref().map(|record| &record.value) else { return };
         let asked = match &self.watched {
             _ if world.now >= link.next_request => {
                 link.next_request = world.now + REREAD_US;

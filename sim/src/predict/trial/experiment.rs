@@ -87,7 +87,7 @@ impl Trial {
                 "the cluster is unstable even without a fault while etcd's leader is at {} (seed {seed}); an etcd request \
                  takes up to three round trips and must end within {}, so raise bootstrap.dcs.ttl or move etcd closer",
                 cluster.sites[trial.etcd.leader().map_or(0, |leader| site(cluster, leader))],
-                cluster.members[cluster.primary].config.store_patience
+                cluster.members[cluster.primary].config.store_timeout
             )),
         }
     }

@@ -97,7 +97,7 @@ impl Trial {
     /// One of the electable standbys with the highest priority.
     fn switchover_candidate(&mut self) -> Option<Name> {
         let world = &self.run.world;
-        let listed = &world.store.view.rule.as_ref()?.quorum.members;
+        let listed = &world.store.view.quorum_record.as_ref()?.quorum.members;
         let configs = || world.setup.configs.iter().filter(|config| listed.contains_key(&config.me));
         let highest = configs().map(|config| config.priority).max()?;
         let best: Vec<_> = configs().filter(|it| it.priority == highest).map(|it| it.me.clone()).collect();

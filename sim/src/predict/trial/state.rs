@@ -12,7 +12,7 @@ use crate::world::event::{Event, Fault, HostId};
 use crate::world::postgres::Process;
 use crate::world::{Setup, StepOutput, World};
 use primacy_core::quorum::SyncStandbys;
-use primacy_core::{Config, Incarnation, Input, Lsn, Message, OpId};
+use primacy_core::{Config, Incarnation, Input, Lsn, OpId};
 use std::fmt::Write as _;
 use std::sync::Arc;
 
@@ -163,7 +163,7 @@ impl Trial {
             Step::Etcd(host, id) => self.deliver_etcd_message(host, id),
             Step::Timeout(host, op) => self.time_out(host, op),
             Step::Answer(host, boot, id, answer) => self.change(|world, output| {
-                world.host(host).boot == boot && world.step_node(host, Message::Answer(id, answer), output)
+                world.host(host).boot == boot && world.step_node(host, Input::Answer(id, answer), output)
             }),
             Step::Connected(host) => self.connected(host),
         }

@@ -46,7 +46,7 @@ impl Trial {
         let usual = 2 * self.etcd_delay(host) + self.etcd.confirmation() + self.durations.etcd_write.max.0;
         let is_slow =
             usual > ATTEMPT_US / 2 || self.hosts[usize::from(host)].rotations >= self.cluster.etcd.len();
-        let limit = self.run.world.setup.configs[usize::from(host)].store_patience.0;
+        let limit = self.run.world.setup.configs[usize::from(host)].store_timeout.0;
         if is_slow { limit } else { ATTEMPT_US.min(limit) }
     }
 
@@ -111,7 +111,7 @@ impl Trial {
     /// the local member.
     pub(super) fn poll_etcd(&mut self, host: HostId) {
         let (now, state) = (self.now(), &self.hosts[usize::from(host)]);
-        let silence = 2 * self.run.world.setup.configs[usize::from(host)].beat_every.0;
+        let silence = 2 * self.run.world.setup.configs[usize::from(host)].heartbeat_interval.0;
         let local = self.local_member(host).filter(|_| state.endpoint > 0 && now.is_multiple_of(RETURN_US));
         if local.is_some_and(|local| self.etcd.serves(host.into(), local, now)) {
             self.connect_to_etcd(host, 0);

@@ -125,11 +125,11 @@ impl Trial {
         let durations = &self.durations;
         let is_primary = self.run.world.hosts[usize::from(host)].postgres.process == Process::Primary;
         let (interval, network) = match op {
-            Op::Look | Op::Kill | Op::SetAside => return self.draw(BRIEF_US),
+            Op::Probe | Op::Kill | Op::Quarantine => return self.draw(BRIEF_US),
             Op::Initdb | Op::Clone(_) | Op::Rewind(_) => return self.draw(COPY_US),
             Op::StartStandby => (durations.start, 0),
             Op::StartInPlace => (durations.crash_recovery, 0),
-            Op::Follow(_) | Op::Settle | Op::Require(_) => (durations.reload, 0),
+            Op::Follow(_) | Op::FinishPromotion | Op::Require(_) => (durations.reload, 0),
             Op::CloseSources => (durations.stop_replication, 0),
             Op::Promote => (durations.promote, 0),
             Op::Checkpoint => (durations.checkpoint, 0),

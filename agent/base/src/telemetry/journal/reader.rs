@@ -5,7 +5,7 @@
 
 use jiff::{SignedDuration, Timestamp};
 use primacy_core::journal::{CORE_VERSION, Entry, Header};
-use primacy_core::{Action, Node, Span, Time};
+use primacy_core::{Node, Output, Span, Time};
 use primacy_postgres::format;
 use serde_json::Value;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -43,7 +43,7 @@ pub fn moment(files: &[(&str, &str)], at: Timestamp, around: SignedDuration) -> 
         if when.duration_since(at) > around {
             break;
         }
-        let event = line.report.as_ref().and_then(Action::text).or(unknown_event);
+        let event = line.event.as_ref().map(ToString::to_string).or(unknown_event);
         moment.events.extend(event.map(|event| (when, event)));
         if when <= at {
             now = line.t + Span(u64::try_from(at.duration_since(when).as_micros()).unwrap_or_default());
@@ -135,26 +135,26 @@ impl Clock {
 #[derive(Default)]
 struct Replay {
     node: Option<Node>,
-    /// The actions of the last message; `None` if the replay began after it.
-    actions: Option<Vec<Action>>,
+    /// The outputs of the last input; `None` if the replay began after it.
+    outputs: Option<Vec<Output>>,
 }
 
 impl Replay {
     fn apply(&mut self, line: Entry) {
         if let Some(node) = line.start.or(line.snapshot) {
-            *self = Replay { node: Some(*node), actions: None };
+            *self = Replay { node: Some(*node), outputs: None };
         }
-        if let Some((node, message)) = self.node.as_mut().zip(line.message) {
+        if let Some((node, input)) = self.node.as_mut().zip(line.input) {
             // The inputs of another core version can contradict this core's decisions, and then fail its assertions.
-            match catch_unwind(AssertUnwindSafe(|| node.step(line.t, message))) {
-                Ok(actions) => self.actions = Some(actions),
+            match catch_unwind(AssertUnwindSafe(|| node.step(line.t, input))) {
+                Ok(outputs) => self.outputs = Some(outputs),
                 Err(_) => return *self = Replay::default(),
             }
         }
         let diverged = line
-            .report
-            .zip(self.actions.as_ref())
-            .is_some_and(|(recorded, actions)| !actions.contains(&recorded));
+            .event
+            .zip(self.outputs.as_ref())
+            .is_some_and(|(recorded, outputs)| !outputs.contains(&Output::Event(recorded)));
         if diverged || line.dropped.is_some() {
             *self = Replay::default();
         }

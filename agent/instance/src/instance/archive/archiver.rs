@@ -7,7 +7,7 @@ use crate::instance::context::Context;
 use crate::status::archive::{ArchiveStatus, PromotedSite};
 use crate::status::{StatusHandle, Writer};
 use crate::store::directory::Directory;
-use primacy_core::{Epoch, Finding, Message, Name};
+use primacy_core::{Epoch, Finding, Input, Name};
 use primacy_postgres::{Error, Instant, Postgres};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -74,7 +74,7 @@ impl Archiver {
     /// Publishes the promotion of another site, and tells the node.
     pub(super) fn set_promoted_site(&self, site: Option<PromotedSite>) {
         if self.promoted_site.set(site).is_some() != site.is_some() {
-            self.status.tell(Message::Found(Finding::OtherSitePromoted(site.is_some())));
+            self.status.tell(Input::Found(Finding::OtherSitePromoted(site.is_some())));
         }
     }
 

@@ -233,7 +233,7 @@ impl Archiver {
     fn note_archived(&self, used: Epoch) {
         if used > *self.archived_timeline.get() {
             self.archived_timeline.set(used);
-            self.status.tell(primacy_core::Message::Found(primacy_core::Finding::ArchivedTimeline(used)));
+            self.status.tell(primacy_core::Input::Found(primacy_core::Finding::ArchivedTimeline(used)));
         }
     }
 

@@ -37,7 +37,7 @@ impl Survey {
     /// Whether the survey is still valid: the timeline, the data directory and the role of `node` have not changed.
     pub fn describes(&self, node: &Node) -> bool {
         let timeline = self.history.timeline();
-        let elected = node.view().rule.as_ref().is_some_and(|rule| rule.epoch == timeline);
+        let elected = node.view().quorum_record.as_ref().is_some_and(|rule| rule.epoch == timeline);
         elected
             && is_usable(node)
             && node.persistent_state().copy == self.data_dir_id
@@ -134,5 +134,5 @@ pub(super) fn leads(node: &Node, timeline: Epoch) -> bool {
 
 /// Whether the data directory is complete and consistent, and the node does not wait for an operator.
 pub(super) fn is_usable(node: &Node) -> bool {
-    node.instance().data().is_some() && !node.persistent_state().mending && node.needs_operator().is_none()
+    node.instance().data().is_some() && !node.persistent_state().rewinding && node.needs_operator().is_none()
 }

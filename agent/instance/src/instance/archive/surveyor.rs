@@ -173,7 +173,9 @@ impl Archiver {
         state.observed_from.get_or_insert((survey.current + 1, survey.data_dir_id));
         state.persistent.record(&survey);
         let won = survey.view.epochs.get(&timeline).is_some_and(|record| record.holder == self.me);
-        if won && survey.view.rule.as_ref().is_some_and(|rule| rule.leader_copy == survey.data_dir_id) {
+        if won
+            && survey.view.quorum_record.as_ref().is_some_and(|rule| rule.leader_copy == survey.data_dir_id)
+        {
             state.persistent.led = Some((timeline, survey.data_dir_id));
             state.persistent.record(&survey);
         }

@@ -40,7 +40,7 @@ impl Archiver {
     fn next_file<'a>(&self, survey: &'a Survey, except: Option<&str>) -> Option<&'a WalFile> {
         let is_shared = !shared_timelines(&self.directory, || Some(survey.history.clone())).is_empty();
         let state = self.state();
-        let leader = &survey.view.rule.as_ref()?.leader;
+        let leader = &survey.view.quorum_record.as_ref()?.leader;
         let early = survey.since.elapsed() < EXCHANGE && !(survey.leads && survey.archive.is_readable());
         let is_unchecked = survey.leads && !state.is_cleared(survey.history.timeline());
         if early || is_shared || is_unchecked || !state.can_upload(survey) {

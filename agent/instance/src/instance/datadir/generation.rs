@@ -7,7 +7,7 @@
 use crate::host::clock::now;
 use crate::instance::context::Context;
 use primacy_core::instance::{Failure, Instance};
-use primacy_core::{DataDirId, Message, Position, Span, Time};
+use primacy_core::{DataDirId, Input, Position, Span, Time};
 use primacy_postgres::names::GENERATION as FILE;
 use primacy_postgres::{files, format};
 use serde::{Deserialize, Serialize};
@@ -80,7 +80,7 @@ impl Generations {
         if self.verified.get() == Some(postmaster) {
             return true;
         }
-        let has_read_store = ctx.status.node_is(|node| node.view().reign.is_some());
+        let has_read_store = ctx.status.node_is(|node| node.view().lease.is_some());
         let found = refusal(ctx, id, matches!(instance, Instance::Primary { .. }));
         let Some(reason) = found.ok().filter(|_| has_read_store) else { return false };
         let Some(reason) = reason else {
@@ -91,7 +91,7 @@ impl Generations {
         if matches!(instance, Instance::Standby { .. }) {
             refused(reason);
         }
-        ctx.status.tell(Message::Reverted(id));
+        ctx.status.tell(Input::Reverted(id));
         false
     }
 }

@@ -11,7 +11,7 @@ use crate::status::Writer;
 use primacy_core::instance::Data;
 use primacy_core::policy::standby_cluster::Verdict;
 use primacy_core::rebuild::KeptFor;
-use primacy_core::{DataDirId, Finding, Message, Position};
+use primacy_core::{DataDirId, Finding, Input, Position};
 use std::time::Duration;
 
 const INTERVAL: Duration = Duration::from_secs(1);
@@ -50,7 +50,7 @@ pub async fn run(ctx: Context) {
             None => {
                 let Some(from) = from else { continue };
                 found.update(|found| found.commit_free = Some((from, wal.end)));
-                ctx.status.tell(Message::Found(Finding::CommitFreeWal(from, wal.end)));
+                ctx.status.tell(Input::Found(Finding::CommitFreeWal(from, wal.end)));
             }
         }
     }
@@ -62,7 +62,7 @@ async fn compare_with_leader(
     own: &Data,
     diverged: &Writer<Option<(DataDirId, Verdict)>>,
 ) -> Option<Verdict> {
-    let leader = ctx.with_node(|node| Some(node.view().reign.as_ref()?.holder.clone()))??;
+    let leader = ctx.with_node(|node| Some(node.view().lease.as_ref()?.holder.clone()))??;
     let compared = LocalHistory::new(ctx, own).check_member(&ctx.upstream(&leader).ok()?).await;
     let verdict =
         compared.inspect_err(|error| tracing::debug!(%error, "could not compare the kept WAL")).ok()?;
@@ -102,7 +102,7 @@ async fn commits(ctx: &Context, from: Option<Position>, end: Position) -> Option
     if from == end {
         return None;
     }
-    let by = deadline(ctx.settings().core.clone_patience);
+    let by = deadline(ctx.settings().core.clone_timeout);
     match ctx.postgres.measure_loss(wal_position(from), wal_position(end), by).await {
         Ok(loss) if !loss.may_have_commits() => None,
         Ok(loss) => Some(loss.to_string()),

@@ -230,7 +230,7 @@ fn may_be_acknowledged(ctx: &Context, report: &LossReport) -> bool {
         view.epochs.values().filter(|record| record.fork.map(wal_position) == Some(report.loss.fork));
     successors
         .filter_map(|record| elections::find(&directory.notes, record.epoch)?.grounds)
-        .any(|grounds| !matches!(grounds, Eligibility::Pledged | Eligibility::Complete))
+        .any(|grounds| !matches!(grounds, Eligibility::Sealed | Eligibility::Complete))
 }
 
 fn emit(ctx: &Context, report: &LossReport) {

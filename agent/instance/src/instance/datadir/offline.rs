@@ -54,7 +54,7 @@ pub async fn inspect(mut settings: Settings) -> anyhow::Result<OfflineInstance> 
     let mut saved = state_file::load_as_stored(&settings.postgres.data_dir, &run_dir)?;
     let dir = settings.postgres.data_dir.clone();
     let path = dir.display();
-    if saved.mending {
+    if saved.rewinding {
         bail!(
             "{path} is inconsistent because a rewind was interrupted; use the data directory of another member"
         );

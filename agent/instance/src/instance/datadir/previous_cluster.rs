@@ -16,12 +16,12 @@ pub async fn forget_epochs(prefix: &str, data_dir: &Path, run_dir: &Path) -> io:
     let is_new_here =
         state_file::read(run_dir)?.is_none() || dynamic_config::is_copy_foreign(prefix, run_dir);
     let state = state_file::load(data_dir, run_dir)?;
-    if !is_new_here || state.highest == Epoch(0) || state.mending {
+    if !is_new_here || state.highest == Epoch(0) || state.rewinding {
         return Ok(());
     }
     if state_file::is_initialized(&state) {
         tracing::info!("the data directory comes from another cluster; using it for this standby cluster");
-        state_file::store(data_dir, &PersistentState { highest: Epoch(0), pledged: Epoch(0), ..state })
+        state_file::store(data_dir, &PersistentState { highest: Epoch(0), sealed: Epoch(0), ..state })
             .await?;
     }
     state_file::store(run_dir, &PersistentState::default()).await

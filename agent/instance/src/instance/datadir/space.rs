@@ -179,7 +179,7 @@ pub async fn require_room(ctx: &Context, source: &Upstream, operation: &Operatio
 
 /// The PostgreSQL address of the leader, unless that is this member.
 pub fn leader(ctx: &Context) -> Option<Upstream> {
-    let holder = ctx.with_node(|node| Some(node.view().reign.as_ref()?.holder.clone()))??;
+    let holder = ctx.with_node(|node| Some(node.view().lease.as_ref()?.holder.clone()))??;
     ctx.upstream(&holder).ok().filter(|_| holder != ctx.settings().name)
 }
 

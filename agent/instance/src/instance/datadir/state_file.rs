@@ -196,22 +196,22 @@ mod tests {
         let lineage = vec![(Epoch(1), Nonce(5))];
         let highest = Epoch(1);
         let led = Epoch(1);
-        let pledged = Epoch(1);
+        let sealed = Epoch(1);
         let copy = PersistentState {
             copy: DataDirId(1),
             lineage,
             highest,
             led,
-            pledged,
+            sealed,
             ..PersistentState::default()
         };
         store(&data, &copy).await.expect("stored");
         let complete = PersistentState { highest: Epoch(7), ..copy };
         assert_eq!(load(&data, &run).expect("both"), complete);
-        let mending = PersistentState { copy: DataDirId(2), mending: true, ..complete.clone() };
-        begin_rewind(&data, &mending).expect("marked");
-        assert_eq!(load(&data, &run).expect("the marker"), mending, "the marker overrides the state file");
-        let rewound = PersistentState { mending: false, ..mending };
+        let rewinding = PersistentState { copy: DataDirId(2), rewinding: true, ..complete.clone() };
+        begin_rewind(&data, &rewinding).expect("marked");
+        assert_eq!(load(&data, &run).expect("the marker"), rewinding, "the marker overrides the state file");
+        let rewound = PersistentState { rewinding: false, ..rewinding };
         store(&data, &rewound).await.expect("stored");
         assert_eq!(
             load(&data, &run).expect("the new state file"),

@@ -7,7 +7,7 @@ use crate::peer::contact::Port;
 use crate::telemetry::standing;
 use primacy_core::policy::address::{LocalAddress, Standbys, Verdict};
 use primacy_core::policy::topology::Upstream;
-use primacy_core::{Message, Name, Node, Span};
+use primacy_core::{Input, Name, Node, Span};
 use std::io::{self, ErrorKind};
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, UdpSocket};
 
@@ -32,7 +32,7 @@ pub async fn watch(ctx: Context) {
         } else {
             if was_present {
                 // This cannot wait for the connection attempt, because the standbys count as lost after 5 s.
-                ctx.status.tell(Message::Address(LocalAddress::Changed, standbys(&ctx)));
+                ctx.status.tell(Input::Address(LocalAddress::Changed, standbys(&ctx)));
             }
             let is_published = watched.iter().all(|it| it.is_published && is_gone(it.local));
             if is_published && Port::probe(&address).await != Port::Open {
@@ -42,7 +42,7 @@ pub async fn watch(ctx: Context) {
             }
         };
         if !was_present || found != LocalAddress::Present {
-            ctx.status.tell(Message::Address(found, standbys(&ctx)));
+            ctx.status.tell(Input::Address(found, standbys(&ctx)));
         }
     }
 }
@@ -112,8 +112,12 @@ fn standbys(ctx: &Context) -> Standbys {
 /// The members to which the node would give up a server that does not work.
 fn successors(node: &Node) -> Vec<Name> {
     let may_hand_over = node.lease().is_some() && !node.is_paused() && node.config().health_age > Span::ZERO;
-    let listed =
-        node.view().rule.iter().filter(|_| may_hand_over).flat_map(|rule| rule.quorum.members.keys());
+    let listed = node
+        .view()
+        .quorum_record
+        .iter()
+        .filter(|_| may_hand_over)
+        .flat_map(|rule| rule.quorum.members.keys());
     // Until this leader is activated, the record is that of its predecessor.
     let others = listed.filter(|name| **name != node.config().me);
     others.filter(|name| node.view().members.get(*name).is_some_and(|it| it.priority > 0)).cloned().collect()

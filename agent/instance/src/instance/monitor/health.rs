@@ -8,7 +8,7 @@ use crate::telemetry::standing;
 use primacy_core::instance::{Instance, Op};
 use primacy_core::policy::supervision::{CrashRecovery, RecoveryActivity, hang_timeout, write_timeout};
 use primacy_core::signals::Signals;
-use primacy_core::{Message, Span, Time};
+use primacy_core::{Input, Span, Time};
 use primacy_postgres::{Activity, Error, Instant, Position, ServerStatus, names};
 use std::cell::{Cell, RefCell};
 
@@ -65,7 +65,7 @@ impl HealthCheck {
         if self.has_fault.replace(fault.is_some()) == fault.is_some() {
             return;
         }
-        self.ctx.status.tell(Message::StorageFails(fault.is_some()));
+        self.ctx.status.tell(Input::StorageFails(fault.is_some()));
         let Some(fault) = fault else { return standing::resolve("storage") };
         tracing::error!(
             standing = "storage",
@@ -76,7 +76,7 @@ impl HealthCheck {
     /// Fails if a server that has answered the probe is nevertheless not working.
     pub async fn check(&self, probe: &ServerStatus, by: Instant) -> Result<(), Error> {
         let History { position, mut pinged, .. } = self.history.take();
-        let mut signals = self.storage_signals(&Op::Look);
+        let mut signals = self.storage_signals(&Op::Probe);
         signals.session_answered = true;
         // Advancing WAL counts as a sign of health only on a primary. A standby can keep receiving WAL while
         // its postmaster hangs, but could not be promoted.
@@ -96,7 +96,7 @@ impl HealthCheck {
         let in_crash_recovery =
             error.is_starting() && !self.ctx.data_dir.join(names::STANDBY_SIGNAL).exists();
         let mut signals =
-            if in_crash_recovery { self.recovery_signals() } else { self.storage_signals(&Op::Look) };
+            if in_crash_recovery { self.recovery_signals() } else { self.storage_signals(&Op::Probe) };
         signals.waits_for_cpu = self.ctx.postgres.waits_for_cpu();
         if signals.is_working() {
             return Ok(());

@@ -9,7 +9,7 @@ use crate::status::StatusHandle;
 use futures_util::future::select_ok;
 use primacy_core::policy::sites::{Home, UNREACHABLE_AFTER, WATCH_INTERVAL};
 use primacy_core::quorum::SyncStandbys;
-use primacy_core::{Lsn, Message, Name, Span};
+use primacy_core::{Input, Lsn, Name, Span};
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -79,7 +79,7 @@ impl LostSites {
         if answers(&address).await {
             self.lock().remove(&name);
         } else {
-            status.tell(Message::HostUnreachable(name.clone()));
+            status.tell(Input::HostUnreachable(name.clone()));
             self.lock().insert(name, Host::Silent(flushed));
             self.found.notify_one();
         }

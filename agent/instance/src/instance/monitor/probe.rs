@@ -223,7 +223,7 @@ impl Monitor {
                 self.warn(&format!("could not load the state of the data directory: {error}"));
                 instance = Instance::Unknown;
             }
-            Ok(state) if state.mending => instance = observation::during_rewind(instance),
+            Ok(state) if state.rewinding => instance = observation::during_rewind(instance),
             Ok(_) | Err(_) => {}
         }
         if instance != Instance::Unknown {

@@ -10,7 +10,7 @@ use crate::telemetry::rate_limit::{self, LogRateLimiter};
 use crate::telemetry::standing;
 use primacy_core::instance::{Instance, Op};
 use primacy_core::policy::disk_space::{self, Level, Restriction};
-use primacy_core::{Conditions, Message, Name, Node, Span, Time};
+use primacy_core::{Conditions, Input, Name, Node, Span, Time};
 use primacy_postgres::{Error, TableLocks};
 use std::collections::BTreeMap;
 use std::sync::atomic::Ordering;
@@ -42,8 +42,8 @@ impl SpaceCheck {
 
     /// Records that `op` begins.
     pub fn operation_began(&self, op: &Op) {
-        if *op != Op::Look {
-            self.shared.is_recloning.store(matches!(op, Op::SetAside | Op::Clone(_)), Ordering::Relaxed);
+        if *op != Op::Probe {
+            self.shared.is_recloning.store(matches!(op, Op::Quarantine | Op::Clone(_)), Ordering::Relaxed);
         }
     }
 
@@ -57,7 +57,7 @@ impl SpaceCheck {
         };
         if conditions != *reported {
             reported.clone_from(&conditions);
-            self.ctx.status.tell(Message::Conditions(conditions));
+            self.ctx.status.tell(Input::Conditions(conditions));
         }
     }
 }

@@ -81,7 +81,7 @@ pub async fn forget_logical_slots(ctx: &Context, by: Instant) -> Result<(), Fail
     }
     let view = ctx.status.view();
     let replaces_data = awaited_source(&view).is_some();
-    if view.rule.is_some() && !replaces_data {
+    if view.quorum_record.is_some() && !replaces_data {
         // Another member has led the restored or upgraded cluster, and has settled the record.
         return fs::remove_file(&marker).map_err(state_failure);
     }

@@ -25,7 +25,7 @@ use primacy_core::policy::restore::RESTORED;
 use primacy_core::policy::standby_cluster::REMOTE;
 use primacy_core::rebuild::LastSeen;
 use primacy_core::role::{DemotionReason, Role};
-use primacy_core::{DataDirId, Message, Node, Span};
+use primacy_core::{DataDirId, Input, Node, Span};
 use primacy_postgres::{Instant, SyncStandbys, Upstream, files, names};
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -129,7 +129,7 @@ impl Executor {
             // A probe that gives a copy its ID must fail, or the core would repeat it without a pause.
             let identifies =
                 operation.saved.copy != self.last_id.get() && self.monitor.last().data().is_some();
-            if !matches!(operation.op, Op::Look | Op::Stop) || (operation.op == Op::Look && identifies) {
+            if !matches!(operation.op, Op::Probe | Op::Stop) || (operation.op == Op::Probe && identifies) {
                 saved?;
             }
         }
@@ -139,7 +139,7 @@ impl Executor {
             self.ctx.clone_request.end();
         }
         // A new primary is the source of rewinds once it has settled, and may have gained a tablespace since its start.
-        if matches!(operation.op, Op::StartStandby | Op::StartInPlace | Op::Settle | Op::Rewind(_)) {
+        if matches!(operation.op, Op::StartStandby | Op::StartInPlace | Op::FinishPromotion | Op::Rewind(_)) {
             retention::remove_lost_and_found(&self.ctx.postgres).await;
             retention::take_inventory(&self.ctx.postgres, true).await;
         }
@@ -158,7 +158,7 @@ impl Executor {
             return Err(Failure::TooLate);
         }
         // This wait may outlast `start_by`. The guard checks its deadline again when it starts a primary.
-        if matches!(operation.op, Op::StartStandby | Op::StartInPlace | Op::Rewind(_) | Op::SetAside) {
+        if matches!(operation.op, Op::StartStandby | Op::StartInPlace | Op::Rewind(_) | Op::Quarantine) {
             self.guard.wait_for_exits().await;
         }
         if !matches!(operation.op, Op::Checkpoint | Op::Stop) {
@@ -170,7 +170,7 @@ impl Executor {
                 _ = self.monitor.record_start_error(Some(error.to_string()))
             }
             (Op::StartStandby | Op::StartInPlace, _) => _ = self.monitor.record_start_error(None),
-            (Op::SetAside | Op::Promote, Ok(())) => self.follower.forget_verdict(),
+            (Op::Quarantine | Op::Promote, Ok(())) => self.follower.forget_verdict(),
             _ => {}
         }
         result
@@ -184,7 +184,7 @@ impl Executor {
         let runner =
             GuardRunner { guard: &self.guard, epoch: operation.epoch, until: operation.until, has_password };
         match &operation.op {
-            Op::Look => Ok(()),
+            Op::Probe => Ok(()),
             Op::Initdb => {
                 set_aside_leftovers(ctx, operation).await?;
                 bootstrap::create_cluster(ctx, &self.bootstrap_failures, &self.reporter, operation).await
@@ -207,7 +207,7 @@ impl Executor {
                 self.archiver.exclude_rewound().await;
                 Ok(())
             }
-            Op::SetAside => {
+            Op::Quarantine => {
                 standby_cluster::check_reclone(ctx).await?;
                 set_aside(ctx, operation, &self.monitor.last()).await
             }
@@ -237,7 +237,7 @@ impl Executor {
                     .await
             }
             Op::Promote => self.promote(operation).await,
-            Op::Settle => self.primary.finish_promotion(&self.monitor.last(), by).await,
+            Op::FinishPromotion => self.primary.finish_promotion(&self.monitor.last(), by).await,
             Op::Require(standbys) => {
                 let members = standbys.members.iter().map(ToString::to_string).collect();
                 postgres
@@ -311,7 +311,7 @@ impl Executor {
         let status = &self.ctx.status;
         let mut changes = status.node_changed.subscribe();
         status.poolers.note_postponed(pids);
-        status.tell(Message::PostponeSwitchover);
+        status.tell(Input::PostponeSwitchover);
         // The message must arrive before the result of this operation.
         let postponed = async {
             while status.node_is(Node::is_preparing_switchover) {
@@ -340,7 +340,7 @@ impl Executor {
         let highest = PersistentState { highest: state.highest, ..PersistentState::default() };
         state_file::store(&self.ctx.run_dir, &highest).await.map_err(state_failure)?;
         // During a rewind the marker holds the state, and is already durable.
-        if state.mending
+        if state.rewinding
             || operation.op.replaces_data()
             || !data_dir.join("PG_VERSION").try_exists().map_err(state_failure)?
         {
@@ -352,7 +352,9 @@ impl Executor {
         }
         let existing = existing.unwrap_or_default();
         if existing.copy != state.copy {
-            if operation.op != Op::Look || state.copy == self.last_id.get() || !self.lacks_identity(&existing)
+            if operation.op != Op::Probe
+                || state.copy == self.last_id.get()
+                || !self.lacks_identity(&existing)
             {
                 return Err(state_failure("the directory has been replaced by another one"));
             }
@@ -382,7 +384,8 @@ fn successors(ctx: &Context) -> Vec<(String, Upstream)> {
         _ => None,
     });
     let Some(reason) = reason.flatten() else { return Vec::new() };
-    let mut names: BTreeSet<_> = view.rule.iter().flat_map(|record| record.quorum.members.keys()).collect();
+    let mut names: BTreeSet<_> =
+        view.quorum_record.iter().flat_map(|record| record.quorum.members.keys()).collect();
     // `synchronous_cross_site` can leave the target of a switchover unlisted.
     if let DemotionReason::HandOver(Some(target)) = &reason {
         names.insert(target);

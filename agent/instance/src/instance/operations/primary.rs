@@ -45,7 +45,7 @@ impl PrimarySetup {
         let by = instant(operation.until.min(now() + STEP_TIMEOUT));
         let nonce = operation.saved.lineage.last().map_or(Nonce(0), |(_, nonce)| *nonce);
         let epoch = Some((operation.epoch, nonce));
-        let is_bootstrap = self.ctx.with_node(|node| node.view().rule.is_none()).unwrap_or(true);
+        let is_bootstrap = self.ctx.with_node(|node| node.view().quorum_record.is_none()).unwrap_or(true);
         if !is_bootstrap {
             // In strict mode, `finish_promotion` follows only once a standby streams, and none can log in with an outdated password.
             postgres.ensure_roles(ROLES_DELAY);
@@ -80,7 +80,8 @@ impl PrimarySetup {
     /// synchronous standbys, and clients would have to wait for a second change.
     async fn wait_for_standbys(&self) {
         let end = now() + RECONNECT_WAIT;
-        let is_synchronous = |node: &Node| node.view().rule.as_ref().is_some_and(|it| it.quorum.acks > 0);
+        let is_synchronous =
+            |node: &Node| node.view().quorum_record.as_ref().is_some_and(|it| it.quorum.acks > 0);
         let expected = self.ctx.with_node(is_synchronous).unwrap_or(false);
         while expected && now() < end {
             match self.ctx.postgres.probe(instant(end)).await {

@@ -91,12 +91,12 @@ fn messages(operation: &Operation, restores: bool) -> Option<(String, &'static s
         Op::Kill => {
             ("killing all PostgreSQL processes".into(), "no PostgreSQL process can accept writes any more")
         }
-        Op::Look
+        Op::Probe
         | Op::Rewind(_)
-        | Op::SetAside
+        | Op::Quarantine
         | Op::Follow(_)
         | Op::CloseSources
-        | Op::Settle
+        | Op::FinishPromotion
         | Op::Require(_)
         | Op::Checkpoint => return None,
     })
@@ -110,12 +110,12 @@ fn patroni_state(op: &Op) -> Option<&'static str> {
         Op::Rewind(_) => Some("running pg_rewind"),
         Op::StartStandby | Op::StartInPlace => Some("starting"),
         Op::Stop | Op::Kill => Some("stopping"),
-        Op::Look
-        | Op::SetAside
+        Op::Probe
+        | Op::Quarantine
         | Op::Follow(_)
         | Op::CloseSources
         | Op::Promote
-        | Op::Settle
+        | Op::FinishPromotion
         | Op::Require(_)
         | Op::Checkpoint => None,
     }

@@ -38,7 +38,7 @@ pub async fn install(ctx: &Context, operation: &Operation) -> Result<(), Failure
     volume::check_mounted(ctx)?;
     state_file::end_rewind(&ctx.data_dir).map_err(convert::state_failure)?;
     let view = ctx.status.view();
-    let mark = view.pledges.get(&RESTORED.into()).filter(|mark| mark.copy == operation.saved.copy);
+    let mark = view.wal_seals.get(&RESTORED.into()).filter(|mark| mark.copy == operation.saved.copy);
     let end = convert::wal_position(mark.ok_or(Failure::TooLate)?.position);
     let identity = state_file::identity(&operation.saved).map_err(convert::state_failure)?;
     ctx.postgres

@@ -65,7 +65,7 @@ impl Rewinder {
         match result {
             Ok(()) => {
                 self.recovery.borrow_mut().succeeded();
-                let state = PersistentState { mending: false, ..operation.saved.clone() };
+                let state = PersistentState { rewinding: false, ..operation.saved.clone() };
                 let identity = state_file::identity(&state).map_err(state_failure)?;
                 postgres.set_identity(&identity).await.map_err(failure)?;
                 state_file::end_rewind(&ctx.data_dir).map_err(state_failure)

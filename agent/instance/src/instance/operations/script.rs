@@ -109,7 +109,7 @@ pub async fn restore(
     check_own_files(&ctx.settings(), &ctx.data_dir)?;
     postgres.prepare_restore(by).await.map_err(MethodError::transient)?;
     let existed = ctx.data_dir.exists();
-    let unfinished = PersistentState { mending: true, ..operation.saved.clone() };
+    let unfinished = PersistentState { rewinding: true, ..operation.saved.clone() };
     state_file::begin_rewind(&ctx.data_dir, &unfinished).map_err(MethodError::transient)?;
     if method.keeps_data() {
         reuse_old_data(ctx).map_err(MethodError::transient)?;

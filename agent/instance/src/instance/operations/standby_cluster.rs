@@ -50,7 +50,7 @@ pub async fn rewind(ctx: &Context, operation: &Operation, instance: &Instance) -
     let begin = || state_file::begin_rewind(&ctx.data_dir, &operation.saved);
     match postgres.rewind_to_remote(&server, history.end.timeline, begin, by).await {
         Ok(()) => {
-            let state = PersistentState { mending: false, ..operation.saved.clone() };
+            let state = PersistentState { rewinding: false, ..operation.saved.clone() };
             let identity = state_file::identity(&state).map_err(state_failure)?;
             postgres.set_identity(&identity).await.map_err(failure)?;
             state_file::end_rewind(&ctx.data_dir).map_err(state_failure)

@@ -4,7 +4,7 @@ use crate::host::clock::{now, sleep};
 use crate::instance::context::Context;
 use crate::instance::fencing::GuardClient;
 use crate::instance::timing::RETRY_INTERVAL;
-use primacy_core::{Message, Node, Span};
+use primacy_core::{Input, Node, Span};
 use std::cell::Cell;
 
 /// For how long the lease may go without a renewal.
@@ -31,7 +31,7 @@ impl StopLease {
             return;
         }
         self.is_extended.set(true);
-        self.ctx.status.tell(Message::Absence(Some(ABSENCE)));
+        self.ctx.status.tell(Input::Absence(Some(ABSENCE)));
         let end = now() + CONFIRMATION_TIMEOUT;
         while self.ctx.with_node(|node| node.config().suspect_after) != Some(Span::ZERO)
             || guard.kill_deadline().await < Some(now() + ABSENCE)
@@ -46,7 +46,7 @@ impl StopLease {
     /// Returns to the configured lease.
     pub fn restore(&self) {
         if self.is_extended.take() {
-            self.ctx.status.tell(Message::Absence(None));
+            self.ctx.status.tell(Input::Absence(None));
         }
     }
 }

@@ -281,7 +281,7 @@ impl Follower {
             return;
         }
         match self.ctx.postgres.has_insufficient_limits(probe_deadline()).await {
-            Ok(true) => return self.ctx.status.tell(primacy_core::Message::LimitsTooLow),
+            Ok(true) => return self.ctx.status.tell(primacy_core::Input::LimitsTooLow),
             Ok(false) => {}
             Err(error) => tracing::warn!(
                 %error,
@@ -376,7 +376,7 @@ impl Follower {
 fn lacks_standby_leader(node: &Node) -> bool {
     let is_new = node.view().highest_epoch().max(node.persistent_state().highest) == Epoch(0);
     let has_leader =
-        node.view().reign.as_ref().is_some_and(|it| it.released.is_none() && now() < node.lease_expiry(it));
+        node.view().lease.as_ref().is_some_and(|it| it.released.is_none() && now() < node.lease_expiry(it));
     node.options().standby_cluster && (is_new || is_standby_cluster(node.view())) && !has_leader
 }
 

@@ -54,7 +54,7 @@ pub(super) async fn before_start(ctx: &Context, topic: &Health, plan: &Plan) -> 
 fn live_leader(node: &Node) -> Option<Name> {
     let lease = node
         .view()
-        .reign
+        .lease
         .as_ref()
         .filter(|lease| lease.holder != node.config().me && lease.released.is_none())?;
     let end = node.instance().data()?.position;

@@ -120,7 +120,7 @@ impl Tracker {
                 applied = matches!(result, Ok(true)).then_some(addresses);
             }
             // An empty file says that there is no other member, which a store that has lost its keys cannot show.
-            if self.urls.is_empty() && self.ctx.with_node(|node| node.view().reign.is_some()) != Some(true) {
+            if self.urls.is_empty() && self.ctx.with_node(|node| node.view().lease.is_some()) != Some(true) {
                 continue;
             }
             let text =
@@ -143,7 +143,7 @@ impl Tracker {
         let contents = self.ctx.directory.get();
         let stored = addresses::in_store(&contents, view);
         // A store without a leader may have been wiped, and then lacks members that still exist.
-        if contents.leader.is_some() && view.reign.is_some() {
+        if contents.leader.is_some() && view.lease.is_some() {
             self.urls.retain(|name, _| stored.contains_key(name));
         }
         self.urls = addresses::merge(stored, std::mem::take(&mut self.urls));

@@ -7,7 +7,7 @@ use crate::host::clock::{deadline, now, tick};
 use crate::instance::context::Context;
 use crate::instance::timing::probe_deadline;
 use primacy_core::instance::Instance;
-use primacy_core::{Lsn, Message, Name, Node};
+use primacy_core::{Input, Lsn, Name, Node};
 use primacy_postgres::{Instant, ServerStatus};
 use std::time::Duration;
 
@@ -31,7 +31,7 @@ pub async fn run(ctx: Context) {
         if ctx.in_maintenance() && replayed.is_some() && std::mem::replace(&mut flushed, replayed) != replayed
         {
             // A reverted primary overwrites the start of this standby's last segment, so a crash recovery must not begin there.
-            drop(ctx.postgres.checkpoint(deadline(ctx.settings().core.instance_patience)).await);
+            drop(ctx.postgres.checkpoint(deadline(ctx.settings().core.instance_timeout)).await);
         }
         let leader = ctx.with_node(|node| leader_to_ask(node, replayed?)).flatten();
         let Some(leader) = leader.filter(|_| !ctx.is_standby_cluster()) else { continue };
@@ -73,6 +73,6 @@ pub async fn compare_followers(ctx: &Context, probe: &ServerStatus, by: Instant)
     };
     // The query reads the primary's position first, so only a second one is conclusive.
     if ctx.postgres.probe(by).await.is_ok_and(|later| !later.in_recovery && later.position.lsn < flushed) {
-        ctx.status.tell(Message::Reverted(node.persistent_state().copy));
+        ctx.status.tell(Input::Reverted(node.persistent_state().copy));
     }
 }

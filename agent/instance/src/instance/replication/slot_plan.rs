@@ -95,7 +95,7 @@ fn placement(settings: &Settings, view: &View, contents: &Contents) -> Placement
     let me = &settings.name;
     let reports: BTreeMap<Name, Report> =
         contents.last_seen.iter().map(|(name, key)| (name.as_str().into(), key.as_report())).collect();
-    let leader = view.reign.as_ref().map_or_else(|| Name::from(""), |lease| lease.holder.clone());
+    let leader = view.lease.as_ref().map_or_else(|| Name::from(""), |lease| lease.holder.clone());
     // This member's own record also has priority 0 while its disk is full, which must not cost it its slots.
     let others = view.members.values().filter(|member| member.name != *me && member.priority == 0);
     let no_failover =

@@ -188,7 +188,10 @@ impl SlotManager {
     pub async fn after_promotion(&self, instance: &Instance) {
         // The quorum record has the upstream's timeline until a primary is activated, however many attempts that takes.
         let replaces_upstream = |node: &Node| {
-            node.view().rule.as_ref().is_some_and(|record| is_promotion(record.epoch, node.view().epoch()))
+            node.view()
+                .quorum_record
+                .as_ref()
+                .is_some_and(|record| is_promotion(record.epoch, node.view().epoch()))
         };
         if self.ctx.with_node(replaces_upstream) == Some(true)
             && let Err(error) = logical_transitions::after_cluster_promotion(&self.ctx).await

@@ -41,7 +41,7 @@ pub(super) fn build(settings: &Settings, facts: &Facts) -> Value {
 
 /// The configured mode, and the standbys that commits wait for according to the quorum record.
 fn replication(facts: &Facts, dynamic: &Section) -> Option<Value> {
-    let quorum = &facts.view.rule.as_ref()?.quorum;
+    let quorum = &facts.view.quorum_record.as_ref()?.quorum;
     let mode = match dynamic.get("synchronous_mode") {
         Some(Value::String(mode)) if mode.eq_ignore_ascii_case("quorum") => "quorum",
         None | Some(Value::Null) => "quorum",

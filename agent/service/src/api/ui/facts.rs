@@ -112,7 +112,13 @@ impl Collector {
         let sample = self.keys.get(AGENT_TIMEOUT, read).await;
         let (contents, view) = sample.map(|sample| sample.value.clone()).unwrap_or_default();
         let holder = contents.leader.as_ref().map(|(name, _)| name.clone());
-        Facts { wal_end: view.beat.as_ref().map(|beat| beat.end), holder, contents, view, ..Facts::default() }
+        Facts {
+            wal_end: view.heartbeat.as_ref().map(|beat| beat.end),
+            holder,
+            contents,
+            view,
+            ..Facts::default()
+        }
     }
 
     /// `own` is this member's status. It joins the sample, so that lag is computed from positions of the same moment.

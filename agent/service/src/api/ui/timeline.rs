@@ -86,7 +86,7 @@ fn verdict(election: &Election, reports: &[&LossReport], is_intact: bool) -> &'s
     let is_complete = |report: &&LossReport| {
         Some(&report.member) == election.from.as_ref() && report.loss.missing.is_empty()
     };
-    let is_synchronous = matches!(election.grounds, Some(Eligibility::Pledged | Eligibility::Complete));
+    let is_synchronous = matches!(election.grounds, Some(Eligibility::Sealed | Eligibility::Complete));
     if reports.iter().any(is_affected) {
         if is_synchronous { "unacknowledged" } else { "lost" }
     } else if is_intact

@@ -36,7 +36,7 @@ impl Observation {
     }
 
     pub fn leader(&self) -> Option<&str> {
-        let lease = self.snapshot.view.reign.as_ref().filter(|lease| lease.released.is_none())?;
+        let lease = self.snapshot.view.lease.as_ref().filter(|lease| lease.released.is_none())?;
         Some(lease.holder.as_str())
     }
 
@@ -81,7 +81,7 @@ impl Observation {
         // The record lists a standby before PostgreSQL counts its acknowledgements.
         let acknowledges = sender.is_some_and(|sender| sender.sync_state.as_deref() != Some("async"));
         let quorum = view
-            .rule
+            .quorum_record
             .as_ref()
             .filter(|record| record.epoch == view.epoch() || is_standby_cluster(view))
             .map(|record| &record.quorum);

@@ -179,7 +179,7 @@ impl Registrar {
         let is_listed = listed["Address"] == own.host && listed["Port"] == own.port;
         let operations = match wanted {
             Some((_, lease)) if !is_listed && (may_create || !listed.is_null()) => {
-                let Some(base) = self.client.read_if_unchanged(&Key::Reign, *lease).await? else {
+                let Some(base) = self.client.read_if_unchanged(&Key::Lease, *lease).await? else {
                     return Ok(());
                 };
                 let service = json!({"ID": name, "Service": name, "Address": own.host, "Port": own.port});

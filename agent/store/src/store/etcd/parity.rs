@@ -40,10 +40,10 @@ fn record() -> impl Strategy<Value = Record> {
         Just(lease_record(None)),
         option::of(lsn()).prop_map(|end| lease_record(Some(Released { end, to: None }))),
         (epoch(), lsn(), nonce())
-            .prop_map(|(epoch, end, mark)| Record::Beat(Heartbeat::new(epoch, end, mark))),
+            .prop_map(|(epoch, end, mark)| Record::Heartbeat(Heartbeat::new(epoch, end, mark))),
         (epoch(), name(), name(), data_dir()).prop_map(|(epoch, leader, standby, leader_copy)| {
             let quorum = Quorum { members: BTreeMap::from([(standby, leader_copy)]), acks: 0 };
-            Record::Rule(QuorumRecord { epoch, leader, leader_copy, quorum })
+            Record::Quorum(QuorumRecord { epoch, leader, leader_copy, quorum })
         }),
         (epoch(), name(), nonce(), option::of(position()), any::<bool>()).prop_map(
             |(epoch, holder, nonce, fork, checkpointed)| {
@@ -51,7 +51,7 @@ fn record() -> impl Strategy<Value = Record> {
             }
         ),
         (name(), any::<bool>(), position(), data_dir()).prop_map(|(member, held, position, copy)| {
-            Record::Pledge(WalSeal { member, epoch: position.epoch, held, position, copy })
+            Record::WalSeal(WalSeal { member, epoch: position.epoch, held, position, copy })
         }),
         (name(), data_dir()).prop_map(|(name, copy)| Record::Member(Member {
             name,

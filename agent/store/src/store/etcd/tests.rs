@@ -80,11 +80,11 @@ pub(super) fn lease_record(released: Option<Released>) -> Record {
     let holder = "a".into();
     let boot = Incarnation(7);
     let suspect_after = Span::secs(1);
-    Record::Reign(LeaseRecord { epoch, holder, boot, machine, nonce, ttl, suspect_after, released })
+    Record::Lease(LeaseRecord { epoch, holder, boot, machine, nonce, ttl, suspect_after, released })
 }
 
 fn heartbeat() -> Record {
-    Record::Beat(Heartbeat::new(Epoch(2), Lsn(117_440_728), Nonce(5)))
+    Record::Heartbeat(Heartbeat::new(Epoch(2), Lsn(117_440_728), Nonce(5)))
 }
 
 async fn transact(store: &RecordStore, compare: &[(Key, u64)], put: Vec<Record>) -> TxnResult {
@@ -127,7 +127,7 @@ fn records_round_trip() {
         Record::Epoch(epoch),
         Record::Initialize(initialize),
         Record::Switchover(switchover),
-        Record::Rule(QuorumRecord {
+        Record::Quorum(QuorumRecord {
             epoch: Epoch(2),
             leader: name("a"),
             leader_copy: DataDirId(1),
@@ -157,13 +157,14 @@ async fn transaction_commits_at_one_revision() {
     let etcd = TestStore::start().await;
     let store = etcd.store();
     let answer =
-        transact(&store, &[(Key::Reign, 0), (Key::Beat, 0)], vec![lease_record(None), heartbeat()]).await;
+        transact(&store, &[(Key::Lease, 0), (Key::Heartbeat, 0)], vec![lease_record(None), heartbeat()])
+            .await;
     let TxnResult::Committed(revision) = answer else { panic!("{answer:?}") };
     let view = read(&store).await.expect("a view");
-    assert_eq!(view.revision(&Key::Reign), revision);
-    assert_eq!(view.revision(&Key::Beat), revision);
+    assert_eq!(view.revision(&Key::Lease), revision);
+    assert_eq!(view.revision(&Key::Heartbeat), revision);
     assert_eq!(
-        Record::Reign(LeaseRecord::clone(&view.reign.expect("a lease record").value)),
+        Record::Lease(LeaseRecord::clone(&view.lease.expect("a lease record").value)),
         lease_record(None)
     );
     assert_eq!(etcd.get("status").await.as_deref(), Some("{\"optime\":117440728}"));
@@ -195,11 +196,11 @@ async fn idle_watch_reports_nothing() {
 async fn refused_transaction_returns_current_view() {
     let etcd = TestStore::start().await;
     let store = etcd.store();
-    transact(&store, &[(Key::Reign, 0)], vec![lease_record(None)]).await;
-    let answer = transact(&store, &[(Key::Reign, 0)], vec![lease_record(None), heartbeat()]).await;
+    transact(&store, &[(Key::Lease, 0)], vec![lease_record(None)]).await;
+    let answer = transact(&store, &[(Key::Lease, 0)], vec![lease_record(None), heartbeat()]).await;
     let TxnResult::Refused(view) = answer else { panic!("{answer:?}") };
-    assert!(view.reign.is_some() && view.beat.is_none());
-    assert_eq!(view.as_of, view.revision(&Key::Reign));
+    assert!(view.lease.is_some() && view.heartbeat.is_none());
+    assert_eq!(view.as_of, view.revision(&Key::Lease));
 }
 
 #[tokio::test]
@@ -218,7 +219,7 @@ async fn publishes_patroni_keys() {
     while etcd.get("members/a").await.is_none() {
         tokio::time::sleep(Duration::from_millis(10)).await;
     }
-    transact(&store, &[(Key::Reign, 0)], vec![lease_record(None)]).await;
+    transact(&store, &[(Key::Lease, 0)], vec![lease_record(None)]).await;
     assert_eq!(etcd.get("leader").await.as_deref(), Some("a"));
     let fork = Some(Position { epoch: Epoch(1), lsn: Lsn(117_440_672) });
     let epoch =
@@ -291,7 +292,7 @@ async fn publishes_sync_key() {
     let store = etcd.store();
     let rule = |acks| {
         let members = BTreeMap::from([("b".into(), DataDirId(2)), ("c".into(), DataDirId(3))]);
-        Record::Rule(QuorumRecord {
+        Record::Quorum(QuorumRecord {
             epoch: Epoch(1),
             leader: "a".into(),
             leader_copy: DataDirId(1),
@@ -317,10 +318,10 @@ async fn sync_key_follows_the_mode_without_standbys() {
     let alone = |leader: &str| {
         let leader = leader.into();
         let quorum = Quorum::default();
-        vec![Record::Rule(QuorumRecord { epoch: Epoch(1), leader, leader_copy: DataDirId(1), quorum })]
+        vec![Record::Quorum(QuorumRecord { epoch: Epoch(1), leader, leader_copy: DataDirId(1), quorum })]
     };
     transact(&membership.store, &[], alone("a")).await;
-    let quorum = read(&membership.store).await.expect("a view").rule;
+    let quorum = read(&membership.store).await.expect("a view").quorum_record;
     membership.published.send_replace(Published { quorum, ..Published::default() });
     let named = Some(r#"{"leader":"a","quorum":0,"sync_standby":null}"#);
     for (acks, expected) in [(1, named), (0, None), (1, named)] {
@@ -345,7 +346,7 @@ async fn expired_etcd_lease_does_not_block_records() {
     let gone = etcd.raw().lease_grant(TIMEOUT, None, Instant::now() + TIMEOUT).await.expect("a lease").id;
     lease.set(gone.get());
     etcd.raw().lease_revoke(gone, Instant::now() + TIMEOUT).await.expect("an end");
-    let answer = transact(&store, &[(Key::Reign, 0)], vec![lease_record(None)]).await;
+    let answer = transact(&store, &[(Key::Lease, 0)], vec![lease_record(None)]).await;
     assert!(matches!(answer, TxnResult::Committed(_)), "{answer:?}");
     assert_eq!(etcd.get("leader").await, None);
     assert_eq!(lease.get(), None);
@@ -401,11 +402,11 @@ async fn other_invalid_records_are_ignored() {
         etcd.put(&format!("primacy/{key}"), "{\"of\": \"a newer version\"}").await;
     }
     etcd.put("members/b", "{").await;
-    transact(&store, &[(Key::Reign, 0)], vec![lease_record(None)]).await;
+    transact(&store, &[(Key::Lease, 0)], vec![lease_record(None)]).await;
     assert!(matches!(next_event(&store).await, WatchEvent::Changed(..)), "no interruption");
     let view = read(&store).await.expect("a view");
-    assert!(view.reign.is_some() && view.switchover.is_none());
-    assert!(view.pledges.is_empty() && view.members.is_empty());
+    assert!(view.lease.is_some() && view.switchover.is_none());
+    assert!(view.wal_seals.is_empty() && view.members.is_empty());
 }
 
 #[test]
@@ -426,7 +427,7 @@ async fn watch_reports_writes_and_interrupts_on_deletion() {
         WatchEvent::Interrupted,
         "writes from before the watch must be read"
     );
-    let answer = transact(&store, &[(Key::Reign, 0)], vec![lease_record(None), heartbeat()]).await;
+    let answer = transact(&store, &[(Key::Lease, 0)], vec![lease_record(None), heartbeat()]).await;
     let TxnResult::Committed(revision) = answer else { panic!("{answer:?}") };
     let mut expected = vec![lease_record(None), heartbeat()];
     let WatchEvent::Changed(at, mut records) = next_event(&store).await else { panic!("no records") };
@@ -467,20 +468,20 @@ async fn ignores_foreign_etcd_cluster() {
     let ours = TestStore::start().await;
     let foreign = TestStore::start().await;
     // Only the foreign etcd has a lease record, so any answer from it can be recognized.
-    transact(&foreign.store(), &[(Key::Reign, 0)], vec![lease_record(None)]).await;
+    transact(&foreign.store(), &[(Key::Lease, 0)], vec![lease_record(None)]).await;
     let client = client_with_foreign_endpoints(&[&ours, &foreign]).await;
     let store = store_on(client.clone(), SharedLease::default());
     let client = client.etcd;
     for _ in 0..10 {
         client.rotate("one slow answer");
-        let answer = transact(&store, &[(Key::Reign, 0)], vec![heartbeat()]).await;
+        let answer = transact(&store, &[(Key::Lease, 0)], vec![heartbeat()]).await;
         assert!(
             matches!(answer, TxnResult::Unknown | TxnResult::Committed(_)),
             "an answer from the foreign etcd: {answer:?}"
         );
         client.rotate("one slow answer");
         let view = read(&store).await.expect("a read is retried on the right etcd");
-        assert!(view.reign.is_none());
+        assert!(view.lease.is_none());
     }
     assert_eq!(foreign.get("primacy/beat").await, None);
     let answers =
@@ -501,7 +502,7 @@ async fn oversized_history_is_truncated() {
     let fork = Some(Position { epoch: Epoch(2), lsn: Lsn(7) });
     let epoch =
         EpochRecord { epoch: Epoch(3), holder: "a".into(), nonce: Nonce(1), fork, checkpointed: false };
-    let answer = transact(&store, &[(Key::Reign, 0)], vec![lease_record(None), Record::Epoch(epoch)]).await;
+    let answer = transact(&store, &[(Key::Lease, 0)], vec![lease_record(None), Record::Epoch(epoch)]).await;
     assert!(matches!(answer, TxnResult::Committed(_)), "{answer:?}");
     let history = etcd.get("history").await.expect("a history");
     assert!(history.len() <= HISTORY_BYTES_MAX + 2, "{} bytes", history.len());

@@ -20,7 +20,7 @@ pub(super) async fn run(
 ) -> Result<Infallible, StoreError> {
     let from = match *position {
         Some(revision) => revision,
-        None => etcd.read(Keys::one(paths.of(&Key::Reign)), Instant::now() + timeout).await?.header.revision,
+        None => etcd.read(Keys::one(paths.of(&Key::Lease)), Instant::now() + timeout).await?.header.revision,
     };
     // Start at `from`, although its events are repeated, and not at `from + 1`: etcd ignores progress requests for a
     // watch that starts at a future revision.

@@ -152,7 +152,7 @@ impl Router {
         if includes(&found, &wanted) {
             return Ok(());
         }
-        let current = self.client.read_if_unchanged(&Key::Reign, lease).await?;
+        let current = self.client.read_if_unchanged(&Key::Lease, lease).await?;
         if current.is_some() { self.patch_slice(&found, wanted).await } else { Ok(()) }
     }
 
@@ -206,7 +206,7 @@ impl Router {
         let keys = &self.client.native;
         let roles = &keys.settings.roles;
         let prefix = keys.paths.note("addresses/");
-        let listing = self.client.read_if_unchanged(&Key::Reign, lease).await?.unwrap_or_default();
+        let listing = self.client.read_if_unchanged(&Key::Lease, lease).await?.unwrap_or_default();
         let names = listing.keys().filter_map(|key| key.strip_prefix(&prefix));
         for name in names.filter(|name| *name != self.me.as_str()) {
             let pod = Object("pods", name);

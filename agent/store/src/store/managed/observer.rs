@@ -52,7 +52,7 @@ impl Answer {
 
     /// The duration of the leader's lease in the PostgreSQL cluster at `prefix`, unless it is released.
     pub async fn ttl(&self, prefix: &str, timeout: Duration) -> Option<Duration> {
-        let key = Paths { prefix: prefix.to_owned() }.of(&Key::Reign);
+        let key = Paths { prefix: prefix.to_owned() }.of(&Key::Lease);
         let read = self.admin.range(Keys::one(key), Instant::now() + timeout).await.ok()?;
         let lease: LeaseRecord = primacy_postgres::format::decode(&read.entries.first()?.value).ok()?;
         lease.released.is_none().then(|| crate::host::clock::duration(lease.ttl))
@@ -60,7 +60,7 @@ impl Answer {
 
     /// The revision of the heartbeat of the PostgreSQL cluster at `prefix`; `None` unless this member's cluster has a quorum.
     pub async fn heartbeat(&self, prefix: &str, timeout: Duration) -> Option<u64> {
-        let key = Paths { prefix: prefix.to_owned() }.of(&Key::Beat);
+        let key = Paths { prefix: prefix.to_owned() }.of(&Key::Heartbeat);
         let read = self.admin.range(Keys::one(key), Instant::now() + timeout).await.ok()?;
         Some(read.entries.first().map_or(0, |entry| entry.mod_revision.unsigned_abs()))
     }

@@ -172,7 +172,7 @@ impl Recovery {
         let local = &self.local;
         let scratch = self.scratch()?;
         let relative = Paths { prefix: "/".to_owned() };
-        let omitted = [Key::Reign, Key::Rule, Key::Switchover].map(|key| relative.of(&key));
+        let omitted = [Key::Lease, Key::Quorum, Key::Switchover].map(|key| relative.of(&key));
         let is_kept = |entry: &&KeyValue| {
             entry.lease.is_none() && !omitted.iter().any(|end| entry.key.ends_with(end.as_bytes()))
         };

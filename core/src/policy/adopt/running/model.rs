@@ -78,7 +78,7 @@ impl Check {
             }
             truth.adopt(planned)?;
         }
-        if faultless && truth.view.reign.is_none() {
+        if faultless && truth.view.lease.is_none() {
             return Err("a healthy, paused cluster was refused".to_owned());
         }
         Ok(())
@@ -109,7 +109,7 @@ impl Truth<'_> {
             self.hosts[me].registration = Some(Registration { member, lineage: state.lineage });
             return Ok(());
         }
-        if self.view.reign.is_some() {
+        if self.view.lease.is_some() {
             return Err("the cluster was taken over twice".to_owned());
         }
         records.into_iter().for_each(|record| self.view.put(record, Revision(1)));
@@ -152,8 +152,8 @@ impl Truth<'_> {
     fn check_takeover(&self, me: usize) -> Result<(), String> {
         let writers: Vec<_> = (0..NAMES.len()).filter(|at| self.hosts[*at].upstream.is_none()).collect();
         let lease_expires =
-            self.view.reign.as_ref().is_none_or(|lease| lease.ttl != FOREVER || lease.released.is_some());
-        let electable = self.view.rule.as_ref().map(|record| record.quorum.members.len());
+            self.view.lease.as_ref().is_none_or(|lease| lease.ttl != FOREVER || lease.released.is_some());
+        let electable = self.view.quorum_record.as_ref().map(|record| record.quorum.members.len());
         let stays_synchronous = |at: usize| {
             self.view.members.get(&self.shared.names[at]).is_some_and(|member| member.priority > 0)
         };

@@ -51,11 +51,11 @@ fn taken_over() -> View {
 #[test]
 fn records_describe_a_paused_leader_on_the_current_timeline() {
     let (view, (_, server)) = (taken_over(), ready());
-    let lease = view.reign.as_ref().expect("a lease");
+    let lease = view.lease.as_ref().expect("a lease");
     assert_eq!((lease.epoch, lease.ttl, &lease.released), (Epoch(2), FOREVER, &None));
     assert_eq!(state(&server).lineage.last(), Some(&(lease.epoch, lease.nonce)));
     assert_eq!(lineage::path(&view, Epoch(2)), Some(state(&server).lineage));
-    assert_eq!(view.rule.as_ref().map(|record| &record.quorum), Some(&Quorum::default()));
+    assert_eq!(view.quorum_record.as_ref().map(|record| &record.quorum), Some(&Quorum::default()));
     assert!(view.members.keys().map(Name::as_str).eq(["b", "c"]));
 }
 

@@ -64,7 +64,7 @@ pub async fn run(ctx: Context) {
 
 /// Finds the slots without a ready copy, and warns about those that are not permanent.
 async fn check_slots(ctx: &Context, found: &mut Findings) -> Result<(), Error> {
-    let quorum = ctx.with_node(|node| Some(node.view().rule.as_ref()?.quorum.clone())).flatten();
+    let quorum = ctx.with_node(|node| Some(node.view().quorum_record.as_ref()?.quorum.clone())).flatten();
     let (Some(mut quorum), mut slots) = (quorum, consumers_slots(ctx)?) else { return Ok(()) };
     let standbys =
         if slots.is_empty() { BTreeMap::new() } else { ask_standbys(ctx, &quorum, probe_deadline()).await };

@@ -1,15 +1,16 @@
-//! The actions that a node requests from its caller.
+//! The outputs of a node.
 
 use super::event::Event;
+use super::inquiry::Inquiry;
 use super::operation::{Failure, Operation};
 use super::records::Refusal;
 use super::transaction::Request;
 use crate::types::{Epoch, Name, OpId, Position, RequestId, Time};
 
-/// An action for the caller to perform. Effects must be started in order. An effect with an [`OpId`] must be
-/// answered with an input by its `until` time.
-#[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub enum Effect {
+/// Anything that a node asks of its caller: the result of [`Node::step`](crate::Node::step). Outputs must be started in order. One with
+/// an [`OpId`] must be answered with an input by its `until` time.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Output {
     /// Send a request to the store.
     Store {
         /// Identifies the response.
@@ -30,10 +31,20 @@ pub enum Effect {
         /// The kill deadline.
         until: Time,
     },
+    /// Tell the guard, whose kill deadline has passed, to keep PostgreSQL suspended. An [`Output::Arm`] for the same epoch resumes it.
+    /// Answered like that output, and by [`Guard::Idle`](crate::Guard::Idle) if the guard kills PostgreSQL instead.
+    Suspend {
+        /// The epoch of the lease.
+        epoch: Epoch,
+        /// When the guard kills PostgreSQL.
+        until: Time,
+    },
+    /// Find something out. The work can be cancelled once [`Node::inquiries`](crate::Node::inquiries) no longer lists it.
+    Ask(Inquiry),
     /// Reply to a command.
     Reply(RequestId, Reply),
     /// Report an event to logs, metrics and the journal. No decision depends on it.
-    Tell(Event),
+    Event(Event),
     /// The shutdown is complete and the agent may exit.
     Exit,
 }
@@ -71,7 +82,9 @@ pub enum Reply {
     /// This member is being re-cloned from the primary.
     Reinitializes,
     /// Nothing was done, because the leader is alive. A switchover can move the primary without data loss.
-    HolderLives,
+    #[cfg_attr(feature = "serde", serde(rename = "holder_lives"))]
+    LeaderAlive,
     /// Whether this member granted the leader's failsafe request.
-    Promises(bool),
+    #[cfg_attr(feature = "serde", serde(rename = "promises"))]
+    Granted(bool),
 }
