@@ -23,7 +23,7 @@ use crate::rules::offer::Offer;
 use crate::state::State;
 use crate::state::lease::Lease;
 use crate::state::role::Role;
-use crate::types::{Config, Epoch, Incarnation, LastSeen, Lsn, Name, Options, Time};
+use crate::types::{Config, Epoch, Incarnation, LastSeen, Lsn, Name, OpId, Options, Time};
 use alloc::sync::Arc;
 use alloc::vec::Vec;
 
@@ -163,6 +163,11 @@ impl Node {
     /// Whether a store request other than a heartbeat is in flight or needed.
     pub fn awaits_store(&self) -> bool {
         self.state.store.is_busy() || self.state.store.is_stale()
+    }
+
+    /// Whether the node has stopped waiting for this heartbeat or read, but would still accept its response.
+    pub fn is_overdue(&self, request: OpId) -> bool {
+        self.state.lease.is_overdue(request) || self.state.store.is_overdue(request)
     }
 
     /// Whether the agent is shutting down.

@@ -322,6 +322,11 @@ impl LeaderLease {
         Some(overdue.remove(overdue.iter().position(|heartbeat| heartbeat.id == id)?))
     }
 
+    pub fn is_overdue(&self, id: OpId) -> bool {
+        let unconfirmed = self.lease.as_ref().and_then(|lease| lease.unconfirmed.as_ref());
+        unconfirmed.is_some_and(|unconfirmed| unconfirmed.overdue.iter().any(|heartbeat| heartbeat.id == id))
+    }
+
     /// Keeps a heartbeat whose timeout has been noted, so that its late response counts.
     pub fn keep_overdue(&mut self, heartbeat: SentHeartbeat) {
         let Some(unconfirmed) = self.lease.as_mut().and_then(|lease| lease.unconfirmed.as_mut()) else {

@@ -249,6 +249,10 @@ impl StoreCache {
         Some(self.overdue_reads.remove(self.overdue_reads.iter().position(|read| read.id == id)?))
     }
 
+    pub fn is_overdue(&self, id: OpId) -> bool {
+        self.overdue_reads.iter().any(|read| read.id == id)
+    }
+
     /// Records a successful read, after its view has been applied.
     pub fn finish_read(&mut self, request: &StoreRequest, now: Time) {
         if self.last_read.is_none() {

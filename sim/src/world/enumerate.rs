@@ -200,7 +200,7 @@ impl World {
     }
 
     /// Whether a request may time out. Without message loss, only one that can no longer be answered does.
-    fn may_expire(&self, host: HostId, op: OpId) -> bool {
+    pub(super) fn may_expire(&self, host: HostId, op: OpId) -> bool {
         let arrives = self.flights.iter().any(|envelope| match &envelope.cargo {
             Message::Ask(id, _) => envelope.host == host && *id == op && self.store.up,
             Message::Answer(id, _) => envelope.host == host && *id == op,

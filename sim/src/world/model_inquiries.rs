@@ -120,6 +120,21 @@ impl World {
         self.feed_input(host, unknown_outcome(op), output)
     }
 
+    /// In a model without late answers, times out a request as soon as the node finds it overdue. Returns whether there was any.
+    pub(super) fn time_out_overdue_request(&mut self, host: HostId, output: &mut StepOutput) -> bool {
+        if self.setup.bounds.late_answers {
+            return false;
+        }
+        let machine = &self.hosts[usize::from(host)];
+        let Some(node) = machine.running() else { return false };
+        let mut waiting = machine.waiting.iter().map(|(op, _)| *op);
+        let Some(op) = waiting.find(|op| node.is_overdue(*op) && self.may_expire(host, *op)) else {
+            return false;
+        };
+        // Any input also fires the timers that are due, and their order among the hosts must remain open.
+        !timer_has_work(node, self.local(host)) && self.expire(host, op, output)
+    }
+
     /// Sends the failsafe request of a new inquiry, unless its connection cannot be opened.
     pub(super) fn start_inquiry(&mut self, host: HostId, inquiry: &Inquiry, output: &mut StepOutput) {
         let peer = inquiry.question.peer().and_then(|name| self.setup.host(name));

@@ -63,6 +63,7 @@ impl World {
                 || self.settle_probe(host, output)
                 || self.fail_lost_request(host, output)
                 || self.forget_lost_store_request(host, output)
+                || self.time_out_overdue_request(host, output)
                 || self.reroute(host, output)
                 || self.confirm_site_options(host, output)
         })
