@@ -45,7 +45,9 @@ impl Node {
     /// Sets the [`Options`] of a node that has not handled an input yet.
     #[must_use]
     pub fn with_options(mut self, options: Options) -> Node {
-        if let Some(seen) = options.last_seen.filter(|_| self.last_seen().is_none()) {
+        if let Some(seen) = options.last_seen
+            && self.last_seen().is_none()
+        {
             self.state.rollback.see(seen);
         }
         self.state.settings.set_options(options);
@@ -344,7 +346,8 @@ impl Node {
 
     /// The leader whose failsafe request this standby has granted, until that grant expires.
     pub fn failsafe_leader(&self, now: Time) -> Option<&Name> {
-        let record = self.state.store.lease_record().filter(|_| cut_off::is_granting(&self.state, now));
+        let record =
+            if cut_off::is_granting(&self.state, now) { self.state.store.lease_record() } else { None };
         record.map(|record| &record.holder)
     }
 }

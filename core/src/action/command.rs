@@ -121,7 +121,8 @@ fn request_failover(state: &mut State, out: &mut Outputs, request: RequestId, ac
     if !accept_loss {
         return out.reply(request, Reply::MayLose { ours, published });
     }
-    let (data_dir, heartbeat) = (state.local.data_dir(), state.store.revision(&Key::Heartbeat));
+    let data_dir = state.local.data_dir();
+    let heartbeat = state.store.revision(&Key::Heartbeat);
     let change = LeaderChange {
         request,
         epoch: record.epoch,
@@ -140,14 +141,15 @@ fn request_switchover(state: &mut State, out: &mut Outputs, request: RequestId, 
         (Some(record), Some(_))
             if state.store.active_epoch() == record.epoch && record.released.is_none() =>
         {
-            (to.as_ref() == Some(&record.holder)).then_some(Reply::AlreadyPrimary)
+            if to.as_ref() == Some(&record.holder) { Some(Reply::AlreadyPrimary) } else { None }
         }
         (_, _) => Some(Reply::NoPrimary),
     };
     if let Some(reply) = refusal {
         return out.reply(request, reply);
     }
-    let (epoch, until) = (state.store.epoch(), out.now + REPLY_TIMEOUT);
+    let epoch = state.store.epoch();
+    let until = out.now + REPLY_TIMEOUT;
     state.requests.begin_leader_change(LeaderChange {
         request,
         epoch,
@@ -207,5 +209,5 @@ fn outcome(state: &State, now: Time, change: &LeaderChange) -> Option<Reply> {
     if let Some(reason) = stored.and_then(|stored| stored.refused) {
         return Some(Reply::Refused(reason));
     }
-    (now >= change.until).then_some(Reply::Unknown)
+    if now >= change.until { Some(Reply::Unknown) } else { None }
 }

@@ -96,9 +96,10 @@ pub(crate) fn on_answer(state: &mut State, out: &mut Outputs, inquiry: Inquiry, 
 fn test_write(state: &mut State, out: &mut Outputs) {
     let is_ready =
         cut_off::is_granting(state, out.now) && !state.store.is_stale() && state.store.can_send(out.now);
-    if let Some(member) = state.store.member(state.me()).filter(|_| is_ready).map(|it| Member::clone(it)) {
+    if is_ready && let Some(member) = state.store.member(state.me()).map(|it| Member::clone(it)) {
         state.cut_off.schedule(out.now + cut_off::INTERVAL);
-        let abandoned = state.cut_off.abandoned().filter(|_| state.requests.leader_change().is_none());
+        let abandoned =
+            if state.requests.leader_change().is_none() { state.cut_off.abandoned() } else { None };
         let request = state.store.view().switchover.as_ref().filter(|it| Some(it.revision) == abandoned);
         let refusal =
             request.map(|it| Switchover { refused: Some(Refusal::NoCandidate), ..Switchover::clone(it) });

@@ -27,7 +27,10 @@ pub(crate) fn extend_lease(state: &mut State, out: &mut Outputs) {
     let valid = lease::kill_deadline(state).is_some_and(|deadline| out.now < deadline)
         || state.lease.is_suspended() && failsafe::needs_grants(state);
     let allowed = state.config().failsafe && valid && failsafe::accepts_grants(state);
-    let Some(since) = failsafe::covered_since(state, out.now).filter(|_| allowed) else { return };
+    let Some(since) = failsafe::covered_since(state, out.now) else { return };
+    if !allowed {
+        return;
+    }
     if state.lease.extend_by_grants(since, state.settings.config().lease_duration()) {
         if !was_active {
             state.lease.set_failsafe_began(state.options().retry_timeout.map(|_| out.now));

@@ -57,8 +57,10 @@ pub(crate) fn update_mode(state: &mut State, out: &mut Outputs) {
     if state.lease.is_suspended() {
         return;
     }
-    let (never_expires, wanted) = (state.store.lease_never_expires(), maintenance::wants_unfenced(state));
-    let (duration, budget) = (state.config().lease_duration(), state.config().stop_budget);
+    let never_expires = state.store.lease_never_expires();
+    let wanted = maintenance::wants_unfenced(state);
+    let duration = state.config().lease_duration();
+    let budget = state.config().stop_budget;
     match (mode, never_expires, wanted) {
         (FencingMode::Enabled, true, true) => {
             state.lease.set_mode(FencingMode::Disabled);

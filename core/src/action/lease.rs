@@ -36,10 +36,13 @@ pub(crate) fn begin(state: &mut State, out: &mut Outputs, claim: &Claim) {
 /// because that agent had a smaller `stop_budget`. The consistency checks then tolerate that deadline.
 fn inherit_kill_deadline(state: &mut State, epoch: Epoch, deadline: Time) {
     let longer = state.store.lease_record().map_or(Span::ZERO, |record| record.ttl - state.config().ttl);
-    let (latest, budget) = (deadline + longer, state.config().stop_budget);
+    let latest = deadline + longer;
+    let budget = state.config().stop_budget;
     let inherited =
         state.fencing.deadline_for(epoch).filter(|until| latest - budget < *until && *until <= latest);
-    inherited.into_iter().for_each(|until| state.settings.note_previous_kill_deadline(until));
+    if let Some(until) = inherited {
+        state.settings.note_previous_kill_deadline(until);
+    }
 }
 
 /// Demotes the leader if its lease is lost or about to end.
@@ -80,7 +83,10 @@ pub(crate) fn check(state: &mut State, out: &mut Outputs) {
 
 /// Sends a heartbeat if one is due or there are records to write.
 pub(crate) fn send_heartbeat(state: &mut State, out: &mut Outputs) {
-    let Some(lease) = state.lease.get().filter(|_| state.lease.in_flight().is_none()) else { return };
+    let Some(lease) = state.lease.get() else { return };
+    if state.lease.in_flight().is_some() {
+        return;
+    }
     let due = lease.is_heartbeat_due(out.now);
     // A heartbeat after the release would only delay the next leader.
     if state.store.is_lease_released() || (!due && state.store.is_backing_off(out.now)) {
@@ -94,11 +100,15 @@ pub(crate) fn send_heartbeat(state: &mut State, out: &mut Outputs) {
     let relied_on = records.iter().flat_map(synchronous_members).map(|name| Key::Member(name.clone()));
     // A member that reports a store rollback rewrites the quorum record. Comparing it fails the release or renewal of a lease that the
     // rollback has brought back.
-    let quorum = (records.iter().any(is_release) || heartbeat::may_have_successor(state, out.now))
-        .then_some(Key::Quorum);
+    let quorum = if records.iter().any(is_release) || heartbeat::may_have_successor(state, out.now) {
+        Some(Key::Quorum)
+    } else {
+        None
+    };
     let others = written.chain(relied_on).chain(quorum).map(|key| (key.clone(), state.store.revision(&key)));
     let compare = lease.expected_revisions().into_iter().chain(others).collect();
-    let (epoch, active) = (lease.epoch, state.store.active_epoch());
+    let epoch = lease.epoch;
+    let active = state.store.active_epoch();
     let activating =
         records.iter().any(|record| matches!(record, Record::Quorum(record) if record.epoch > active));
     let end = lease::wal_end_to_publish(state, epoch, activating);

@@ -43,7 +43,7 @@ pub(crate) fn release_abandoned_lease(state: &mut State, out: &mut Outputs) -> b
 
 /// Reports an unfenced leader that sends no heartbeats after maintenance mode. Only a manual failover can replace it.
 pub(crate) fn detect_missing_leader(state: &mut State, out: &mut Outputs) {
-    let record = state.store.lease_record().filter(|_| !state.store.is_stale());
+    let record = if state.store.is_stale() { None } else { state.store.lease_record() };
     let record = record.filter(|record| maintenance::awaits_unfenced_leader(state, record));
     let missing =
         record.filter(|record| out.now >= lease::expiry(state, record)).map(|record| record.holder.clone());

@@ -105,7 +105,7 @@ pub(crate) fn on_result(state: &mut State, out: &mut Outputs, id: OpId, result: 
     let is_restart = op == Op::StartInPlace;
     let before = state.local.data().map(|data| data.position);
     let had_crashed = matches!(state.instance(), Instance::Stopped { clean: false, .. });
-    let recovered_to = result.recovered_to.filter(|_| had_crashed);
+    let recovered_to = if had_crashed { result.recovered_to } else { None };
     apply(state, out.now, result.found);
     let unknown = *state.instance() == Instance::Unknown;
     if unknown {

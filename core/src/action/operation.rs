@@ -87,7 +87,8 @@ fn timeout(state: &State, op: &Op) -> Span {
 fn state_to_persist(state: &mut State, op: &Op) -> PersistentState {
     // Another rebuild from this data directory must not skip to the same number, even if this member never follows the first one's leader.
     state.local.note_epoch(rebuild::last_epoch(state.store.view()));
-    let (epoch, highest) = (state.store.epoch(), state.local.highest_epoch());
+    let epoch = state.store.epoch();
+    let highest = state.local.highest_epoch();
     match op {
         Op::Initdb => {
             return PersistentState {

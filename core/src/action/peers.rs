@@ -119,7 +119,7 @@ fn on_candidacy(state: &mut State, out: &mut Outputs, member: Name, asked: Time,
         // In failsafe mode the store is unreachable, so a cached registration proves nothing.
         Answer::Registered(candidacy) if !query::failsafe::is_active(state) => {
             let alive = state.peers.presume_alive(&member, out.now, ttl);
-            candidacy.filter(|_| alive)
+            if alive { candidacy } else { None }
         }
         other => {
             state.peers.end_presumption(&member);

@@ -12,10 +12,11 @@ use alloc::vec::Vec;
 
 /// Whether this member should leave the primary's role to another one.
 pub(crate) fn is_unfit(state: &mut State, now: Time) -> bool {
-    let (conditions, acks) = (state.host.conditions(), state.config().acks);
+    let conditions = state.host.conditions();
+    let acks = state.config().acks;
     let holder = state.store.lease_record().map(|record| &record.holder);
     let can_take_over = |name: &Name| {
-        let member = state.store.member(name).filter(|_| Some(name) != holder);
+        let member = if Some(name) == holder { None } else { state.store.member(name) };
         member.is_some_and(|it| if acks > 0 { it.may_acknowledge() } else { it.priority > 0 })
     };
     let others: Vec<_> =

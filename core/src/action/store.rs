@@ -28,7 +28,7 @@ pub(crate) fn send(state: &mut State, out: &mut Outputs, request: Request) {
         Request::Read => (Vec::new(), timing::response_timeout(state)),
         Request::Transact(txn) => (txn.put.clone(), state.config().store_timeout),
     };
-    let unknown_timeline = state.local.unknown_timeline().filter(|_| request == Request::Read);
+    let unknown_timeline = if request == Request::Read { state.local.unknown_timeline() } else { None };
     state.store.begin_request(id, out.now, put, unknown_timeline);
     out.push(Output::Store { id, until: out.now + timeout, request });
 }
@@ -151,7 +151,9 @@ pub(crate) fn apply_view(state: &mut State, now: Time, view: View, floor: Revisi
         state.role.halt(NeedsOperator::StoreWentBack { seen, found: view.epoch() });
     }
     let before = state.store.lease_version();
-    view.members.values().for_each(|member| note_member(state, member));
+    for member in view.members.values() {
+        note_member(state, member);
+    }
     state.store.apply_view(view, floor);
     if state.role.halted().is_none() && rollback::has_restored_lease(state) {
         let found = state.store.epoch();

@@ -62,7 +62,10 @@ fn wait_for_catch_up(state: &mut State, now: Time, request: &Switchover) -> bool
     } else {
         return false;
     };
-    let Some(data) = state.local.data().filter(|_| !state.requests.is_exiting()) else { return false };
+    let Some(data) = state.local.data() else { return false };
+    if state.requests.is_exiting() {
+        return false;
+    }
     state.role.begin_catch_up(data.position.lsn, now + timeout);
     state.role.catch_up().is_some_and(|(_, until)| now < until)
 }
@@ -126,7 +129,10 @@ pub(crate) fn on_checkpoint(state: &mut State, out: &mut Outputs) {
         // In maintenance mode PostgreSQL keeps running without its agent.
         let stops = exiting && !maintenance::will_be_unfenced(state);
         let expects_standbys = state.store.view().members.keys().any(|name| state.requests.is_running(name));
-        if let Some(data) = state.local.data().filter(|_| stops && expects_standbys) {
+        if let Some(data) = state.local.data()
+            && stops
+            && expects_standbys
+        {
             state.role.note_exit_end(data.position.lsn);
         }
         if stops && !wait_for_successor(state, out) && !lists_new_standby(state, out.now) {
@@ -139,7 +145,9 @@ pub(crate) fn on_checkpoint(state: &mut State, out: &mut Outputs) {
             // Refuse the stored request, unless it has since been replaced by one that names another member.
             let request = switchover::request(state)
                 .filter(|request| request.to.as_ref().is_none_or(|to| *to == target));
-            request.iter().for_each(|request| refuse(state, out, request, reason));
+            for request in request.iter() {
+                refuse(state, out, request, reason);
+            }
         }
         _ => hand_over(state, out, target),
     }

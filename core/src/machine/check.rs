@@ -11,7 +11,8 @@ use crate::types::{Lsn, NEVER, Span, Time};
 /// # Panics
 /// If the state is inconsistent after an input.
 pub(super) fn invariants(state: &State, now: Time) {
-    let (role, leads) = (state.role.get(), state.role.is_promoting() || state.role.is_primary());
+    let role = state.role.get();
+    let leads = state.role.is_promoting() || state.role.is_primary();
     match state.lease.get() {
         Some(lease) => {
             assert!(leads || state.role.is_demoting(), "the lease is held in role {role:?}");
@@ -38,7 +39,7 @@ fn lease_invariants(state: &State, lease: &Lease, now: Time) {
     // has a newer, unconfirmed one, the store will refuse the heartbeat in flight anyway.
     let published =
         state.store.heartbeat().filter(|heartbeat| heartbeat.revision == lease.heartbeat_revision());
-    let published = published.filter(|_| state.store.active_epoch() == lease.epoch);
+    let published = if state.store.active_epoch() == lease.epoch { published } else { None };
     let least = published.map_or(Lsn(0), |heartbeat| heartbeat.end);
     let decreases = |record: &Record| matches!(record, Record::Heartbeat(heartbeat) if heartbeat.end < least);
     let in_flight = state.lease.in_flight().map_or(&[][..], |heartbeat| &heartbeat.put);

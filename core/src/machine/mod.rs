@@ -149,7 +149,9 @@ fn advance(state: &mut State, out: &mut Outputs) {
     store::publish_member(state, out);
     cut_off::send_due(state, out);
     peers::send_due(state, out);
-    rollback::seen(state).into_iter().for_each(|seen| state.rollback.see(seen));
+    if let Some(seen) = rollback::seen(state) {
+        state.rollback.see(seen);
+    }
 }
 
 pub(crate) fn deadline(state: &State, now: Time) -> Option<(Time, Timer)> {

@@ -8,7 +8,8 @@ use alloc::vec;
 use alloc::vec::Vec;
 
 pub(crate) fn visit(state: &mut State, visitor: &mut dyn StateVisitor) {
-    let (turns, synchronous) = (election_turns(state), replication::is_synchronous(state));
+    let turns = election_turns(state);
+    let synchronous = replication::is_synchronous(state);
     let suspends = state.options().suspend_timeout.is_some();
     state.settings.visit(visitor);
     let config = state.settings.config();

@@ -40,12 +40,15 @@ impl History {
 
     /// The history of `timeline`; `None` unless the store has all its switch points.
     pub fn of(view: &View, timeline: Epoch) -> Option<History> {
+        if timeline == Epoch(0) {
+            return None;
+        }
         let steps = lineage::ancestry(view, timeline, |epoch, _, fork| (epoch, fork))?;
         Some(History {
             steps,
             timeline,
             rebuilt: rebuild::last_epoch(view),
-            nonce: view.epochs.get(&timeline).filter(|_| timeline != Epoch(0))?.nonce,
+            nonce: view.epochs.get(&timeline)?.nonce,
         })
     }
 
@@ -96,7 +99,11 @@ impl History {
     /// The timeline of this history whose promotion of a standby cluster has left `number` to the other site, if any.
     pub fn promotion_above(&self, number: Epoch) -> Option<Epoch> {
         let (timeline, fork) = self.steps.iter().find(|(epoch, _)| *epoch >= number)?;
-        (*timeline > number && standby_cluster::is_promotion(fork.epoch, *timeline)).then_some(*timeline)
+        if *timeline > number && standby_cluster::is_promotion(fork.epoch, *timeline) {
+            Some(*timeline)
+        } else {
+            None
+        }
     }
 
     /// The last timeline that the promotion of a standby cluster has begun. Repeated rebuilds skip as many numbers, so a promotion can
@@ -120,7 +127,7 @@ impl History {
     pub fn step_over(&self, rebuilt: Epoch) -> Option<(Epoch, Epoch)> {
         let (child, fork) = self.steps.iter().find(|(epoch, _)| *epoch > rebuilt)?;
         let is_elected = rebuilt > Epoch(0) && !standby_cluster::is_promotion(rebuilt, *child);
-        (is_elected && self.has_since_promotion(*child)).then_some((fork.epoch, *child))
+        if is_elected && self.has_since_promotion(*child) { Some((fork.epoch, *child)) } else { None }
     }
 
     /// The history files to archive next, in any order. All must be archived before the following batch begins.
@@ -168,12 +175,15 @@ impl Ledger {
         size: u64,
         ledgers: impl IntoIterator<Item = &'a Ledger>,
     ) -> Ledger {
-        let (timeline, nonce) = (history.timeline, history.nonce);
+        let timeline = history.timeline;
+        let nonce = history.nonce;
         let mut merged = Ledger { timeline, nonce, histories: Epoch(1), ..Ledger::default() };
         // The first timeline has no history file.
         merged.accepted = Some(timeline).filter(|timeline| *timeline == Epoch(1));
         // The ledgers usually name the same timeline.
-        let (mut last, mut highest, promoted) = (None, None, history.last_promotion());
+        let mut last = None;
+        let mut highest = None;
+        let promoted = history.last_promotion();
         let replaced = restore::mark(view).map(|mark| mark.epoch).filter(|epoch| *epoch <= timeline);
         // A timeline that this history has left out proves nothing, because its leader has checked only the ancestors of that branch.
         let carried = |accepted: Epoch| {
@@ -206,7 +216,7 @@ impl Ledger {
             merged.histories = merged.histories.max(ledger.histories.min(filled));
             // The other site has archived the WAL between this cluster's demotion and its next promotion. A major upgrade
             // skips segment numbers.
-            let since = ledger.since.filter(|_| Some(common) >= promoted.max(replaced));
+            let since = if Some(common) >= promoted.max(replaced) { ledger.since } else { None };
             merged.since = merged.since.into_iter().chain(since).min();
         }
         // A restored or rebuilt store may not know a ledger's timeline. That must neither raise doubts about it nor end those about
@@ -225,7 +235,7 @@ impl Ledger {
         last: u64,
         skipped: &BTreeSet<u64>,
     ) {
-        let begin = history.begin(timeline).filter(|_| history.owner(last, size) == timeline);
+        let begin = if history.owner(last, size) == timeline { history.begin(timeline) } else { None };
         let Some(mut from) = begin.map(|begin| begin.0 / size) else { return };
         self.accept(history, size, timeline);
         self.since = Some(self.since.map_or(from, |since| since.min(from)));
@@ -258,8 +268,11 @@ impl Ledger {
     pub fn gaps(&self, held: &Segments) -> Segments {
         let end = self.segments.last().unwrap_or(0);
         let mut known = self.segments.clone();
-        held.ranges().for_each(|range| known.insert(range));
-        let (mut gaps, mut from) = (Segments::default(), self.since.unwrap_or(end));
+        for range in held.ranges() {
+            known.insert(range);
+        }
+        let mut gaps = Segments::default();
+        let mut from = self.since.unwrap_or(end);
         for range in known.ranges() {
             gaps.insert(from..range.start.min(end));
             from = from.max(range.end);

@@ -54,7 +54,10 @@ pub fn choose_by_site<'a>(
 ) -> Option<&'a str> {
     let is_local = |name: &str| sites.of(&me.into()).is_some_and(|site| sites.of(&name.into()) == Some(site));
     let local: Vec<_> = standbys.iter().copied().filter(|standby| is_local(standby.name)).collect();
-    choose(me, epoch, &local).or_else(|| choose(me, epoch, standbys).filter(|_| !is_local(leader)))
+    match choose(me, epoch, &local) {
+        None if !is_local(leader) => choose(me, epoch, standbys),
+        nearby => nearby,
+    }
 }
 
 #[cfg(test)]
@@ -62,7 +65,8 @@ mod tests {
     use super::*;
 
     fn standby(name: &str) -> Standby<'_> {
-        let (received, replayed) = (Lsn(REPLAY_LAG_BYTES_MAX + 1), Lsn(1));
+        let received = Lsn(REPLAY_LAG_BYTES_MAX + 1);
+        let replayed = Lsn(1);
         Standby { name, offers_clone: true, streaming: true, timeline: Epoch(3), received, replayed }
     }
 

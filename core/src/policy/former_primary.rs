@@ -25,7 +25,8 @@ impl Serving {
         if node.is_primary(now) {
             return Serving::Here;
         }
-        let (status, epoch) = (node.status(now), node.view().epoch());
+        let status = node.status(now);
+        let epoch = node.view().epoch();
         let activation = node.view().quorum_record.as_ref().filter(|record| record.epoch == epoch);
         let is_replaced = activation.is_some_and(|record| record.leader != node.config().me);
         let is_alive = !status.is_unlocked && (status.is_leader_current || status.is_streaming);

@@ -288,7 +288,10 @@ impl Controller {
 
     /// The time from which the primary can have the pooler's clients.
     fn serves_at(&self, member: &Member) -> Option<Time> {
-        let since = member.primary_since.filter(|_| !member.is_stopping)?;
+        let since = member.primary_since?;
+        if member.is_stopping {
+            return None;
+        }
         let noticed = self.failed_at.filter(|at| *at >= since).map(|at| at + CRASH_NOTICE);
         Some((since + self.options.resume_delay).max(noticed.unwrap_or(since)))
     }

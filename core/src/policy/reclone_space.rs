@@ -85,7 +85,9 @@ pub fn plan(volumes: &[Volume], copies: &[OldCopy<'_>], elsewhere: Option<u64>, 
     let is_shared = |volume: usize| copies.iter().any(|copy| on(copy, volume) > 0);
     let mut short: Vec<u64> =
         volumes.iter().enumerate().map(|(at, it)| if is_shared(at) { it.shortage() } else { 0 }).collect();
-    let (mut evacuate, mut delete, mut room) = (Vec::new(), Vec::new(), elsewhere);
+    let mut evacuate = Vec::new();
+    let mut delete = Vec::new();
+    let mut room = elsewhere;
     // The copies with unique transactions have the first claim to the other volume, and are the last to be deleted.
     for (moves, redundant) in [(true, false), (true, true), (false, true), (false, false)] {
         for (index, copy) in copies.iter().enumerate().filter(|(_, copy)| copy.is_redundant == redundant) {
@@ -101,7 +103,9 @@ pub fn plan(volumes: &[Volume], copies: &[OldCopy<'_>], elsewhere: Option<u64>, 
             } else {
                 continue;
             }
-            short.iter_mut().enumerate().for_each(|(at, short)| *short = short.saturating_sub(on(copy, at)));
+            for (at, short) in short.iter_mut().enumerate() {
+                *short = short.saturating_sub(on(copy, at));
+            }
         }
     }
     match short.iter().position(|short| *short > 0) {

@@ -72,8 +72,13 @@ mod tests {
             let member = Member { name: name.into(), copy: DataDirId(id), priority: 7, sync_priority: 1 };
             view.put(Record::Member(member), Revision(1));
         }
-        let (epoch, nonce, boot, machine) = (Epoch(1), Nonce(5), Incarnation(6), MachineId(7));
-        let (holder, ttl, suspect_after) = (Name::from("a"), FOREVER, Span::ZERO);
+        let epoch = Epoch(1);
+        let nonce = Nonce(5);
+        let boot = Incarnation(6);
+        let machine = MachineId(7);
+        let holder = Name::from("a");
+        let ttl = FOREVER;
+        let suspect_after = Span::ZERO;
         let lease = LeaseRecord { epoch, holder, boot, machine, nonce, ttl, suspect_after, released: None };
         view.put(Record::Lease(lease), Revision(1));
         let quorum = Quorum { members: [("b".into(), DataDirId(2))].into(), acks: 1 };

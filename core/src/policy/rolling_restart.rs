@@ -126,9 +126,9 @@ pub fn next_in_site<'a>(cluster: &Cluster<'a>, home: Option<Home<'_>>) -> Step<'
             Step::Wait(Obstacle::Replaying(standby.name))
         }
         Some(standby) => Step::Restart(standby.name),
-        None => match successor(cluster, home).filter(|_| cluster.switchover_helps && !primary_first) {
-            Some(successor) => Step::Switchover(successor.name),
-            None => Step::Restart(primary.name),
+        None => match successor(cluster, home) {
+            Some(successor) if cluster.switchover_helps && !primary_first => Step::Switchover(successor.name),
+            Some(_) | None => Step::Restart(primary.name),
         },
     }
 }
@@ -163,7 +163,11 @@ mod tests {
     use super::*;
 
     fn due(name: &str) -> Member<'_> {
-        let (available, due, knows_limits, may_acknowledge, listed) = (true, true, true, true, true);
+        let available = true;
+        let due = true;
+        let knows_limits = true;
+        let may_acknowledge = true;
+        let listed = true;
         Member {
             name,
             available,

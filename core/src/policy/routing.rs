@@ -169,11 +169,12 @@ impl Router {
         let (asked, now) = times;
         // A leader that was replaced in maintenance mode may still confirm itself, so only the store, if there is one, can
         // lower the epoch.
-        let may_lower = (!self.has_store && now < until).then_some(asked);
+        let may_lower = if !self.has_store && now < until { Some(asked) } else { None };
         let Some(leader) = self.consider(name, epoch, may_lower, now) else { return };
         // A confirmation that was requested after a release shows that the store was restored or the cluster replaced.
         leader.released_at.take_if(|released_at| *released_at < asked && now < until);
-        (leader.confirmed, leader.wal_end) = (Some((now, until)), end);
+        leader.confirmed = Some((now, until));
+        leader.wal_end = end;
         if now < until {
             leader.serving_since.get_or_insert(now);
         }
@@ -226,7 +227,8 @@ impl Router {
         let may_be_writable = |name| self.members.get(name).is_some_and(|member| member.led_at.is_some());
         let leader = self.leader.as_ref().filter(|it| it.released_at.is_none() && may_be_writable(&it.name));
         let Some(leader) = leader else { return Route::default() };
-        let (keep, until) = (Vec::from([leader.name.clone()]), leader.admits_until(now));
+        let keep = Vec::from([leader.name.clone()]);
+        let until = leader.admits_until(now);
         if now < until {
             Route { open: keep.clone(), until, keep }
         } else {
@@ -247,7 +249,8 @@ impl Router {
             route.keep.extend_from_slice(&to_leader.keep);
             let all_had_time = self.first_answer.is_none_or(|first| now >= first + SETTLE_TIME);
             if route.open.is_empty() && all_had_time {
-                (route.open, route.until) = (to_leader.open.clone(), to_leader.until);
+                route.open = to_leader.open.clone();
+                route.until = to_leader.until;
             }
         }
         route

@@ -90,7 +90,10 @@ impl ReplicationStall {
 
     /// If a reconnection is due, records it and returns the duration of the stall.
     pub fn take_retry(&mut self, now: Time) -> Option<Span> {
-        let since = self.since.filter(|_| self.streaming_since.is_none())?;
+        let since = self.since?;
+        if self.streaming_since.is_some() {
+            return None;
+        }
         if now.since(self.last_retry.unwrap_or(since)) < Self::RETRY_INTERVAL {
             return None;
         }
@@ -152,7 +155,8 @@ impl ReplayDelay {
     /// Records whether a delay is set, whether replay is waiting for it to pass, and the replay position.
     pub fn observe(&mut self, configured: bool, waiting: bool, replayed: Lsn) {
         let advanced = self.replayed.replace(replayed).is_some_and(|before| before != replayed);
-        (self.configured, self.has_local_wal) = (configured, configured && (waiting || advanced));
+        self.configured = configured;
+        self.has_local_wal = configured && (waiting || advanced);
     }
 
     /// Whether a delay is set.
@@ -170,7 +174,7 @@ impl ReplayDelay {
 /// hang detection is off, or the operation does not depend on a responsive server.
 pub fn hang_timeout(op: &Op, health_age: Span) -> Option<Span> {
     let depends_on_server = op.needs_running_server() || *op == Op::StartInPlace;
-    (depends_on_server && health_age > Span::ZERO).then_some(health_age)
+    if depends_on_server && health_age > Span::ZERO { Some(health_age) } else { None }
 }
 
 /// How long a test write may take during `op` before the storage counts as hung. An operation that flushes many buffers
@@ -276,7 +280,8 @@ mod tests {
     /// The seconds of the retries and of the warnings, for a standby that is probed once a second.
     fn seconds(streams: impl Fn(u64) -> bool) -> (Vec<u64>, Vec<u64>) {
         let mut stall = ReplicationStall::default();
-        let (mut retried, mut warned) = (Vec::new(), Vec::new());
+        let mut retried = Vec::new();
+        let mut warned = Vec::new();
         for second in 0..=70 {
             let now = Time(0) + Span::secs(second);
             stall.observe(&standby(streams(second)), now);
@@ -383,7 +388,8 @@ mod tests {
 
     #[test]
     fn a_stop_that_keeps_the_storage_busy_is_no_hang() {
-        let (age, busy) = (Span::secs(3), Span::secs(20));
+        let age = Span::secs(3);
+        let busy = Span::secs(20);
         assert!(write_timeout(&Op::Stop, age) > busy && write_timeout(&Op::Checkpoint, age) > busy);
         assert!(write_timeout(&Op::Promote, age) < busy);
         assert_eq!(write_timeout(&Op::Stop, Span::secs(60)), Span::secs(120), "never less than usual");

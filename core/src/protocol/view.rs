@@ -74,7 +74,11 @@ impl View {
     pub fn sync_role(&self, name: &Name) -> Option<SyncRole> {
         let quorum = &self.quorum_record.as_ref().filter(|record| record.quorum.acks > 0)?.quorum;
         let listed = quorum.members.get(name) == Some(&self.members.get(name)?.copy);
-        listed.then_some(if quorum.acks >= quorum.members.len() { SyncRole::Sync } else { SyncRole::Quorum })
+        if listed {
+            Some(if quorum.acks >= quorum.members.len() { SyncRole::Sync } else { SyncRole::Quorum })
+        } else {
+            None
+        }
     }
 
     /// The revision of a record, for use in a transaction's comparison; 0 if the record is absent.

@@ -58,7 +58,9 @@ pub trait StateVisitor {
 /// Visits a data directory's persistent state.
 pub fn visit_persistent_state(saved: &mut PersistentState, visitor: &mut dyn StateVisitor) {
     visitor.copy(&mut saved.copy);
-    saved.lineage.iter_mut().for_each(|(_, nonce)| visitor.nonce(nonce));
+    for (_, nonce) in &mut saved.lineage {
+        visitor.nonce(nonce);
+    }
 }
 
 /// Visits a view that several nodes may share. A view contains no host-specific values, so one visit serves
@@ -112,7 +114,9 @@ pub(crate) fn visit_heartbeat(heartbeat: &mut Heartbeat, _: &mut dyn StateVisito
 
 fn visit_quorum_record(record: &mut QuorumRecord, visitor: &mut dyn StateVisitor) {
     visitor.copy(&mut record.leader_copy);
-    record.quorum.members.values_mut().for_each(|data_dir| visitor.copy(data_dir));
+    for data_dir in record.quorum.members.values_mut() {
+        visitor.copy(data_dir);
+    }
 }
 
 fn visit_revision<T>(key: &Key, at: Option<&mut Versioned<T>>, visitor: &mut dyn StateVisitor) {
@@ -155,8 +159,12 @@ pub fn visit_record(record: &mut Record, visitor: &mut dyn StateVisitor) {
 /// Visits a request in flight.
 pub fn visit_request(request: &mut Request, visitor: &mut dyn StateVisitor) {
     if let Request::Transact(Txn { compare, put }) = request {
-        compare.iter_mut().for_each(|(key, revision)| visitor.revision(key, revision));
-        put.iter_mut().for_each(|record| visit_record(record, visitor));
+        for (key, revision) in compare.iter_mut() {
+            visitor.revision(key, revision);
+        }
+        for record in put.iter_mut() {
+            visit_record(record, visitor);
+        }
     }
 }
 
@@ -176,6 +184,8 @@ pub fn visit_response(response: &mut Response, visitor: &mut dyn StateVisitor) {
 pub fn visit_watch_event(event: &mut WatchEvent, visitor: &mut dyn StateVisitor) {
     if let WatchEvent::Changed(revision, records) = event {
         visitor.committed(revision);
-        records.iter_mut().for_each(|record| visit_record(record, visitor));
+        for record in records.iter_mut() {
+            visit_record(record, visitor);
+        }
     }
 }

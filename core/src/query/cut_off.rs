@@ -24,10 +24,12 @@ pub(crate) fn lifetime(state: &State) -> Span {
 
 /// When the next test write or query is due.
 pub(crate) fn next_round(state: &State) -> Option<Time> {
-    state
-        .options()
-        .cut_off_timeout
-        .filter(|_| state.config().failsafe && !state.store.is_standby_cluster())?;
+    if state.options().cut_off_timeout.is_none()
+        || !state.config().failsafe
+        || state.store.is_standby_cluster()
+    {
+        return None;
+    }
     Some(state.cut_off.next_round().max(state.store.changed_at() + DELAY))
 }
 
@@ -47,8 +49,11 @@ pub(crate) fn store_access(state: &State, now: Time) -> Option<StoreAccess> {
     });
     let is_able = state.config().priority > 0 && !state.local.is_disk_full();
     let may_lead = votes && is_able && (is_requested || !state.maintenance.is_requested());
-    (is_granting(state, now) && !state.store.is_stale() && !state.requests.is_exiting())
-        .then_some(StoreAccess { duration: now.since(since), votes, may_lead, is_requested })
+    if is_granting(state, now) && !state.store.is_stale() && !state.requests.is_exiting() {
+        Some(StoreAccess { duration: now.since(since), votes, may_lead, is_requested })
+    } else {
+        None
+    }
 }
 
 /// Whether this primary would hand over if its standbys reached the store. Failsafe mode alone does not show that it is cut off,
@@ -65,9 +70,13 @@ pub(crate) fn seeks_target(state: &State) -> bool {
 /// The standby to hand over to now. It must have the WAL that existed at the previous query, which rules out a stalled stream
 /// but not heavy writes. The shutdown sends it the rest.
 pub(crate) fn target(state: &State, now: Time) -> Option<Name> {
-    let timeout = state.options().cut_off_timeout.filter(|_| seeks_target(state))?;
+    let timeout = state.options().cut_off_timeout?;
+    if !seeks_target(state) {
+        return None;
+    }
     let Instance::Primary { followers, .. } = state.instance() else { return None };
-    let (config, end) = (state.config(), state.cut_off.previous_end()?);
+    let config = state.config();
+    let end = state.cut_off.previous_end()?;
     let answers = || state.cut_off.answers(now - lifetime(state));
     // An ordinary election must be possible too, in case the target misses the end of the WAL.
     if answers().filter(|(_, access)| access.votes).count() < state.store.quorum()?.seals_needed() {
@@ -75,14 +84,15 @@ pub(crate) fn target(state: &State, now: Time) -> Option<Name> {
     }
     // This member cannot follow the new primary, whose commits therefore depend on the others.
     let can_commit = |target: &Name| {
-        let others = answers().filter_map(|(name, _)| state.store.member(name).filter(|_| name != target));
+        let others =
+            answers().filter(|(name, _)| *name != target).filter_map(|(name, _)| state.store.member(name));
         !state.is_strict() || others.filter(|member| member.may_acknowledge()).count() >= config.acks
     };
     let ranks = answers().filter_map(|(name, access)| {
         let flushed = *followers.get(name).filter(|flushed| **flushed >= end)?;
         let is_due = access.is_requested || access.duration >= timeout;
         let rank = (access.is_requested, state.store.member(name)?.priority, is_due, flushed, Reverse(name));
-        (access.may_lead && can_commit(name)).then_some(rank)
+        if access.may_lead && can_commit(name) { Some(rank) } else { None }
     });
     ranks.max().and_then(|(_, _, is_due, _, Reverse(name))| is_due.then(|| name.clone()))
 }

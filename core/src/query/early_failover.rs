@@ -23,7 +23,7 @@ fn is_permitted(state: &State, record: &LeaseRecord) -> bool {
 pub(crate) fn start_time(state: &State, record: &LeaseRecord) -> Option<Time> {
     let suspected = state.election.is_leader_unresponsive() && is_permitted(state, record);
     let cooled_down = state.store.activated_at() + state.config().calm_after;
-    suspected.then(|| (state.store.changed_at() + record.suspect_after).max(cooled_down))
+    if suspected { Some((state.store.changed_at() + record.suspect_after).max(cooled_down)) } else { None }
 }
 
 /// The time from which the leader is probed: when its heartbeats have been missing for half the early failover timeout. Without
@@ -33,12 +33,16 @@ pub(crate) fn probe_time(state: &State) -> Option<Time> {
     let waits = state.election.wait_for_leader().is_some_and(|wait| wait.since < wait.until);
     let is_useful = is_permitted(state, record) || waits;
     let may_replace = (state.role.is_standby() || state.role.is_candidate()) && is_useful;
-    may_replace.then(|| state.store.changed_at() + Span(record.suspect_after.0 / 2))
+    if may_replace { Some(state.store.changed_at() + Span(record.suspect_after.0 / 2)) } else { None }
 }
 
 pub(crate) fn probe_target(state: &State, now: Time) -> Option<ProbeTarget> {
     let record = state.store.lease_record()?;
-    (now >= probe_time(state)?).then(|| ProbeTarget { epoch: record.epoch, holder: record.holder.clone() })
+    if now >= probe_time(state)? {
+        Some(ProbeTarget { epoch: record.epoch, holder: record.holder.clone() })
+    } else {
+        None
+    }
 }
 
 /// Whether this standby can be sure that the leader has not been replaced.
@@ -71,7 +75,8 @@ fn is_replaceable(state: &State) -> bool {
 
 /// The time until which this leader may report itself as primary. An early failover can come before the lease deadline.
 pub(crate) fn leader_until(state: &State) -> Option<Time> {
-    let (deadline, config) = (state.lease.deadline()?, state.config());
+    let deadline = state.lease.deadline()?;
+    let config = state.config();
     if !is_replaceable(state) {
         return Some(deadline);
     }
@@ -120,13 +125,16 @@ pub(crate) fn grant_timing(state: &State) -> Option<(Time, Span)> {
     // Turning synchronous mode on can shorten the heartbeat interval. Count from that moment at the earliest,
     // so that the last heartbeat before it does not appear overdue.
     let since = lease::confirmed_at(state)?.max(state.settings.synchronous_since().unwrap_or_default());
-    useful.then_some((since + interval, interval))
+    if useful { Some((since + interval, interval)) } else { None }
 }
 
 /// The failsafe request to send while heartbeats are unconfirmed. It goes to all members, not only the needed ones, because
 /// a member that knows the leader to be alive also refuses a manual failover.
 pub(crate) fn failsafe_request(state: &State, now: Time) -> Option<FailsafeRequest> {
-    let lease = state.lease.get().filter(|_| failsafe::accepts_grants(state))?;
+    let lease = state.lease.get()?;
+    if !failsafe::accepts_grants(state) {
+        return None;
+    }
     let (overdue, interval) = grant_timing(state)?;
     if !failsafe::is_active(state) && now < overdue {
         return None;
@@ -139,5 +147,9 @@ pub(crate) fn failsafe_request(state: &State, now: Time) -> Option<FailsafeReque
     let others = state.store.view().members.keys().filter(|name| *name != state.me() && due(name));
     let members: Vec<_> = others.cloned().collect();
     let end = lease::wal_end_to_publish(state, lease.epoch, false);
-    (!members.is_empty()).then_some(FailsafeRequest { epoch: lease.epoch, nonce: lease.nonce, end, members })
+    if members.is_empty() {
+        None
+    } else {
+        Some(FailsafeRequest { epoch: lease.epoch, nonce: lease.nonce, end, members })
+    }
 }

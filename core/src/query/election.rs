@@ -26,8 +26,9 @@ pub(crate) fn eligibility(state: &State) -> Option<(Eligibility, Time)> {
         return None;
     }
     // The backoff delays neither a manual failover nor a WAL seal that other candidates may need.
-    let backoff = state.election.backoff_until().filter(|_| !manual && grounds != Eligibility::Sealed);
-    let waits = state.election.wait_for_leader().filter(|_| !manual).map(|wait| wait.until);
+    let backoff =
+        if !manual && grounds != Eligibility::Sealed { state.election.backoff_until() } else { None };
+    let waits = if manual { None } else { state.election.wait_for_leader().map(|wait| wait.until) };
     let from = from.max(backoff.unwrap_or_default()).max(waits.unwrap_or_default());
     Some((grounds, from.max(lease::granted_until(state))))
 }
@@ -62,19 +63,20 @@ pub(crate) fn base_eligibility(state: &State) -> Option<(Eligibility, Time)> {
     if rollback::is_reverted(state) {
         return None;
     }
-    let (record, active) = (state.store.lease_record()?, state.store.quorum_record()?);
+    let record = state.store.lease_record()?;
+    let active = state.store.quorum_record()?;
     let rolled_back = record.epoch < state.local.highest_epoch() || state.store.reported_rollback().is_some();
     let known = lineage::is_known(state.local.persistent(), data) && !state.local.is_manually_promoted();
     if rolled_back || !known {
         return None;
     }
     let manual = operator::is_loss_accepted(state, record.epoch);
-    let (listed, synchronous) =
-        (active.quorum.lists(state.me(), state.local.data_dir()), active.quorum.acks > 0);
+    let listed = active.quorum.lists(state.me(), state.local.data_dir());
+    let synchronous = active.quorum.acks > 0;
     let disk_full = state.local.is_disk_full() && active.leader != *state.me() && !manual;
     if state.store.is_standby_cluster() {
         let excluded = state.config().priority == 0 || disk_full;
-        return standby_eligibility(state, record, data.position, manual).filter(|_| !excluded);
+        return if excluded { None } else { standby_eligibility(state, record, data.position, manual) };
     }
     if state.config().priority == 0 || disk_full {
         // This member will not be promoted, but other candidates may need its WAL seal.
@@ -108,8 +110,11 @@ pub(crate) fn base_eligibility(state: &State) -> Option<(Eligibility, Time)> {
         return ((listed || led) && is_in_active_history(state, data))
             .then(|| (Eligibility::Sealed, seal_time(state, record)));
     }
-    ((listed || led || newer) && is_in_active_history(state, data))
-        .then(|| (Eligibility::Listed, failover_time(state, record)))
+    if (listed || led || newer) && is_in_active_history(state, data) {
+        Some((Eligibility::Listed, failover_time(state, record)))
+    } else {
+        None
+    }
 }
 
 /// Whether a local timeline is the one that the store records under its number.
@@ -125,12 +130,15 @@ fn standby_eligibility(
     position: Position,
     manual: bool,
 ) -> Option<(Eligibility, Time)> {
-    let (active, data_dir) = (state.store.quorum_record()?, state.local.data_dir());
+    let active = state.store.quorum_record()?;
+    let data_dir = state.local.data_dir();
     let listed = active.quorum.lists(state.me(), data_dir);
     let led = active.leader == *state.me() && active.leader_copy == data_dir;
     let complete =
         record.released.as_ref().filter(|released| released.end.is_some_and(|end| position.lsn >= end));
-    if let Some(released) = complete.filter(|_| listed) {
+    if let Some(released) = complete
+        && listed
+    {
         Some((Eligibility::HandedOver, handover_turn(state, released)))
     } else if led && lease::lag(state, position) <= state.config().lag_bytes_max
         || standby_cluster::is_sole_member(state)
@@ -139,17 +147,17 @@ fn standby_eligibility(
     } else if manual {
         Some((Eligibility::Consented, manual_failover_time(state, record)))
     } else {
-        (listed || led).then(|| (Eligibility::Listed, failover_time(state, record)))
+        if listed || led { Some((Eligibility::Listed, failover_time(state, record))) } else { None }
     }
 }
 
 /// The position by which candidates are compared. It excludes WAL of epochs that were never activated, because no client
 /// has seen that WAL.
 pub(crate) fn comparable_position(state: &State, data: &Data) -> Position {
-    inactive_timelines(state, data)
-        .next()
-        .filter(|_| !state.store.is_standby_cluster())
-        .map_or(data.position, |(_, fork)| *fork)
+    match inactive_timelines(state, data).next() {
+        Some((_, fork)) if !state.store.is_standby_cluster() => *fork,
+        Some(_) | None => data.position,
+    }
 }
 
 /// The timelines of a data directory after the last activated epoch, with their switch points.
@@ -161,7 +169,8 @@ fn inactive_timelines<'a>(state: &State, data: &'a Data) -> impl Iterator<Item =
 /// Whether a data directory belongs to the history of the last activated epoch. Later timelines from failed promotions are
 /// allowed, because no other member may be able to lead.
 pub(crate) fn is_in_active_history(state: &State, data: &Data) -> bool {
-    let (view, persistent) = (state.store.view(), state.local.persistent());
+    let view = state.store.view();
+    let persistent = state.local.persistent();
     let active_part = Data { position: comparable_position(state, data), ..data.clone() };
     inactive_timelines(state, data).all(|(epoch, _)| was_elected(state, *epoch))
         && lineage::contains(view, state.store.active_epoch(), persistent, &active_part) == Some(true)
@@ -188,7 +197,7 @@ fn handover_time(state: &State, record: &LeaseRecord, position: Position) -> Opt
     if !state.local.lineage_ends_with(record.epoch, record.nonce) {
         return None;
     }
-    (position >= end).then(|| handover_turn(state, released))
+    if position >= end { Some(handover_turn(state, released)) } else { None }
 }
 
 fn handover_turn(state: &State, released: &Released) -> Time {
@@ -243,9 +252,10 @@ fn manual_failover_time(state: &State, record: &LeaseRecord) -> Time {
 fn seal_time(state: &State, record: &LeaseRecord) -> Time {
     let expired = failover_time(state, record);
     // The old primary must be fenced before the store describes a standby cluster.
-    early_failover::start_time(state, record)
-        .filter(|_| !state.options().standby_cluster)
-        .map_or(expired, |early| early.min(expired))
+    match early_failover::start_time(state, record) {
+        Some(early) if !state.options().standby_cluster => early.min(expired),
+        Some(_) | None => expired,
+    }
 }
 
 /// The time at which `turns` preferred members have had their chance to claim a released lease.

@@ -35,7 +35,8 @@ pub(crate) fn accepts_grants(state: &State) -> bool {
 /// The members whose unexpired grants keep this leader in failsafe mode.
 pub(crate) fn grantors(state: &State, now: Time) -> impl Iterator<Item = &Name> {
     let duration = state.config().lease_duration();
-    let grants = state.lease.get().filter(|_| is_active(state)).into_iter().flat_map(|lease| lease.grants());
+    let lease = if is_active(state) { state.lease.get() } else { None };
+    let grants = lease.into_iter().flat_map(|lease| lease.grants());
     grants.filter(move |(_, asked)| now < **asked + duration).map(|(name, _)| name)
 }
 
@@ -54,7 +55,8 @@ pub(crate) fn covered_until(state: &State) -> Option<Time> {
 fn covered(state: &State, times: &BTreeMap<Name, Time>, alone: Time) -> Option<Time> {
     // The record of a manual failover can have this leader's epoch, and a stale view can have it without the new lease.
     let record = state.store.quorum_record().filter(|record| record.leader == *state.me())?;
-    let (lease, stored) = (state.lease.get()?, &record.quorum);
+    let lease = state.lease.get()?;
+    let stored = &record.quorum;
     let covered = |quorum: &Quorum| {
         let mut asked: Vec<_> = quorum.members.keys().filter_map(|name| times.get(name)).collect();
         asked.sort_unstable();
@@ -64,7 +66,7 @@ fn covered(state: &State, times: &BTreeMap<Name, Time>, alone: Time) -> Option<T
         }
     };
     let each = lease.unconfirmed_quorums().chain([stored]).map(covered);
-    each.min().flatten().filter(|_| state.store.active_epoch() == lease.epoch)
+    if state.store.active_epoch() == lease.epoch { each.min().flatten() } else { None }
 }
 
 pub(crate) fn needs_grants(state: &State) -> bool {
@@ -76,22 +78,30 @@ pub(crate) fn needs_grants(state: &State) -> bool {
 pub(crate) fn entry_without_grants(state: &State) -> Option<Time> {
     let overdue = state.lease.in_flight()?.sent + HEARTBEAT_OVERDUE;
     let applies = state.config().failsafe && state.config().store_timeout > HEARTBEAT_OVERDUE;
-    (applies && !is_active(state) && !needs_grants(state)).then_some(overdue)
+    if applies && !is_active(state) && !needs_grants(state) { Some(overdue) } else { None }
 }
 
 /// The time after which the leader asks a member to renew its grant, given the heartbeat interval. It is slightly longer than
 /// that interval, so that no request is sent in normal operation.
 pub(crate) fn request_interval(state: &State, heartbeat_interval: Span) -> Span {
     let interval = Span(heartbeat_interval.0 * 5 / 4);
-    state.options().retry_timeout.filter(|_| is_active(state)).map_or(interval, |limit| interval.min(limit))
+    match state.options().retry_timeout {
+        Some(limit) if is_active(state) => interval.min(limit),
+        Some(_) | None => interval,
+    }
 }
 
 /// The time at which a leader in failsafe mode demotes itself, because the renewal of a grant that it needs has been failing for
 /// `retry_timeout`. This limits the writes that an isolated primary accepts and that a failover may discard.
 pub(crate) fn retry_deadline(state: &State) -> Option<Time> {
-    let timeout =
-        state.options().retry_timeout.filter(|_| is_active(state) && state.lease.has_unconfirmed())?;
-    let since = lease::confirmed_at(state).filter(|_| needs_grants(state))?;
+    let timeout = state.options().retry_timeout?;
+    if !is_active(state) || !state.lease.has_unconfirmed() {
+        return None;
+    }
+    let since = lease::confirmed_at(state)?;
+    if !needs_grants(state) {
+        return None;
+    }
     let due = since + request_interval(state, state.config().heartbeat_interval);
     // Before failsafe mode, grants are renewed less often, so the renewal of an older one is requested only when that mode begins.
     Some(state.lease.get()?.failsafe_began().map_or(due, |began| due.max(began)) + timeout)

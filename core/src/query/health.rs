@@ -22,8 +22,11 @@ pub(crate) fn hang_deadline(state: &State) -> Option<Time> {
         Some(Op::StartInPlace) => config.start_timeout,
         None | Some(_) => return None,
     };
-    (config.health_age > Span::ZERO && !state.lease.is_suspended())
-        .then(|| state.health.last_healthy() + timeout)
+    if config.health_age > Span::ZERO && !state.lease.is_suspended() {
+        Some(state.health.last_healthy() + timeout)
+    } else {
+        None
+    }
 }
 
 /// Whether this leader's server shows no sign of working, even if it answers the agent.

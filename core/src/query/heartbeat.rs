@@ -14,7 +14,10 @@ use alloc::vec::Vec;
 
 pub(crate) fn due_records(state: &State, now: Time) -> Vec<Record> {
     let mut records = Vec::new();
-    let Some(epoch) = state.lease.epoch().filter(|_| !state.lease.is_suspended()) else { return records };
+    let Some(epoch) = state.lease.epoch() else { return records };
+    if state.lease.is_suspended() {
+        return records;
+    }
     if let Some(reason) = state.role.demotion_reason() {
         records.extend(release(state, reason).or_else(|| maintenance::due_record(state)).map(Record::Lease));
         return records;
@@ -68,14 +71,19 @@ pub(crate) fn own_switch_point(state: &State) -> Option<Position> {
     let (Instance::Primary { data, .. }, Some(epoch)) = (state.instance(), state.lease.epoch()) else {
         return None;
     };
-    (data.position.epoch == epoch).then(|| data.forks.get(&epoch).copied().unwrap_or_default())
+    if data.position.epoch == epoch {
+        Some(data.forks.get(&epoch).copied().unwrap_or_default())
+    } else {
+        None
+    }
 }
 
 /// The next records for the timelines of a restored backup. They are written in batches, because etcd limits the size of a
 /// transaction.
 fn due_ancestor_records(state: &State) -> impl Iterator<Item = Record> {
     const BATCH: usize = 32;
-    let (view, saved) = (state.store.view(), state.local.persistent());
+    let view = state.store.view();
+    let saved = state.local.persistent();
     let missing = state.local.data().map(|data| adopt::missing_ancestors(view, saved, data));
     missing.into_iter().flatten().take(BATCH).map(Record::Epoch)
 }
@@ -123,7 +131,11 @@ fn with_checkpoint(state: &State, record: EpochRecord, now: Time) -> EpochRecord
 
 fn refused_switchover(state: &State) -> Option<Record> {
     let refused = state.role.refused_switchover()?;
-    (switchover::request(state)?.to == refused.to).then(|| Record::Switchover(refused.clone()))
+    if switchover::request(state)?.to == refused.to {
+        Some(Record::Switchover(refused.clone()))
+    } else {
+        None
+    }
 }
 
 /// The record that releases the lease, once no PostgreSQL process is left.

@@ -33,7 +33,11 @@ fn lacks_record(own: Lsn, flushed: Lsn) -> bool {
 /// The position that the synchronous standbys are known to have flushed, if WAL that ends at `own` falls short of it.
 pub(crate) fn missing_replicated(state: &State, own: Position) -> Option<Lsn> {
     let replicated = state.store.heartbeat()?.replicated;
-    (state.store.has_synchronous_quorum() && lacks_record(own.lsn, replicated)).then_some(replicated)
+    if state.store.has_synchronous_quorum() && lacks_record(own.lsn, replicated) {
+        Some(replicated)
+    } else {
+        None
+    }
 }
 
 /// A position that the last leader has flushed, if that is this member and its WAL ends earlier, at `own`.
@@ -74,7 +78,7 @@ fn seals_beyond(state: &State, own: Position) -> impl Iterator<Item = &WalSeal> 
             && ranking::is_current(state, seal)
             && seal.position.epoch == state.store.active_epoch()
             && has_written_timeline(state);
-        (is_evidence && lacks_record(own.lsn, seal.position.lsn)).then_some(&*seal.value)
+        if is_evidence && lacks_record(own.lsn, seal.position.lsn) { Some(&*seal.value) } else { None }
     })
 }
 
@@ -120,7 +124,7 @@ pub(crate) fn lost_by_leader(state: &State, data: &Data) -> Option<Position> {
         child.holder == *writer && child.fork.is_some_and(|fork| fork.epoch == from.epoch && fork <= from)
     };
     let mut continuations = view.epochs.values().filter(|child| is_continuation(child));
-    continuations.any(|child| has_had_followers(view, child.epoch)).then_some(from)
+    if continuations.any(|child| has_had_followers(view, child.epoch)) { Some(from) } else { None }
 }
 
 /// Whether `epoch` leads to the present one, or to one that members could rewind to before a forced failover abandoned it.

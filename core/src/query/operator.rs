@@ -11,10 +11,12 @@ use crate::state::requests::{AcceptedLoss, LeaderChange};
 use crate::types::Epoch;
 
 pub(crate) fn needs_operator(state: &State) -> Option<NeedsOperator> {
-    let promoted = state.local.is_manually_promoted().then_some(NeedsOperator::PromotedByHand);
-    let leader_missing = state.maintenance.is_leader_missing().then_some(NeedsOperator::Deserted);
+    let promoted =
+        if state.local.is_manually_promoted() { Some(NeedsOperator::PromotedByHand) } else { None };
+    let leader_missing =
+        if state.maintenance.is_leader_missing() { Some(NeedsOperator::Deserted) } else { None };
     // A stale view can have a new leader's epoch record without its lease record.
-    let rollback = state.store.reported_rollback().filter(|_| !state.store.is_stale());
+    let rollback = if state.store.is_stale() { None } else { state.store.reported_rollback() };
     state.role.halted().or(rollback).or(promoted).or(leader_missing)
 }
 
@@ -34,7 +36,7 @@ pub(crate) fn failover_obstacle(state: &State) -> Option<Obstacle> {
             let persistent = state.local.persistent();
             let known = lineage::is_known(persistent, data)
                 && lineage::rewind_distinguishes(state.store.view(), persistent);
-            (!known).then_some(Obstacle::UnknownHistory)
+            if known { None } else { Some(Obstacle::UnknownHistory) }
         }
     }
 }
@@ -54,7 +56,11 @@ pub(crate) fn has_leader_advanced(state: &State, change: &LeaderChange) -> bool 
     // A leader that kills its hung server publishes the final end of the WAL, which is no sign of new writes.
     let released = state.store.lease_record().and_then(|record| record.released.as_ref());
     let killed = released.is_some_and(|released| released.end.is_none());
-    let end = (state.store.epoch() == change.epoch && !killed).then(|| lease::published_wal_end(state));
+    let end = if state.store.epoch() == change.epoch && !killed {
+        Some(lease::published_wal_end(state))
+    } else {
+        None
+    };
     let is_alive = |accepted: &AcceptedLoss| {
         state.store.lease_never_expires() && state.store.revision(&Key::Heartbeat) > accepted.heartbeat
     };

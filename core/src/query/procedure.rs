@@ -45,7 +45,8 @@ pub(crate) fn has_copy(state: &State) -> bool {
 
 /// The state with which this member installs its copy.
 pub(crate) fn restored_state(state: &State) -> Option<PersistentState> {
-    let (view, mark) = (state.store.view(), restore::mark(state.store.view())?);
+    let view = state.store.view();
+    let mark = restore::mark(state.store.view())?;
     Some(PersistentState {
         copy: restore::awaited_copy(view, state.me())?,
         lineage: lineage::path(view, mark.epoch)?,

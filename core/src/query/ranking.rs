@@ -32,8 +32,9 @@ fn rank<'a>(state: &State, seal: &'a WalSeal) -> (Position, Preference, Reverse<
 
 /// A member's seal, if it was given for this election and this data directory.
 fn seal_of<'a>(state: &'a State, name: &Name, data_dir: DataDirId) -> Option<&'a Versioned<WalSeal>> {
-    let (seal, record) = (state.store.seal(name)?, state.store.lease_record()?);
-    (seal.held && seal.epoch == record.epoch && seal.copy == data_dir).then_some(seal)
+    let seal = state.store.seal(name)?;
+    let record = state.store.lease_record()?;
+    if seal.held && seal.epoch == record.epoch && seal.copy == data_dir { Some(seal) } else { None }
 }
 
 /// Whether a seal is recent enough. In synchronous mode, a seal older than the quorum record says nothing about the commits
@@ -66,7 +67,7 @@ pub(crate) fn electors(state: &State) -> Option<Vec<(Key, Revision)>> {
     let is_unlisted = !electors.contains(state.me());
     let keys = keys.chain(is_unlisted.then(|| Key::WalSeal(state.me().clone())));
     let revisions = keys.map(|key| (key.clone(), state.store.revision(&key))).collect();
-    (electors.len() >= quorum.seals_needed()).then_some(revisions)
+    if electors.len() >= quorum.seals_needed() { Some(revisions) } else { None }
 }
 
 /// This member's seal, if it counts in this election. The last leader has one if it has lost WAL.
@@ -156,7 +157,10 @@ pub(crate) fn handover_delay(state: &State, successor: Option<&Name>) -> Span {
 fn backlog_delay(state: &State, candidate: &Candidate) -> Span {
     let faster_rival =
         state.election.successor_seen().is_some_and(|asked| candidate.since() < asked + ANSWER_LIFETIME);
-    let Some(own) = state.store.seal(state.me()).filter(|_| faster_rival) else { return Span::ZERO };
+    let Some(own) = state.store.seal(state.me()) else { return Span::ZERO };
+    if !faster_rival {
+        return Span::ZERO;
+    }
     let (position, priority, _) = rank(state, own);
     let ranks = rivals(state).map(|rival| rank(state, rival));
     match ranks.filter(|rank| (rank.0, rank.1) == (position, priority)).count() as u64 {

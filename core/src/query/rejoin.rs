@@ -14,7 +14,11 @@ pub(crate) fn upstream(state: &State) -> Option<Name> {
     let usable = record.released.is_none() && record.holder != *state.me();
     let published = state.store.is_standby_cluster() || lineage::has_path(state.store.view(), record.epoch);
     let verified = published && state.store.reported_rollback().is_none();
-    (usable && verified && record.epoch >= state.local.highest_epoch()).then(|| record.holder.clone())
+    if usable && verified && record.epoch >= state.local.highest_epoch() {
+        Some(record.holder.clone())
+    } else {
+        None
+    }
 }
 
 /// The upstream and its epoch, if its lease has not expired.
@@ -39,7 +43,7 @@ pub(crate) fn can_follow(state: &State, data: &Data) -> Option<bool> {
 /// Whether the data directory has diverged or was promoted manually, and a live leader can repair it. Without a live leader it
 /// is left untouched, because it may be the last one that can lead.
 pub(crate) fn needs_repair(state: &State, now: Time, data: &Data) -> bool {
-    let follows = can_follow(state, data).filter(|_| live_upstream(state, now).is_some());
+    let follows = if live_upstream(state, now).is_some() { can_follow(state, data) } else { None };
     follows.is_some_and(|follows| !follows || state.local.is_manually_promoted())
 }
 
@@ -48,18 +52,18 @@ pub(crate) fn needs_repair(state: &State, now: Time, data: &Data) -> bool {
 pub(crate) fn kept_wal(state: &State, now: Time) -> Option<KeptWal> {
     // Nonces do not identify the timelines of another site, so only the agent can find where this WAL begins.
     let demoted = |data| {
-        standby_cluster::may_have_unique_commits(state, data).then_some(KeptWal {
-            from: None,
-            end: data.position,
-            cause: KeptFor::Demotion,
-        })
+        if standby_cluster::may_have_unique_commits(state, data) {
+            Some(KeptWal { from: None, end: data.position, cause: KeptFor::Demotion })
+        } else {
+            None
+        }
     };
     let restored = |data: &Data| {
-        rollback::is_store_restored(state).then(|| KeptWal {
-            from: divergence(state),
-            end: data.position,
-            cause: KeptFor::Recovery,
-        })
+        if rollback::is_store_restored(state) {
+            Some(KeptWal { from: divergence(state), end: data.position, cause: KeptFor::Recovery })
+        } else {
+            None
+        }
     };
     let lost = |data: &Data| {
         let from = lost_wal::lost_by_leader(state, data)?;
@@ -80,11 +84,12 @@ pub(crate) fn kept_wal(state: &State, now: Time) -> Option<KeptWal> {
     let is_examined = |(from, end)| end == wal.end && wal.from.is_none_or(|known| known == from);
     let has_no_commit =
         state.host.findings().commit_free_wal.or(state.options().commit_free_wal).is_some_and(is_examined);
-    (!has_no_commit && !is_reclone_due(state, now)).then_some(wal)
+    if !has_no_commit && !is_reclone_due(state, now) { Some(wal) } else { None }
 }
 
 pub(crate) fn may_rewind(state: &State, data: &Data) -> bool {
-    let (view, persistent) = (state.store.view(), state.local.persistent());
+    let view = state.store.view();
+    let persistent = state.local.persistent();
     let finds_divergence = lineage::rewind_finds_divergence(view, view.epoch(), persistent, data);
     state.config().rewind
         && !state.local.is_unrewindable()
@@ -102,7 +107,8 @@ pub(crate) fn is_reclone_due(state: &State, now: Time) -> bool {
 
 /// The position at which the local WAL diverges from the current epoch's history, if it does.
 pub(crate) fn divergence(state: &State) -> Option<Position> {
-    let (data, record) = (state.local.data()?, state.store.lease_record()?);
+    let data = state.local.data()?;
+    let record = state.store.lease_record()?;
     let point = lineage::divergence_point(state.store.view(), record.epoch, state.local.persistent(), data);
     point.filter(|point| *point < data.position && !state.store.is_standby_cluster())
 }

@@ -36,7 +36,7 @@ pub(crate) fn missing(state: &State) -> Vec<&Name> {
         named.push((&record.leader, &record.leader_copy));
     }
     // A member that was ahead in the election needs a rewind, which waits for the activation.
-    let fork = data.forks.get(&data.position.epoch).filter(|_| record.epoch < data.position.epoch);
+    let fork = if record.epoch < data.position.epoch { data.forks.get(&data.position.epoch) } else { None };
     let has_diverged = |name: &Name| {
         state.store.seal(name).zip(fork).is_some_and(|(seal, fork)| seal.held && seal.position > *fork)
     };

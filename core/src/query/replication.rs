@@ -49,20 +49,25 @@ fn verified(state: &State) -> Option<&VerifiedSetting> {
 /// are rejected. This matters only in strict mode; otherwise a new primary continues without standbys.
 pub(crate) fn promoted_from(state: &State) -> Option<(Name, DataDirId)> {
     let Instance::Primary { data, acks, .. } = state.instance() else { return None };
-    let (record, fork) = (state.store.quorum_record()?, data.forks.get(&state.lease.epoch()?)?);
+    let record = state.store.quorum_record()?;
+    let fork = data.forks.get(&state.lease.epoch()?)?;
     let nonce = state.store.view().epochs.get(&record.epoch)?.nonce;
     // WAL of a later epoch, which was never activated, is not on the last active leader.
     let same_history =
         fork.epoch == record.epoch && state.local.persistent().lineage.contains(&(record.epoch, nonce));
     let leader = strict_leader(state).or_else(|| state.lease.get()?.replaced_leader().cloned());
-    leader.filter(|_| state.is_strict() && *acks == SyncStandbys::block_commits() && same_history)
+    if state.is_strict() && *acks == SyncStandbys::block_commits() && same_history { leader } else { None }
 }
 
 /// The leader of the quorum record with its data directory, if this member is its synchronous standby in strict mode.
 pub(crate) fn strict_leader(state: &State) -> Option<(Name, DataDirId)> {
     let record = state.store.quorum_record()?;
     let was_synchronous = record.quorum.acks > 0 && record.quorum.lists(state.me(), state.local.data_dir());
-    (state.is_strict() && was_synchronous).then(|| (record.leader.clone(), record.leader_copy))
+    if state.is_strict() && was_synchronous {
+        Some((record.leader.clone(), record.leader_copy))
+    } else {
+        None
+    }
 }
 
 /// The member that [`promoted_from`] found, until it is re-cloned or rewound, or the setting changes.
@@ -110,7 +115,7 @@ fn wanted_quorum(state: &State, now: Time) -> Quorum {
     let Instance::Primary { followers, .. } = state.instance() else { return Quorum::default() };
     let config = state.config();
     let active = state.lease.epoch() == Some(state.store.active_epoch());
-    let expected = state.store.quorum().filter(|_| active && now < grace_period_end(state));
+    let expected = if active && now < grace_period_end(state) { state.store.quorum() } else { None };
     let kept = if active { remote_standbys::kept(state, now) } else { Vec::new() };
     let is_present = |member: &Member| {
         followers.contains_key(&member.name)
@@ -129,7 +134,9 @@ fn wanted_quorum(state: &State, now: Time) -> Quorum {
         let lags =
             |member: &Member| config.chosen && followers.contains_key(&member.name) && lags(state, member);
         let chosen = sites::choose(state, home, &usable, lags);
-        local = sites::local_successor(state, home, &usable, &chosen).filter(|_| active);
+        if active {
+            local = sites::local_successor(state, home, &usable, &chosen);
+        }
         usable = chosen;
     }
     // Before activation any standby counts, so that the first one to connect ends the outage.
@@ -171,7 +178,8 @@ fn selection_order(state: &State, member: &Member) -> (bool, Reverse<u32>, bool,
 /// Whether a standby exceeds `maximum_lag_on_syncnode`, or is neither connected nor synchronous.
 fn lags(state: &State, member: &Member) -> bool {
     let Instance::Primary { acks, followers, .. } = state.instance() else { return false };
-    let (current, lag_max) = (acks.members.contains(&member.name), state.config().sync_lag_max);
+    let current = acks.members.contains(&member.name);
+    let lag_max = state.config().sync_lag_max;
     // A standby that is not synchronous yet must be within half the lag limit, so that one near the limit is
     // not repeatedly added and removed.
     let limit = if current { lag_max } else { lag_max / 2 };
@@ -196,7 +204,8 @@ fn asynchronous_quorum(state: &State, epoch: Epoch, now: Time) -> Quorum {
     let streaming =
         complete.filter_map(|(name, _)| state.store.member(name)).filter(|member| member.priority > 0);
     let mut members = with_data_dirs(streaming.map(|member| &**member));
-    let (forget_after, others_stream) = (state.config().forget_after, !members.is_empty());
+    let forget_after = state.config().forget_after;
+    let others_stream = !members.is_empty();
     let forgotten = |name: &Name| {
         others_stream
             && forget_after > Span::ZERO
@@ -224,7 +233,7 @@ pub(crate) fn due_quorum_record(state: &State, epoch: Epoch, now: Time) -> Optio
     // An exiting leader must not leave the cluster without an electable member.
     let strands_cluster = state.requests.is_exiting() && record.quorum.members.is_empty();
     let stored = state.store.quorum_record().is_some_and(|stored| *stored.value == record);
-    (!stored && !strands_cluster).then_some(record)
+    if !stored && !strands_cluster { Some(record) } else { None }
 }
 
 fn due_synchronous_quorum(state: &State, epoch: Epoch, now: Time) -> Option<Quorum> {
@@ -240,7 +249,8 @@ fn due_synchronous_quorum(state: &State, epoch: Epoch, now: Time) -> Option<Quor
     if lacks_initial_setting(state) || lost_wal::missing_sealed(state).is_some() {
         return None;
     }
-    let (config, wanted) = (state.config(), wanted_quorum(state, now));
+    let config = state.config();
+    let wanted = wanted_quorum(state, now);
     let stays_in_site = sites::own_home(state).is_some_and(|home| !home.survives_loss(&wanted));
     if stays_in_site && remote_standbys::delay_activation(state, now) {
         return None;
@@ -273,7 +283,7 @@ fn next_step(state: &State, now: Time) -> Option<Step> {
     step_from(state, acks, stored, now).or_else(|| {
         // In strict mode with too few standbys, an asynchronous quorum must not let any of them be elected.
         let wanted = (!stored.is_lossless()).then(|| wanted_quorum(state, now))?;
-        (wanted.members.len() < wanted.acks).then(|| Step::Store(Quorum::default()))
+        if wanted.members.len() < wanted.acks { Some(Step::Store(Quorum::default())) } else { None }
     })
 }
 

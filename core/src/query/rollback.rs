@@ -11,7 +11,10 @@ const REWRITE_INTERVAL: Span = Span::secs(5);
 
 /// The leader's unchanged epoch record, if a heartbeat with these `records` and this `end` of the WAL must rewrite it.
 pub(crate) fn due_rewrite(state: &State, now: Time, records: &[Record], end: Lsn) -> Option<Record> {
-    let epoch = state.lease.epoch().filter(|_| !state.lease.is_standby())?;
+    let epoch = state.lease.epoch()?;
+    if state.lease.is_standby() {
+        return None;
+    }
     let writes = |key: Key| records.iter().any(|record| record.key() == key);
     let has_new_wal =
         state.rollback.rewritten().is_none_or(|(at, known)| known != end && now >= at + REWRITE_INTERVAL);
@@ -28,19 +31,21 @@ pub(crate) fn due_rewrite(state: &State, now: Time, records: &[Record], end: Lsn
 pub(crate) fn seen(state: &State) -> Option<LastSeen> {
     let epoch = state.store.quorum_record()?.epoch;
     let record = state.store.view().epochs.get(&epoch).filter(|it| !it.holder.as_str().is_empty())?;
-    let (data_dir, nonce, revision) = (state.local.data_dir(), record.nonce, record.revision);
+    let data_dir = state.local.data_dir();
+    let nonce = record.nonce;
+    let revision = record.revision;
     let has_joined = state.local.persistent().lineage.iter().rev().any(|it| *it == (epoch, nonce));
-    (has_joined && record.fork.is_some() && state.role.halted().is_none()).then_some(LastSeen {
-        data_dir,
-        epoch,
-        nonce,
-        revision,
-    })
+    if has_joined && record.fork.is_some() && state.role.halted().is_none() {
+        Some(LastSeen { data_dir, epoch, nonce, revision })
+    } else {
+        None
+    }
 }
 
 /// Whether the store has lost writes that this member has seen.
 pub(crate) fn is_store_restored(state: &State) -> bool {
-    let (view, saved) = (state.store.view(), state.local.persistent());
+    let view = state.store.view();
+    let saved = state.local.persistent();
     state.rollback.last_seen().is_some_and(|seen| rebuild::is_restored(view, saved, &seen))
 }
 

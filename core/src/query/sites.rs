@@ -73,12 +73,12 @@ pub(crate) fn local_successor<'a>(
         // A replacement is added only after this one is removed, because two local standbys could acknowledge a commit.
         let is_raised = stored.acks.max(current.needed) > config.acks;
         let stays = is_raised && in_effect.all(|other| other == name) && listed().count() > config.acks;
-        return local.find(|member| member.name == *name).filter(|_| stays);
+        return if stays { local.find(|member| member.name == *name) } else { None };
     }
     let ready = listed().filter(|member| is_near(state, &member.name)).count();
     let best =
         local.filter(|member| is_near(state, &member.name)).min_by_key(|member| Reverse(member.priority));
-    best.filter(|_| ready > config.acks)
+    if ready > config.acks { best } else { None }
 }
 
 /// Whether a new leader should not activate its epoch with `wanted` yet, because a remote standby is about to connect. The local
@@ -99,7 +99,10 @@ pub(crate) fn awaits_remote_standby(state: &State, wanted: &Quorum) -> bool {
 /// Whether each commit of this active leader reaches another site; `None` unless the mode asks for that.
 pub(crate) fn commits_reach_other_site(state: &State) -> Option<bool> {
     let home = own_home(state).filter(|home| home.mode().wants_remote() && state.role.is_primary())?;
-    let quorum = state.store.quorum().filter(|_| !state.store.is_standby_cluster())?;
+    let quorum = state.store.quorum()?;
+    if state.store.is_standby_cluster() {
+        return None;
+    }
     Some(home.survives_loss(quorum))
 }
 

@@ -27,7 +27,8 @@ pub(crate) fn wants_demotion(state: &State) -> bool {
 
 /// Whether this member must stay out of elections, because it cannot tell yet whether the winner may be promoted.
 pub(crate) fn awaits_confirmation(state: &State) -> bool {
-    let (options, found) = (state.options(), state.host.findings());
+    let options = state.options();
+    let found = state.host.findings();
     let awaits_demotion =
         found.is_demotion_pending || found.is_other_site_promoted && !options.standby_cluster;
     options.awaits_configuration || awaits_demotion || is_configured_only(state) && !is_confirmed(state)
@@ -105,8 +106,12 @@ pub(crate) fn due_listing(state: &State) -> Option<QuorumRecord> {
     else {
         return None;
     };
-    let (lease, heartbeat) = (state.store.lease_record()?, state.store.heartbeat()?);
-    let record = state.store.quorum_record().filter(|_| state.store.is_standby_cluster())?;
+    let lease = state.store.lease_record()?;
+    let heartbeat = state.store.heartbeat()?;
+    let record = state.store.quorum_record()?;
+    if !state.store.is_standby_cluster() {
+        return None;
+    }
     let follows = (&source.0, source.1) == (&lease.holder, lease.epoch) && lease.released.is_none();
     let caught_up = heartbeat.epoch == lease.epoch && data.position.lsn >= heartbeat.end;
     let is_due = state.config().priority > 0 && !record.quorum.lists(state.me(), state.local.data_dir());
@@ -122,7 +127,8 @@ pub(crate) fn due_listing(state: &State) -> Option<QuorumRecord> {
 pub(crate) fn due_epoch_records(state: &State) -> Vec<Record> {
     let is_final = wants_promotion(state) && state.role.is_prepared() && !state.store.is_stale();
     let data = state.local.data().filter(|data| is_final && Some(data.position.epoch) <= state.lease.epoch());
-    let (view, saved) = (state.store.view(), state.local.persistent());
+    let view = state.store.view();
+    let saved = state.local.persistent();
     let missing = data.into_iter().flat_map(|data| standby_cluster::missing_records(view, saved, data));
     missing.take(RECORDS_MAX).map(Record::Epoch).collect()
 }

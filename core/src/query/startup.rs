@@ -11,7 +11,10 @@ use crate::types::{DataDirId, Epoch, Nonce, Span, SystemId, Time};
 /// epoch's timeline or its bootstrap was interrupted.
 pub(crate) fn may_resume(state: &State) -> bool {
     let named = lease::is_recorded_leader(state) || maintenance::is_paused_leader(state);
-    let Some(record) = state.store.lease_record().filter(|_| named) else { return false };
+    let Some(record) = state.store.lease_record() else { return false };
+    if !named {
+        return false;
+    }
     if state.store.reported_rollback().is_some() {
         return false;
     }
@@ -52,7 +55,10 @@ pub(crate) fn is_unidentified_copy(state: &State) -> bool {
 /// otherwise after the lease has expired. It never may in a store that was restored to the time of the bootstrap.
 pub(crate) fn bootstrap_resume_time(state: &State) -> Option<Time> {
     let is_allowed = may_resume_bootstrap(state) && state.store.reported_rollback().is_none();
-    let record = state.store.lease_record().filter(|_| is_allowed)?;
+    let record = state.store.lease_record()?;
+    if !is_allowed {
+        return None;
+    }
     Some(if record.machine == state.config().machine {
         Time(0)
     } else {
@@ -78,8 +84,9 @@ pub(crate) fn lost_bootstrap(state: &State) -> bool {
 
 /// A reason to halt because the data directory or the scope belongs to another cluster or manager.
 pub(crate) fn ownership_conflict(state: &State) -> Option<NeedsOperator> {
-    if let Some((ours, clusters)) =
-        system_mismatch(state).filter(|_| !is_unused(state) && !predates_upgrade(state))
+    if let Some((ours, clusters)) = system_mismatch(state)
+        && !is_unused(state)
+        && !predates_upgrade(state)
     {
         return Some(NeedsOperator::OtherSystem { ours, clusters });
     }
@@ -98,7 +105,8 @@ pub(crate) fn ownership_conflict(state: &State) -> Option<NeedsOperator> {
 
 /// Whether the local data is this cluster's from before an upgrade, which has changed the system identifier.
 fn predates_upgrade(state: &State) -> bool {
-    let (view, saved) = (state.store.view(), state.local.persistent());
+    let view = state.store.view();
+    let saved = state.local.persistent();
     let is_recorded =
         |(epoch, nonce): &(Epoch, Nonce)| view.epochs.get(epoch).is_some_and(|record| record.nonce == *nonce);
     restore::has_replaced(view, saved)
@@ -123,8 +131,9 @@ fn is_unmanaged(state: &State) -> bool {
 
 /// The system identifiers of the data directory and of the cluster, if they differ.
 fn system_mismatch(state: &State) -> Option<(SystemId, SystemId)> {
-    let (ours, clusters) = (state.local.data()?.system, state.store.view().initialize.as_ref()?.system?);
-    (ours != clusters).then_some((ours, clusters))
+    let ours = state.local.data()?.system;
+    let clusters = state.store.view().initialize.as_ref()?.system?;
+    if ours == clusters { None } else { Some((ours, clusters)) }
 }
 
 /// Whether this agent holds the claim to bootstrap the cluster.

@@ -14,7 +14,8 @@ use alloc::vec::Vec;
 const ELECTION_GRACE: Span = Span::secs(10);
 
 pub(crate) fn status(state: &State, now: Time) -> Status {
-    let (me, position) = (state.me(), state.local.data().map(|data| data.position));
+    let me = state.me();
+    let position = state.local.data().map(|data| data.position);
     let leader_wal_end = leader_wal_end(state, now);
     let is_leader_current = leader_wal_end.is_some() && early_failover::is_leader_current(state, now);
     let own_end = position.map_or(0, |position| position.lsn.0);
@@ -42,7 +43,7 @@ pub(crate) fn status(state: &State, now: Time) -> Status {
         position,
         leader_wal_end,
         lag_bytes: leader_wal_end.map(|end| end.0.saturating_sub(own_end)),
-        sync_role: state.store.view().sync_role(me).filter(|_| is_leader_current),
+        sync_role: if is_leader_current { state.store.view().sync_role(me) } else { None },
         failsafe_grantors: failsafe::grantors(state, now).cloned().collect(),
         needs_operator,
         blocked: if needs_operator.is_none() { blocked(state, now) } else { None },
@@ -91,7 +92,7 @@ fn service_role(state: &State, now: Time) -> Option<ServiceRole> {
     if state.requests.is_restarting() {
         None
     } else if is_standby_leader(state, now) {
-        state.instance().is_running().then_some(ServiceRole::Replica)
+        if state.instance().is_running() { Some(ServiceRole::Replica) } else { None }
     } else if is_leader(state, now) {
         Some(ServiceRole::Primary)
     } else if state.role.is_primary() && state.lease.in_flight().is_some() && !state.lease.is_suspended() {
@@ -127,10 +128,13 @@ fn blocked(state: &State, now: Time) -> Option<Blocked> {
         {
             let is_allowed = |name: &&Name| sites::own_home(state).is_none_or(|home| home.allows(name));
             let members = followers.keys().filter(is_allowed).filter_map(|name| state.store.member(name));
-            let (required, streaming) =
-                (state.config().acks, members.filter(|member| member.may_acknowledge()).count());
-            (state.is_strict() && streaming < required)
-                .then_some(Blocked::SyncStandbysMissing { required, streaming })
+            let required = state.config().acks;
+            let streaming = members.filter(|member| member.may_acknowledge()).count();
+            if state.is_strict() && streaming < required {
+                Some(Blocked::SyncStandbysMissing { required, streaming })
+            } else {
+                None
+            }
         }
         Instance::Absent => no_clone_source(state, record, now),
         Instance::Standby { .. } => no_leader(state, record, now),
@@ -164,14 +168,15 @@ fn no_leader(state: &State, record: &LeaseRecord, now: Time) -> Option<Blocked> 
     }
     Some(Blocked::NoLeader {
         last_leader: active.leader.clone(),
-        best: best.filter(|_| more_needed == 0).map(|(name, _)| (*name).clone()),
+        best: if more_needed == 0 { best.map(|(name, _)| (*name).clone()) } else { None },
         more_needed,
         absent: absent.into_iter().map(|(name, _)| name.clone()).collect(),
     })
 }
 
 fn no_clone_source(state: &State, record: &LeaseRecord, now: Time) -> Option<Blocked> {
-    let (me, active) = (state.me(), state.store.quorum_record()?);
+    let me = state.me();
+    let active = state.store.quorum_record()?;
     if record.holder != *me && record.released.is_none() && now < lease::expiry(state, record) {
         return None;
     }

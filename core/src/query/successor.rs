@@ -12,7 +12,9 @@ use alloc::vec::Vec;
 pub(crate) fn candidacy(state: &State, backlog: u64) -> Option<Candidacy> {
     let standby = state.role.is_standby() || state.role.is_candidate();
     let available = standby && !state.requests.is_exiting() && !state.store.is_stale();
-    election::base_eligibility(state).filter(|_| available)?;
+    if !available || election::base_eligibility(state).is_none() {
+        return None;
+    }
     let end = election::comparable_position(state, state.local.data()?).lsn;
     Some(Candidacy { end, backlog, loss_accepted: operator::is_loss_accepted(state, state.store.epoch()) })
 }

@@ -12,7 +12,7 @@ use core::cmp::Reverse;
 pub(crate) fn request(state: &State) -> Option<Switchover> {
     let epoch = state.lease.epoch()?;
     let request = state.store.view().switchover.as_ref()?;
-    (request.epoch == epoch && request.refused.is_none()).then(|| Switchover::clone(request))
+    if request.epoch == epoch && request.refused.is_none() { Some(Switchover::clone(request)) } else { None }
 }
 
 /// Whether a switchover has begun, or is requested and has a valid target.
@@ -85,7 +85,10 @@ fn check_target(state: &State, name: &Name, flushed: Lsn, end: Lsn) -> Result<()
 /// The flag says that none streams.
 pub(crate) fn awaited_successor(state: &State) -> Option<(&Name, bool)> {
     let Instance::Primary { followers, .. } = state.instance() else { return None };
-    let quorum = state.store.quorum().filter(|_| state.requests.is_exiting())?;
+    let quorum = state.store.quorum()?;
+    if !state.requests.is_exiting() {
+        return None;
+    }
     let is_electable = |name: &Name| quorum.members.contains_key(name);
     let is_expected = |name: &Name| {
         if is_electable(name) {

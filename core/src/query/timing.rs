@@ -48,7 +48,10 @@ fn widened(record: &LeaseRecord, config: &Config) -> (Span, Span) {
 
 /// The lease record to write next, if a change of timings requires one.
 pub(crate) fn due_record(state: &State) -> Option<LeaseRecord> {
-    let record = state.store.lease_record().filter(|_| state.lease.is_fenced())?;
+    let record = state.store.lease_record()?;
+    if !state.lease.is_fenced() {
+        return None;
+    }
     let (ttl, suspect_after) = if let Some(pending) = state.settings.pending() {
         widened(record, pending)
     } else {
@@ -59,7 +62,7 @@ pub(crate) fn due_record(state: &State) -> Option<LeaseRecord> {
         )
     };
     let changed = (ttl, suspect_after) != (record.ttl, record.suspect_after);
-    changed.then(|| LeaseRecord { ttl, suspect_after, ..LeaseRecord::clone(record) })
+    if changed { Some(LeaseRecord { ttl, suspect_after, ..LeaseRecord::clone(record) }) } else { None }
 }
 
 /// Whether the leader may switch to the pending timings, given that a heartbeat sent at `sent` has just committed.
@@ -80,18 +83,24 @@ pub(crate) fn may_switch(state: &State, sent: Time, now: Time) -> bool {
 /// A standby then uses its own TTL as the leader's timeout, and a lower one would apply to heartbeats that were sent at the old
 /// interval. It adopts a higher one at once, because a leader whose agent restarts does so too.
 pub(crate) fn frozen_ttl(state: &State) -> Option<Span> {
-    let (pending, current) = (state.settings.pending()?.ttl, state.config().ttl);
+    let pending = state.settings.pending()?.ttl;
+    let current = state.config().ttl;
     let waits = if state.lease.is_held() { pending != current } else { pending < current };
-    (waits && state.store.lease_never_expires() && !state.store.is_lease_released()).then_some(pending)
+    if waits && state.store.lease_never_expires() && !state.store.is_lease_released() {
+        Some(pending)
+    } else {
+        None
+    }
 }
 
 /// The longest heartbeat interval. In maintenance mode it also suits a pending TTL, which restarted standbys
 /// already use as the leader's timeout.
 pub(crate) fn longest_heartbeat_interval(state: &State) -> Span {
-    let (current, pending) = (state.config().heartbeat_interval, state.settings.pending());
-    pending
-        .filter(|_| state.store.lease_never_expires())
-        .map_or(current, |it| it.heartbeat_interval.min(current))
+    let current = state.config().heartbeat_interval;
+    match state.settings.pending() {
+        Some(pending) if state.store.lease_never_expires() => pending.heartbeat_interval.min(current),
+        Some(_) | None => current,
+    }
 }
 
 /// Whether every deadline that the guard was given is at or before the current kill deadline.

@@ -69,8 +69,13 @@ pub fn adopted_state(
     if is_initialized(saved) && (!joins || started_cluster) {
         return saved.clone();
     }
-    let (mut lineage, timeline) = (derived_lineage(data), data.position.epoch);
-    if let Some((_, nonce)) = lineage.last_mut().filter(|_| joins && !was_standby && timeline > Epoch(1)) {
+    let mut lineage = derived_lineage(data);
+    let timeline = data.position.epoch;
+    if let Some((_, nonce)) = lineage.last_mut()
+        && joins
+        && !was_standby
+        && timeline > Epoch(1)
+    {
         // A second former primary may have been promoted to the same timeline number at the same position as the first,
         // with different WAL. A unique nonce makes it re-clone, which keeps its old data in quarantine.
         *nonce = fresh.nonce;
@@ -91,10 +96,13 @@ pub fn loss_start(view: &View, saved: &PersistentState, data: &Data) -> Option<P
     let released = view.lease.as_ref().and_then(|lease| lease.released.as_ref());
     if shared.epoch == epoch && (!is_recorded || released.is_some()) {
         let heartbeat = view.heartbeat.as_ref().map(|heartbeat| heartbeat.end);
-        let end = released.and_then(|released| released.end).filter(|_| is_recorded).or(heartbeat);
+        let end = match released.and_then(|released| released.end) {
+            Some(end) if is_recorded => Some(end),
+            Some(_) | None => heartbeat,
+        };
         shared.lsn = shared.lsn.min(end.unwrap_or(Lsn(0)));
     }
-    (shared < data.position).then_some(shared)
+    if shared < data.position { Some(shared) } else { None }
 }
 
 /// The highest timeline that this data directory or Patroni's history knows. `ended` lists the timelines that the history
@@ -157,7 +165,9 @@ mod tests {
 
     fn view_of(records: Option<Vec<Record>>) -> View {
         let mut view = View::default();
-        records.expect("a complete history").into_iter().for_each(|record| view.put(record, Revision(1)));
+        for record in records.expect("a complete history") {
+            view.put(record, Revision(1));
+        }
         view
     }
 
@@ -193,7 +203,8 @@ mod tests {
 
     #[test]
     fn second_former_primary_never_shares_the_last_timeline() {
-        let (view, twin) = (started_with(&data(7, &[0, 100], 300)), data(7, &[0, 100], 200));
+        let view = started_with(&data(7, &[0, 100], 300));
+        let twin = data(7, &[0, 100], 200);
         let start = loss_start(&view, &adopt(&view, &twin, false), &twin);
         assert_eq!(start, Some(Position { epoch: Epoch(1), lsn: Lsn(100) }));
     }
@@ -201,7 +212,8 @@ mod tests {
     #[test]
     fn refuses_foreign_and_managed_data_directories() {
         let first = data(7, &[0, 100], 300);
-        let (view, saved) = (started_with(&first), adopt(&View::default(), &first, false));
+        let view = started_with(&first);
+        let saved = adopt(&View::default(), &first, false);
         assert_eq!(check(&view, &saved, &first), Ok(()), "a repeated adoption");
         assert_eq!(check(&view, &saved, &data(8, &[0], 5)), Err(Refusal::OtherSystem(SystemId(7))));
         for (nonce, refusal) in [(0, Refusal::PromotedManually), (5, Refusal::AlreadyManaged)] {

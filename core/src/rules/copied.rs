@@ -139,8 +139,10 @@ fn matched(view: &View, inherited: &PersistentState, data: &Data) -> Vec<(Epoch,
 /// Takes the switch points from the store if the copy has no history file, as most backup tools leave it in the archive.
 fn with_history(view: &View, data: &Data) -> Data {
     let fork = |(epoch, _): (Epoch, Nonce)| Some((epoch, view.epochs.get(&epoch)?.fork?));
-    match lineage::path(view, data.position.epoch).filter(|_| data.forks.len() == 1) {
-        Some(path) => Data { forks: Arc::new(path.into_iter().filter_map(fork).collect()), ..data.clone() },
-        None => data.clone(),
+    match lineage::path(view, data.position.epoch) {
+        Some(path) if data.forks.len() == 1 => {
+            Data { forks: Arc::new(path.into_iter().filter_map(fork).collect()), ..data.clone() }
+        }
+        Some(_) | None => data.clone(),
     }
 }

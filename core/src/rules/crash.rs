@@ -117,7 +117,8 @@ mod tests {
 
     #[test]
     fn every_electable_standby_must_have_each_slot() {
-        let (mut known, quorum) = (inventory(0, &[]), quorum(1));
+        let mut known = inventory(0, &[]);
+        let quorum = quorum(1);
         let cdc = BTreeSet::from(["cdc".into()]);
         known.slots = Some(cdc.clone());
         known.copies = ["b", "d"].map(|name| (name.into(), cdc.clone())).into();
@@ -148,7 +149,8 @@ mod tests {
 
     #[test]
     fn fails_over_only_if_that_is_faster_and_loses_nothing() {
-        let (long, both) = (Crash::new(SAVING_MIN, false), [("b", 0), ("c", 0)]);
+        let long = Crash::new(SAVING_MIN, false);
+        let both = [("b", 0), ("c", 0)];
         assert!(decide(long, 1, &["b", "c"], &both));
         assert!(!decide(Crash::new(SAVING_MIN - 1, false), 1, &["b", "c"], &both), "short recovery");
         assert!(!decide(Crash::new(SAVING_MIN, true), 1, &["b", "c"], &both), "asynchronous sessions");

@@ -50,7 +50,8 @@ pub struct Gauge {
 impl Gauge {
     /// Records a measurement. `available` includes what the agent has allocated, and `reserve` is the configured size.
     pub fn observe(&mut self, now: Time, available: u64, capacity: u64, reserve: u64) -> Level {
-        (self.available, self.reserve) = (available, reserve.min(capacity / 4));
+        self.available = available;
+        self.reserve = reserve.min(capacity / 4);
         let (then, before) = *self.sample.get_or_insert((now, available));
         if now.since(then) >= Span::millis(900) {
             self.growth = before.saturating_sub(available).saturating_mul(FILLS_WITHIN.0) / now.since(then).0;
@@ -59,7 +60,8 @@ impl Gauge {
         if self.headroom() / 4 < self.growth {
             self.shrinking_until = now + TIGHT_FOR;
         }
-        let (quarter, has_reserve) = (self.reserve / 4, self.reserve > 0);
+        let quarter = self.reserve / 4;
+        let has_reserve = self.reserve > 0;
         let hysteresis = if has_reserve { self.margin() } else { 3 * SEGMENT };
         let is_below = |level, limit| available < limit + if self.level >= level { hysteresis } else { 0 };
         self.level = if is_below(Level::Exhausted, if has_reserve { quarter + quarter / 4 } else { SEGMENT })
@@ -154,7 +156,7 @@ pub enum Restriction {
 /// because a stopped standby could not replay the deletion of data.
 pub fn restriction(own: Level, is_leader: bool, others: &[Level]) -> Restriction {
     let replaying = others.iter().copied().filter(|level| *level < Level::Exhausted);
-    let fullest = replaying.max().filter(|_| is_leader && own > Level::Ample);
+    let fullest = if is_leader && own > Level::Ample { replaying.max() } else { None };
     match own.max(fullest.unwrap_or_default()) {
         Level::Ample | Level::Tight | Level::Filling => Restriction::None,
         Level::Low => Restriction::ReadOnly,
@@ -210,7 +212,9 @@ mod tests {
 
     /// The level and the allocated megabytes after each measurement of the available megabytes on a 100 GB volume.
     fn follow<const N: usize>(reserve: u64, seconds: u64, available: [u64; N]) -> [(Level, u64); N] {
-        let (mut gauge, mut now, mut allocated) = (Gauge::default(), Time(0), 0);
+        let mut gauge = Gauge::default();
+        let mut now = Time(0);
+        let mut allocated = 0;
         available.map(|available| {
             now = now + Span::secs(seconds);
             let level = gauge.observe(now, available * MB, 100 << 30, reserve * MB);
@@ -234,15 +238,19 @@ mod tests {
 
     #[test]
     fn two_agents_on_one_volume_settle() {
-        let (mut gauges, mut allocated, mut free) = (<[Gauge; 2]>::default(), [256 * MB; 2], 60 * MB);
+        let mut gauges = <[Gauge; 2]>::default();
+        let mut allocated = [256 * MB; 2];
+        let mut free = 60 * MB;
         let mut levels = alloc::vec::Vec::new();
         for step in 0..8 {
-            let (now, agent) = (Time(0) + Span::secs(60 * step), step as usize % 2);
+            let now = Time(0) + Span::secs(60 * step);
+            let agent = step as usize % 2;
             // Both measure before either has freed its reserve.
             let available = if step < 2 { 60 * MB } else { free } + allocated[agent];
             levels.push(gauges[agent].observe(now, available, 100 << 30, 256 * MB));
             let wanted = gauges[agent].allocation(allocated[agent], false);
-            (free, allocated[agent]) = (free + allocated[agent] - wanted, wanted);
+            free = free + allocated[agent] - wanted;
+            allocated[agent] = wanted;
         }
         assert_eq!(levels, [Low, Low, Tight, Low, Tight, Low, Tight, Low]);
     }
@@ -250,7 +258,8 @@ mod tests {
     #[test]
     fn old_wal_is_given_up_only_if_that_lets_writes_continue() {
         let spares = |reserve: u64, before: u64, after: u64, wal: u64| {
-            let (mut gauge, now) = (Gauge::default(), Time(0) + Span::secs(1));
+            let mut gauge = Gauge::default();
+            let now = Time(0) + Span::secs(1);
             gauge.observe(Time(0), before * MB, 100 << 30, reserve * MB);
             gauge.observe(now, after * MB, 100 << 30, reserve * MB);
             gauge.spares_wal(now, wal * MB)

@@ -48,7 +48,8 @@ pub(crate) fn ancestry<T>(
 /// identical history files. The lineage alone is not enough, because it can list an epoch from which no WAL
 /// has arrived.
 pub fn contains(view: &View, epoch: Epoch, saved: &PersistentState, data: &Data) -> Option<bool> {
-    let (path, position) = (path(view, epoch)?, data.position);
+    let path = path(view, epoch)?;
+    let position = data.position;
     let through = data.forks.keys().filter(|timeline| **timeline <= position.epoch);
     let mut own = Vec::with_capacity(data.forks.len());
     for timeline in through {
@@ -169,7 +170,7 @@ pub fn followed(view: &View, saved: &PersistentState, data: &Data) -> Vec<(Epoch
         let same = sources.clone().chain(passed).any(|source| source.holder == record.holder)
             && !record.holder.as_str().is_empty();
         let known = record.fork.map_or(same, |verified| verified == *fork);
-        known.then_some((*epoch, record.nonce))
+        if known { Some((*epoch, record.nonce)) } else { None }
     });
     learned.collect::<Option<_>>().unwrap_or_default()
 }
@@ -204,7 +205,9 @@ mod tests {
     #[test]
     fn wal_beyond_a_later_switch_point_has_diverged() {
         let mut view = history();
-        let (epoch, holder, nonce) = (Epoch(5), "a".into(), Nonce(50));
+        let epoch = Epoch(5);
+        let holder = "a".into();
+        let nonce = Nonce(50);
         let record = EpochRecord { epoch, holder, nonce, fork: Some(at(4, 150)), checkpointed: false };
         view.put(Record::Epoch(record), Revision(9));
         let contained = |lsn| {
@@ -342,10 +345,13 @@ mod tests {
     fn pg_rewind_misses_a_later_switch_point_with_a_lower_lsn() {
         for (fork, found) in [(180, false), (200, true)] {
             let mut view = history();
-            let (epoch, nonce, holder) = (Epoch(5), Nonce(50), "b".into());
+            let epoch = Epoch(5);
+            let nonce = Nonce(50);
+            let holder = "b".into();
             let record = EpochRecord { epoch, holder, nonce, fork: Some(at(4, fork)), checkpointed: true };
             view.put(Record::Epoch(record), Revision(9));
-            let (copy, saved) = (data(&[(1, at(0, 0)), (2, at(1, 100))]), saved(&[(1, 10), (2, 20)]));
+            let copy = data(&[(1, at(0, 0)), (2, at(1, 100))]);
+            let saved = saved(&[(1, 10), (2, 20)]);
             assert_eq!(divergence_point(&view, epoch, &saved, &copy), Some(at(2, fork)));
             assert_eq!(rewind_finds_divergence(&view, epoch, &saved, &copy), found);
         }

@@ -52,7 +52,8 @@ pub fn records(
     let highest = saved.highest.max(data.position.epoch).max(view.highest_epoch());
     let epoch = Epoch(highest.0.checked_add(MARGIN)?);
     let mut records = released_at(epoch, me, saved, data, ttl, nonce)?;
-    let (member, position) = (MARK.into(), data.position);
+    let member = MARK.into();
+    let position = data.position;
     records.push(Record::WalSeal(WalSeal { member, epoch, held: false, position, copy: DataDirId(0) }));
     Some(records)
 }
@@ -70,7 +71,8 @@ pub fn last_epoch(view: &View) -> Epoch {
 /// The WAL of a data directory that the current leader lacks, if some of it was written before the last rebuild or by the leader of
 /// another rebuild. `None` also if the leader's history is not known yet.
 pub(crate) fn left_out(view: &View, saved: &PersistentState, data: &Data) -> Option<KeptWal> {
-    let (rebuilt, end) = (last_rebuild(view)?.epoch, data.position);
+    let rebuilt = last_rebuild(view)?.epoch;
+    let end = data.position;
     if lineage::contains(view, view.epoch(), saved, data)? {
         return None;
     }
@@ -83,11 +85,11 @@ pub(crate) fn left_out(view: &View, saved: &PersistentState, data: &Data) -> Opt
     };
     let first_elected = data.forks.range(..=end.epoch).find(|(epoch, _)| was_elected(epoch));
     let older_end = first_elected.map_or(end.lsn, |(_, fork)| fork.lsn);
-    (from.epoch <= rebuilt && from.lsn < older_end).then_some(KeptWal {
-        from: Some(from),
-        end,
-        cause: KeptFor::Recovery,
-    })
+    if from.epoch <= rebuilt && from.lsn < older_end {
+        Some(KeptWal { from: Some(from), end, cause: KeptFor::Recovery })
+    } else {
+        None
+    }
 }
 
 /// Whether this data directory has WAL that the last rebuild has left out, so that another rebuild from it can correct the
@@ -127,7 +129,8 @@ fn released_at(
     let step = |(epoch, fork): (&Epoch, &_)| {
         let (_, nonce) = saved.lineage.iter().find(|(known, _)| known == epoch)?;
         // The names of past leaders are lost with the store.
-        let (epoch, holder) = (*epoch, Name::from(""));
+        let epoch = *epoch;
+        let holder = Name::from("");
         Some(Record::Epoch(EpochRecord {
             epoch,
             holder,
@@ -137,9 +140,12 @@ fn released_at(
         }))
     };
     let mut records = data.forks.range(..=position.epoch).map(step).collect::<Option<Vec<_>>>()?;
-    let (by, boot, holder) = (me.clone(), Incarnation(0), me.clone());
+    let by = me.clone();
+    let boot = Incarnation(0);
+    let holder = me.clone();
     let released = Some(Released { end: None, to: None });
-    let (machine, suspect_after) = (MachineId(0), Span::ZERO);
+    let machine = MachineId(0);
+    let suspect_after = Span::ZERO;
     records.extend(vec![
         Record::Initialize(Initialize { by, boot, system: Some(data.system), foreign: false }),
         Record::Lease(LeaseRecord { epoch, holder, boot, machine, nonce, ttl, suspect_after, released }),

@@ -83,7 +83,9 @@ mod tests {
         let mut view = View::default();
         let at = |epoch, lsn| Position { epoch: Epoch(epoch), lsn: Lsn(lsn) };
         for (epoch, fork) in [(1, at(0, 0)), (2, at(1, 100)), (3, at(1, 80))] {
-            let (epoch, holder, nonce) = (Epoch(epoch), "a".into(), Nonce(1));
+            let epoch = Epoch(epoch);
+            let holder = "a".into();
+            let nonce = Nonce(1);
             let record = EpochRecord { epoch, holder, nonce, fork: Some(fork), checkpointed: true };
             view.put(Record::Epoch(record), Revision(1));
         }
@@ -92,8 +94,13 @@ mod tests {
             ..PersistentState::default()
         };
         assert!(!is_redundant(&view, &saved(1), at(1, 1)), "there is no leader");
-        let (epoch, holder, ttl, suspect_after) = (Epoch(3), "a".into(), Span::secs(5), Span::ZERO);
-        let (boot, machine, nonce) = (Incarnation(1), MachineId(0), Nonce(1));
+        let epoch = Epoch(3);
+        let holder = "a".into();
+        let ttl = Span::secs(5);
+        let suspect_after = Span::ZERO;
+        let boot = Incarnation(1);
+        let machine = MachineId(0);
+        let nonce = Nonce(1);
         let lease = LeaseRecord { epoch, holder, boot, machine, nonce, ttl, suspect_after, released: None };
         view.put(Record::Lease(lease), Revision(2));
         let redundant =

@@ -14,7 +14,8 @@ pub const RESERVED_MAX: u32 = 1_000;
 ///
 /// It has the form of a withdrawn WAL seal, which agents of every version can read and no election counts.
 pub fn reservation(used: Epoch) -> WalSeal {
-    let (member, position) = (RESERVATION.into(), Position::default());
+    let member = RESERVATION.into();
+    let position = Position::default();
     WalSeal { member, epoch: used, held: false, position, copy: DataDirId(0) }
 }
 

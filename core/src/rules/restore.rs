@@ -22,7 +22,7 @@ pub(crate) fn mark(view: &View) -> Option<&WalSeal> {
     let is_outdated = rebuild::last_epoch(view) > mark.epoch
         || standby_cluster::is_standby_cluster(view)
         || standby_cluster::is_promoted_since(view, mark.epoch);
-    (!is_outdated).then_some(mark)
+    if is_outdated { None } else { Some(mark) }
 }
 
 /// The member that has the copy, until a leader has been activated on it.
@@ -58,8 +58,11 @@ pub(crate) fn records(
     data_dir: DataDirId,
     quorum: Quorum,
 ) -> Vec<Record> {
-    let (source, ttl) = (&config.me, config.ttl);
-    let (position, epoch, mut nonce) = (copy.position, copy.position.epoch, Nonce(0));
+    let source = &config.me;
+    let ttl = config.ttl;
+    let position = copy.position;
+    let epoch = copy.position.epoch;
+    let mut nonce = Nonce(0);
     let mut records = Vec::new();
     for (timeline, derived) in adopt::derived_lineage(copy) {
         let fork = copy.forks.get(&timeline).copied();
@@ -74,7 +77,9 @@ pub(crate) fn records(
             }));
         }
     }
-    let (boot, machine, suspect_after) = (Incarnation(0), MachineId(0), Span::ZERO);
+    let boot = Incarnation(0);
+    let machine = MachineId(0);
+    let suspect_after = Span::ZERO;
     let released = Some(Released { end: Some(position.lsn), to: Some(source.clone()) });
     records.extend([
         Record::Lease(LeaseRecord {

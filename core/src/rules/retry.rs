@@ -143,7 +143,9 @@ impl SuccessorQueries {
         if self.not_before > Time(0) {
             visitor.due(&mut self.not_before);
         }
-        self.unreachable_since.values_mut().for_each(|since| visitor.past(since, ttl.times(3)));
+        for since in self.unreachable_since.values_mut() {
+            visitor.past(since, ttl.times(3));
+        }
     }
 }
 
@@ -157,7 +159,9 @@ mod tests {
 
     #[test]
     fn failsafe_requests_do_not_overlap_and_back_off_after_a_failure() {
-        let (mut retries, b, c) = (FailsafeRetries::default(), Name::from("b"), Name::from("c"));
+        let mut retries = FailsafeRetries::default();
+        let b = Name::from("b");
+        let c = Name::from("c");
         assert!(retries.try_start(&b, ms(0)) && !retries.try_start(&b, ms(600)));
         assert!(retries.try_start(&c, ms(600)), "members are independent");
         retries.finish(&b, ms(700), false);
@@ -175,7 +179,9 @@ mod tests {
 
     #[test]
     fn unreachable_member_is_presumed_alive_after_two_ttls() {
-        let (mut queries, b, ttl) = (SuccessorQueries::default(), Name::from("b"), Span::secs(5));
+        let mut queries = SuccessorQueries::default();
+        let b = Name::from("b");
+        let ttl = Span::secs(5);
         assert_eq!(
             [0, 10_000, 10_001].map(|at| queries.presume_alive(&b, ms(at), ttl)),
             [false, false, true]

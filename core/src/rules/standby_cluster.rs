@@ -30,8 +30,8 @@ pub(crate) fn is_promoted_since(view: &View, epoch: Epoch) -> bool {
 /// The position after which the WAL of `own` differs from that of `upstream`, if streaming can therefore never continue. A server
 /// that is merely ahead of its upstream has not diverged.
 pub fn divergence(own: &Data, upstream: &Data) -> Option<Position> {
-    let (ours, theirs) =
-        (own.forks.range(..=own.position.epoch), upstream.forks.range(..=upstream.position.epoch));
+    let ours = own.forks.range(..=own.position.epoch);
+    let theirs = upstream.forks.range(..=upstream.position.epoch);
     let common = ours.clone().zip(theirs.clone()).take_while(|(ours, theirs)| ours == theirs).count();
     // After a point-in-time recovery, a later switch point can have a lower LSN.
     let leaves = |forks: Range<'_, Epoch, Position>| {
@@ -148,7 +148,7 @@ pub fn is_promotion(parent: Epoch, child: Epoch) -> bool {
 /// A listed member must have all commits from the cluster's time as a primary cluster, and the same history as the leader. The list
 /// therefore starts empty after a demotion, and after the leader was re-cloned.
 pub(crate) fn quorum_record(view: &View, me: &Name, data_dir: DataDirId) -> QuorumRecord {
-    let previous = view.quorum_record.as_ref().filter(|_| is_standby_cluster(view));
+    let previous = if is_standby_cluster(view) { view.quorum_record.as_ref() } else { None };
     let previous = previous.filter(|record| record.leader != *me || record.leader_copy == data_dir);
     let listed = previous
         .into_iter()
@@ -189,7 +189,7 @@ pub(crate) fn missing_records<'a>(
         let is_stored =
             view.epochs.get(&epoch).is_some_and(|record| (record.nonce, record.fork) == (nonce, fork));
         let holder = view.epochs.get(&epoch).map_or(Name::from(""), |record| record.holder.clone());
-        (!is_stored).then_some(EpochRecord { epoch, holder, nonce, fork, checkpointed: true })
+        if is_stored { None } else { Some(EpochRecord { epoch, holder, nonce, fork, checkpointed: true }) }
     })
 }
 
@@ -205,7 +205,8 @@ mod tests {
 
     /// A data directory with these timelines after the first, each with its start, and with WAL up to `end`.
     fn data(timelines: &[(u32, u64)], end: u64) -> Data {
-        let (mut forks, mut last) = (alloc::vec![(Epoch(1), at(0, 0))], 1);
+        let mut forks = alloc::vec![(Epoch(1), at(0, 0))];
+        let mut last = 1;
         for &(timeline, start) in timelines {
             forks.push((Epoch(timeline), at(last, start)));
             last = timeline;
@@ -240,7 +241,8 @@ mod tests {
 
     #[test]
     fn contents_decide_between_timelines_of_one_number() {
-        let (own, twin) = (data(&[(2, 50)], 60), data(&[(2, 50)], 90));
+        let own = data(&[(2, 50)], 60);
+        let twin = data(&[(2, 50)], 90);
         assert_eq!(common_end(&own, &twin), at(2, 60));
         assert_eq!(verdict(&own, &twin, true, Contents::Different), Verdict::Reused(Epoch(2)));
         assert_eq!(verdict(&own, &twin, true, Contents::Unknown), Verdict::Unverified);
@@ -250,7 +252,8 @@ mod tests {
 
     #[test]
     fn rewind_needs_the_same_contents_before_the_divergence() {
-        let (own, source) = (data(&[(2, 50), (3, 70)], 80), data(&[(2, 50)], 90));
+        let own = data(&[(2, 50), (3, 70)], 80);
+        let source = data(&[(2, 50)], 90);
         assert_eq!(common_end(&own, &source), at(2, 70));
         assert_eq!(verdict(&own, &source, true, Contents::Same), Verdict::Rewindable(at(2, 70)));
         assert_eq!(verdict(&own, &source, true, Contents::Unknown), Verdict::Diverged(at(2, 70)));

@@ -21,7 +21,8 @@ impl Startup {
         let Some((epoch, revision)) = view.heartbeat.as_ref().map(|beat| (beat.epoch, beat.revision)) else {
             return;
         };
-        let (first, before) = (*self.first.get_or_insert(epoch), self.last.replace((epoch, revision)));
+        let first = *self.first.get_or_insert(epoch);
+        let before = self.last.replace((epoch, revision));
         let is_renewed = before.is_some_and(|before| before.0 == epoch && before.1 != revision);
         self.was_running |= if leads { epoch == first } else { is_renewed };
     }
@@ -41,7 +42,8 @@ mod tests {
 
     /// Whether a member that has seen heartbeats of these epochs yields to a promotion from `timeline`. It is the leader of epoch 4.
     fn yields(epochs: &[u32], timeline: u32) -> bool {
-        let (mut view, mut startup) = (View::default(), Startup::default());
+        let mut view = View::default();
+        let mut startup = Startup::default();
         for (epoch, revision) in epochs.iter().zip(1..) {
             let beat = Heartbeat::new(Epoch(*epoch), Lsn(1), Nonce(1));
             view.put(Record::Heartbeat(beat), Revision(revision));

@@ -103,6 +103,8 @@ impl CutOff {
 
     /// Forgets the leader's progress.
     pub fn cancel(&mut self) {
-        (self.answers, self.ends, self.stage) = Default::default();
+        self.answers.clear();
+        self.ends = [None; 2];
+        self.stage = Stage::default();
     }
 }

@@ -116,7 +116,9 @@ impl ElectionState {
     }
 
     pub fn visit(&mut self, visitor: &mut dyn StateVisitor, config: &Config) {
-        self.promotion_backoff.iter_mut().for_each(|backoff| backoff.visit(visitor));
+        if let Some(backoff) = &mut self.promotion_backoff {
+            backoff.visit(visitor);
+        }
         if config.suspect_after > Span::ZERO {
             visitor.past(&mut self.leader_reached, config.suspect_after);
         }
@@ -124,7 +126,11 @@ impl ElectionState {
             visitor.past(&mut wait.since, config.ttl);
             visitor.due(&mut wait.until);
         }
-        self.grant.iter_mut().for_each(|grant| visitor.due(&mut grant.until));
-        self.successor_seen.iter_mut().for_each(|asked| visitor.past(asked, ANSWER_LIFETIME));
+        if let Some(grant) = &mut self.grant {
+            visitor.due(&mut grant.until);
+        }
+        if let Some(asked) = &mut self.successor_seen {
+            visitor.past(asked, ANSWER_LIFETIME);
+        }
     }
 }

@@ -43,7 +43,8 @@ impl PrimaryHealth {
     /// Restarts the health timeout.
     pub fn note_healthy(&mut self, now: Time, config: &Config) {
         if config.health_age > Span::ZERO {
-            (self.liveness.last_healthy, self.liveness.extended) = (now, false);
+            self.liveness.last_healthy = now;
+            self.liveness.extended = false;
         }
     }
 
@@ -84,7 +85,9 @@ impl PrimaryHealth {
     }
 
     pub fn visit(&mut self, visitor: &mut dyn StateVisitor, config: &Config) {
-        self.disk_full_backoff.iter_mut().for_each(|backoff| backoff.visit(visitor));
+        if let Some(backoff) = &mut self.disk_full_backoff {
+            backoff.visit(visitor);
+        }
         if config.health_age > Span::ZERO {
             visitor.past(&mut self.liveness.last_healthy, config.health_age);
             visitor.past(&mut self.liveness.last_input, config.health_age);

@@ -54,7 +54,9 @@ impl Inquiries {
     }
 
     pub fn timers(&self, timers: &mut Timers) {
-        self.iter().for_each(|inquiry| timers.add(expiry(inquiry), Timer::Retry));
+        for inquiry in self.iter() {
+            timers.add(expiry(inquiry), Timer::Retry);
+        }
     }
 
     pub fn visit(&mut self, visitor: &mut dyn StateVisitor) {

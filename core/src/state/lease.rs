@@ -109,7 +109,9 @@ impl SentHeartbeat {
         visitor.op(&mut self.id);
         visitor.past(&mut self.sent, useful);
         visitor.floor(&mut self.floor);
-        self.put.iter_mut().for_each(|record| visit_record(record, visitor));
+        for record in &mut self.put {
+            visit_record(record, visitor);
+        }
     }
 }
 
@@ -351,7 +353,8 @@ impl LeaderLease {
     pub fn confirm(&mut self, deadline: Time, record_revision: Revision, heartbeat_revision: Revision) {
         let Some(lease) = &mut self.lease else { return };
         lease.authority = lease.authority.max(deadline);
-        (lease.record_revision, lease.heartbeat_revision) = (record_revision, heartbeat_revision);
+        lease.record_revision = record_revision;
+        lease.heartbeat_revision = heartbeat_revision;
         lease.unconfirmed = None;
     }
 
@@ -365,8 +368,9 @@ impl LeaderLease {
         let Some(lease) = &mut self.lease else { return };
         let stored = view.revision(&Key::Heartbeat);
         let is_own = view.heartbeat.as_ref().is_some_and(|heartbeat| heartbeat.epoch == lease.epoch);
-        if let Some(unconfirmed) =
-            lease.unconfirmed.as_ref().filter(|_| stored > lease.heartbeat_revision && is_own)
+        if let Some(unconfirmed) = lease.unconfirmed.as_ref()
+            && stored > lease.heartbeat_revision
+            && is_own
             && let Some(sent_by) = sent_by
         {
             lease.authority = lease.authority.max(unconfirmed.sent.min(sent_by) + duration);
@@ -374,12 +378,14 @@ impl LeaderLease {
         if stored != lease.heartbeat_revision {
             lease.unconfirmed = None;
         }
-        (lease.record_revision, lease.heartbeat_revision) = (view.revision(&Key::Lease), stored);
+        lease.record_revision = view.revision(&Key::Lease);
+        lease.heartbeat_revision = stored;
     }
 
     pub fn note_timeout(&mut self, heartbeat: &SentHeartbeat) {
         let Some(lease) = &mut self.lease else { return };
-        let (sent, quorum) = (heartbeat.sent, heartbeat.quorum().cloned());
+        let sent = heartbeat.sent;
+        let quorum = heartbeat.quorum().cloned();
         lease.unconfirmed.get_or_insert(Unconfirmed { sent, quorum, overdue: Vec::new() });
     }
 
@@ -400,7 +406,8 @@ impl LeaderLease {
         let Some(lease) = self.lease.as_mut().filter(|lease| since + duration > lease.authority) else {
             return false;
         };
-        (lease.granted_since, lease.authority) = (Some(since), since + duration);
+        lease.granted_since = Some(since);
+        lease.authority = since + duration;
         true
     }
 
@@ -460,24 +467,38 @@ impl LeaderLease {
         let Some(lease) = &mut self.lease else { return };
         visitor.nonce(&mut lease.nonce);
         visitor.due(&mut lease.authority);
-        lease.replaced_leader.iter_mut().for_each(|(_, data_dir)| visitor.copy(data_dir));
+        if let Some((_, data_dir)) = &mut lease.replaced_leader {
+            visitor.copy(data_dir);
+        }
         visitor.revision(&Key::Lease, &mut lease.record_revision);
         visitor.revision(&Key::Heartbeat, &mut lease.heartbeat_revision);
         visitor.due(&mut lease.next_heartbeat);
-        lease.disturbance.iter_mut().for_each(|disturbance| disturbance.visit(visitor));
+        if let Some(disturbance) = &mut lease.disturbance {
+            disturbance.visit(visitor);
+        }
         if let FencingMode::Enabling(deadline) = &mut lease.mode {
             visitor.due(deadline);
         }
         let requests =
             lease.grants.values_mut().chain(&mut lease.granted_since).chain(&mut lease.failsafe_began);
-        requests.for_each(|asked| visitor.past(asked, config.lease_duration()));
+        for asked in requests {
+            visitor.past(asked, config.lease_duration());
+        }
         if let Some(unconfirmed) = &mut lease.unconfirmed {
             visitor.past(&mut unconfirmed.sent, useful);
             let data_dirs = unconfirmed.quorum.iter_mut().flat_map(|quorum| quorum.members.values_mut());
-            data_dirs.for_each(|data_dir| visitor.copy(data_dir));
-            unconfirmed.overdue.iter_mut().for_each(|heartbeat| heartbeat.visit(visitor, useful));
+            for data_dir in data_dirs {
+                visitor.copy(data_dir);
+            }
+            for heartbeat in &mut unconfirmed.overdue {
+                heartbeat.visit(visitor, useful);
+            }
         }
-        lease.grant_ends.values_mut().for_each(|end| visitor.due(end));
-        lease.in_flight.iter_mut().for_each(|heartbeat| heartbeat.visit(visitor, useful));
+        for end in lease.grant_ends.values_mut() {
+            visitor.due(end);
+        }
+        if let Some(heartbeat) = &mut lease.in_flight {
+            heartbeat.visit(visitor, useful);
+        }
     }
 }

@@ -195,10 +195,10 @@ impl LocalInstance {
     /// A standby leader publishes the switch point of its own earlier timeline only just before it promotes the cluster. A member that
     /// has missed that moment still has the derived nonce.
     fn identify_published_timelines(&mut self, view: &View) {
-        let Some(data) = self.instance.data().filter(|_| standby_cluster::is_promoted_since(view, Epoch(0)))
-        else {
+        let Some(data) = self.instance.data() else { return };
+        if !standby_cluster::is_promoted_since(view, Epoch(0)) {
             return;
-        };
+        }
         for (epoch, nonce) in &mut self.persistent.lineage {
             if let Some(record) = view.epochs.get(epoch).filter(|record| record.nonce != *nonce)
                 && record.fork.as_ref() == data.forks.get(epoch)
@@ -233,14 +233,18 @@ impl LocalInstance {
         let path = lineage::path(view, view.epoch()).unwrap_or_default();
         lineage::extend(&mut self.persistent.lineage, &path);
         self.note_epoch(view.epoch());
-        (self.persistent.led, self.persistent.sealed) = (Epoch(0), Epoch(0));
+        self.persistent.led = Epoch(0);
+        self.persistent.sealed = Epoch(0);
     }
 
     /// Extends the lineage before PostgreSQL can write WAL in this epoch.
     pub fn prepare_to_lead(&mut self, epoch: Epoch, nonce: Nonce) {
         self.note_epoch(epoch);
-        (self.persistent.led, self.persistent.sealed) = (epoch, Epoch(0));
-        if let Some(data) = self.instance.data().filter(|_| self.persistent.lineage.is_empty()) {
+        self.persistent.led = epoch;
+        self.persistent.sealed = Epoch(0);
+        if let Some(data) = self.instance.data()
+            && self.persistent.lineage.is_empty()
+        {
             // The first data directory of a cluster has earlier timelines if it was restored from a backup.
             self.persistent.lineage = adopt::derived_lineage(data);
             self.persistent.lineage.retain(|(ancestor, _)| *ancestor < epoch);
@@ -290,6 +294,8 @@ impl LocalInstance {
     pub fn visit(&mut self, visitor: &mut dyn StateVisitor) {
         visit_persistent_state(&mut self.persistent, visitor);
         visitor.copy(&mut self.unrewindable);
-        self.reclone.iter_mut().for_each(|(data_dir, _)| visitor.copy(data_dir));
+        if let Some((data_dir, _)) = &mut self.reclone {
+            visitor.copy(data_dir);
+        }
     }
 }

@@ -128,12 +128,18 @@ impl OperationRunner {
 
     pub fn timers(&self, timers: &mut Timers) {
         timers.add(self.retry_at, Timer::Retry);
-        self.failing.iter().for_each(|failing| timers.add(failing.backoff.until(), Timer::Retry));
+        if let Some(failing) = &self.failing {
+            timers.add(failing.backoff.until(), Timer::Retry);
+        }
     }
 
     pub fn visit(&mut self, visitor: &mut dyn StateVisitor) {
         visitor.due(&mut self.retry_at);
-        self.failing.iter_mut().for_each(|failing| failing.backoff.visit(visitor));
-        self.running.iter_mut().for_each(|running| visitor.op(&mut running.id));
+        if let Some(failing) = &mut self.failing {
+            failing.backoff.visit(visitor);
+        }
+        if let Some(running) = &mut self.running {
+            visitor.op(&mut running.id);
+        }
     }
 }

@@ -128,19 +128,27 @@ impl SyncReplication {
 
     pub fn visit(&mut self, visitor: &mut dyn StateVisitor, config: &Config, synchronous: bool) {
         if let Some(verified) = &mut self.verified {
-            verified.data_dirs.values_mut().for_each(|data_dir| visitor.copy(data_dir));
-            verified.former_leader.iter_mut().for_each(|(_, data_dir)| visitor.copy(data_dir));
+            for data_dir in verified.data_dirs.values_mut() {
+                visitor.copy(data_dir);
+            }
+            if let Some((_, data_dir)) = &mut verified.former_leader {
+                visitor.copy(data_dir);
+            }
         }
         if synchronous || config.forget_after > Span::ZERO {
             visitor.past(&mut self.grace_start, config.handover_timeout.max(config.forget_after));
         } else {
             self.grace_start = Time(0);
         }
-        self.last_streaming.values_mut().for_each(|last| visitor.past(last, config.forget_after));
+        for last in self.last_streaming.values_mut() {
+            visitor.past(last, config.forget_after);
+        }
         if let Some(progress) = &mut self.progress {
             visitor.past(&mut progress.last_probe, config.ttl);
             visitor.past(&mut progress.flushed_after, config.ttl);
         }
-        self.applying.values_mut().for_each(|data_dir| visitor.copy(data_dir));
+        for data_dir in self.applying.values_mut() {
+            visitor.copy(data_dir);
+        }
     }
 }

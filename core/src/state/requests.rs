@@ -140,7 +140,9 @@ impl OperatorRequests {
     }
 
     pub fn note_switchover_written(&mut self) {
-        self.leader_change.iter_mut().for_each(|change| change.written = true);
+        if let Some(change) = &mut self.leader_change {
+            change.written = true;
+        }
     }
 
     pub fn end_leader_change(&mut self) {
@@ -152,7 +154,9 @@ impl OperatorRequests {
     }
 
     pub fn make_restart_optional(&mut self) {
-        self.restart.iter_mut().for_each(|restart| restart.is_optional = true);
+        if let Some(restart) = &mut self.restart {
+            restart.is_optional = true;
+        }
     }
 
     pub fn is_restart_optional(&self) -> bool {
@@ -160,7 +164,9 @@ impl OperatorRequests {
     }
 
     pub fn leave_sync(&mut self, until: Time) {
-        self.restart.iter_mut().for_each(|restart| restart.leaves_sync = Some(until));
+        if let Some(restart) = &mut self.restart {
+            restart.leaves_sync = Some(until);
+        }
     }
 
     /// Set from a standby's request to be replaced until the end of its restart: how long it waits for that.
@@ -169,7 +175,10 @@ impl OperatorRequests {
     }
 
     pub fn advance_restart(&mut self, step: RestartStep, until: Time) {
-        self.restart.iter_mut().for_each(|restart| (restart.step, restart.until) = (step, until));
+        if let Some(restart) = &mut self.restart {
+            restart.step = step;
+            restart.until = until;
+        }
     }
 
     /// Ends the restart in progress and returns the request to reply to.
@@ -178,15 +187,23 @@ impl OperatorRequests {
     }
 
     pub fn timers(&self, timers: &mut Timers) {
-        self.leader_change.iter().for_each(|change| timers.add(change.until, Timer::Answer));
-        self.restart.iter().for_each(|restart| timers.add(restart.until, Timer::Answer));
-        self.leaves_sync().into_iter().for_each(|until| timers.add(until, Timer::Retry));
+        if let Some(change) = &self.leader_change {
+            timers.add(change.until, Timer::Answer);
+        }
+        if let Some(restart) = &self.restart {
+            timers.add(restart.until, Timer::Answer);
+        }
+        if let Some(until) = self.leaves_sync() {
+            timers.add(until, Timer::Retry);
+        }
     }
 
     pub fn visit(&mut self, visitor: &mut dyn StateVisitor) {
         if let Some(restart) = &mut self.restart {
             visitor.due(&mut restart.until);
-            restart.leaves_sync.iter_mut().for_each(|until| visitor.due(until));
+            if let Some(until) = &mut restart.leaves_sync {
+                visitor.due(until);
+            }
         }
         let Some(change) = &mut self.leader_change else { return };
         visitor.due(&mut change.until);

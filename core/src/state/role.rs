@@ -314,7 +314,7 @@ impl RoleState {
     }
 
     pub fn begin_demotion(&mut self, reason: DemotionReason, is_optional: bool) {
-        let restarts = self.primary().filter(|_| is_optional).map(|primary| primary.restarts);
+        let restarts = if is_optional { self.primary().map(|primary| primary.restarts) } else { None };
         self.role = Role::Leaving(Demoting { reason, kill_failed: false, restarts });
     }
 
@@ -444,14 +444,24 @@ impl RoleState {
                 visitor.past(&mut claim.sent, useful);
                 claim.base.visit(visitor);
                 if let Some(reset) = &mut claim.reset {
-                    reset.records.iter_mut().for_each(|record| visit_record(record, visitor));
-                    reset.former_leader.iter_mut().for_each(|(_, data_dir)| visitor.copy(data_dir));
+                    for record in &mut reset.records {
+                        visit_record(record, visitor);
+                    }
+                    if let Some((_, data_dir)) = &mut reset.former_leader {
+                        visitor.copy(data_dir);
+                    }
                 }
-                claim.electors.iter_mut().for_each(|(key, revision)| visitor.revision(key, revision));
+                for (key, revision) in &mut claim.electors {
+                    visitor.revision(key, revision);
+                }
             }
             Role::Primary(primary) => {
-                primary.catch_up.iter_mut().for_each(|(_, until)| visitor.due(until));
-                primary.exit_wait.iter_mut().for_each(|until| visitor.due(until));
+                if let Some((_, until)) = &mut primary.catch_up {
+                    visitor.due(until);
+                }
+                if let Some(until) = &mut primary.exit_wait {
+                    visitor.due(until);
+                }
             }
             Role::Starting
             | Role::Vacant

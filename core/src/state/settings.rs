@@ -142,8 +142,14 @@ impl Settings {
             visitor.revision(&Key::Initialize, &mut self.options.standby_cluster_as_of);
         }
         let changes = &mut self.config_changes;
-        changes.ttl_changed_at.iter_mut().for_each(|changed| visitor.past(changed, self.config.ttl));
-        changes.synchronous_since.iter_mut().for_each(|since| visitor.past(since, self.config.ttl));
-        changes.previous_kill_deadline.iter_mut().for_each(|deadline| visitor.due(deadline));
+        if let Some(changed) = &mut changes.ttl_changed_at {
+            visitor.past(changed, self.config.ttl);
+        }
+        if let Some(since) = &mut changes.synchronous_since {
+            visitor.past(since, self.config.ttl);
+        }
+        if let Some(deadline) = &mut changes.previous_kill_deadline {
+            visitor.due(deadline);
+        }
     }
 }

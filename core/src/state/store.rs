@@ -173,7 +173,11 @@ impl StoreCache {
         let found = self.epoch();
         let refuted = found > Epoch(0) && self.revision(&Key::Heartbeat) > record.revision;
         let lost = if record.nonce == rebuild::WITHIN_EPOCH { found } else { *seen };
-        (*seen > found && !refuted).then_some(NeedsOperator::StoreWentBack { seen: lost, found })
+        if *seen > found && !refuted {
+            Some(NeedsOperator::StoreWentBack { seen: lost, found })
+        } else {
+            None
+        }
     }
 
     pub fn changed_at(&self) -> Time {
@@ -325,7 +329,9 @@ impl StoreCache {
         if let Some(request) = &mut self.request {
             visitor.op(&mut request.id);
             visitor.floor(&mut request.floor);
-            request.put.iter_mut().for_each(|record| visit_record(record, visitor));
+            for record in &mut request.put {
+                visit_record(record, visitor);
+            }
             if request.put.is_empty() {
                 awaited = Some(&mut request.sent);
             } else {

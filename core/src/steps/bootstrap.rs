@@ -40,7 +40,9 @@ pub(super) fn step(state: &mut State, out: &mut Outputs) -> Option<Role> {
 /// Rewrites the bootstrap claim, which restarts the other members' wait for it.
 fn renew_claim(state: &mut State, out: &mut Outputs) {
     let is_due = renewal_time(state).is_some_and(|at| out.now >= at) && !state.store.is_stale();
-    if let Some(claim) = state.store.view().initialize.as_ref().filter(|_| is_due) {
+    if let Some(claim) = state.store.view().initialize.as_ref()
+        && is_due
+    {
         let claim = Record::Initialize(Initialize::clone(claim));
         store::write(state, out, &[Key::Lease], vec![claim]);
     }
@@ -49,10 +51,15 @@ fn renew_claim(state: &mut State, out: &mut Outputs) {
 /// When the claim is renewed next. The claim for an `initdb` never is, so that another member replaces one that hangs.
 fn renewal_time(state: &State) -> Option<Time> {
     let options = state.options();
-    (options.bootstrap_from_backup || options.standby_cluster)
-        .then(|| state.store.changed_at() + state.config().ttl)
+    if options.bootstrap_from_backup || options.standby_cluster {
+        Some(state.store.changed_at() + state.config().ttl)
+    } else {
+        None
+    }
 }
 
 pub(super) fn timers(state: &State, timers: &mut Timers) {
-    renewal_time(state).into_iter().for_each(|at| timers.add(at, Timer::Retry));
+    if let Some(at) = renewal_time(state) {
+        timers.add(at, Timer::Retry);
+    }
 }

@@ -44,7 +44,8 @@ pub(super) fn step(state: &mut State, out: &mut Outputs, candidate: &Candidate) 
         return claiming::begin(state, out, ClaimKind::Takeover(grounds));
     }
     let position = election::comparable_position(state, state.local.data()?);
-    let (epoch, member) = (state.store.lease_record()?.epoch, state.me().clone());
+    let epoch = state.store.lease_record()?.epoch;
+    let member = state.me().clone();
     let seal = WalSeal { member, epoch, held: true, position, copy: state.local.data_dir() };
     if state
         .store
@@ -78,7 +79,8 @@ fn claim_in_turn(
         return None;
     }
     if let Some(quorum) = state.store.quorum().filter(|quorum| quorum.acks > 0) {
-        let (have, needed) = (ranking::valid_seals(state).count(), quorum.seals_needed());
+        let have = ranking::valid_seals(state).count();
+        let needed = quorum.seals_needed();
         if have < needed {
             report_wait(state, out, Event::LacksWalSeals { have, needed });
         }
@@ -95,7 +97,8 @@ fn claim_in_turn(
         }
         return claiming::begin(state, out, ClaimKind::Takeover(Eligibility::Sealed));
     }
-    let (behind, bound) = (ranking::bytes_lost(state, seal.position), state.config().lag_bytes_max);
+    let behind = ranking::bytes_lost(state, seal.position);
+    let bound = state.config().lag_bytes_max;
     if behind > bound {
         report_wait(state, out, Event::TooFarBehind { behind, bound });
         return None;
@@ -112,7 +115,8 @@ fn report_wait(state: &mut State, out: &mut Outputs, event: Event) {
 /// Leaves the election because the leader is alive or another member has won.
 fn withdraw(state: &State, out: &mut Outputs, candidate: &Candidate) -> Role {
     if let Some(record) = state.store.lease_record() {
-        let (holder, replaced) = (record.holder.clone(), Some(record) != candidate.base().record());
+        let holder = record.holder.clone();
+        let replaced = Some(record) != candidate.base().record();
         out.emit(if replaced { Event::LostElection { to: holder } } else { Event::LeaderAlive { holder } });
     }
     Role::Standby

@@ -71,7 +71,10 @@ fn begin_for(state: &mut State, out: &mut Outputs, kind: ClaimKind, lease: Lease
         out.emit(Event::ClaimsLease { epoch, right: grounds, position });
     }
     let is_forced = kind == ClaimKind::Takeover(Eligibility::Consented) && lease == LeaseKind::Primary;
-    let reset = state.local.data().filter(|_| is_forced).map(|data| Box::new(history_reset(state, data)));
+    let reset = match state.local.data() {
+        Some(data) if is_forced => Some(Box::new(history_reset(state, data))),
+        Some(_) | None => None,
+    };
     let claim = Claim {
         kind,
         epoch,
@@ -89,15 +92,22 @@ fn begin_for(state: &mut State, out: &mut Outputs, kind: ClaimKind, lease: Lease
 /// Makes this data directory that of the last leader, as a rebuild of the store does. Other members may be rewound to its history
 /// before the activation, so the previous one must not remain electable.
 fn history_reset(state: &State, data: &Data) -> HistoryReset {
-    let (epoch, leader, leader_copy) = (data.position.epoch, state.me().clone(), state.local.data_dir());
+    let epoch = data.position.epoch;
+    let leader = state.me().clone();
+    let leader_copy = state.local.data_dir();
     let mut records =
         vec![Record::Quorum(QuorumRecord { epoch, leader, leader_copy, quorum: Quorum::default() })];
     records.extend(data.forks.range(..=epoch).filter_map(|(timeline, fork)| {
         let stored = state.store.view().epochs.get(timeline).filter(|stored| stored.fork.is_none())?;
         let is_own = state.local.persistent().lineage.contains(&(*timeline, stored.nonce));
-        is_own.then(|| Record::Epoch(EpochRecord { fork: Some(*fork), ..EpochRecord::clone(stored) }))
+        if is_own {
+            Some(Record::Epoch(EpochRecord { fork: Some(*fork), ..EpochRecord::clone(stored) }))
+        } else {
+            None
+        }
     }));
-    let former_leader = replication::strict_leader(state).filter(|_| epoch == state.store.active_epoch());
+    let former_leader =
+        if epoch == state.store.active_epoch() { replication::strict_leader(state) } else { None };
     HistoryReset { end: data.position.lsn, records, former_leader }
 }
 
@@ -119,7 +129,9 @@ fn highest_used_epoch(state: &State, written: Epoch) -> Epoch {
 }
 
 fn send_claim(state: &mut State, out: &mut Outputs, claim: &Claim) {
-    let (epoch, nonce, holder) = (claim.epoch, claim.nonce, state.me().clone());
+    let epoch = claim.epoch;
+    let nonce = claim.nonce;
+    let holder = state.me().clone();
     let ttl = claimed_ttl(state, claim);
     let record = LeaseRecord {
         epoch,
@@ -179,7 +191,8 @@ fn standby_records(state: &State, claim: &Claim) -> Vec<Record> {
         // The new revision of this record outdates every member's configuration; see `Options::standby_cluster_as_of`.
         let system = view.initialize.as_ref().and_then(|initialize| initialize.system);
         let system = system.or(state.local.data().map(|data| data.system));
-        let (by, boot) = (state.me().clone(), state.ids.incarnation());
+        let by = state.me().clone();
+        let boot = state.ids.incarnation();
         records.push(Record::Initialize(Initialize { by, boot, system, foreign: false }));
     }
     records
@@ -218,8 +231,11 @@ pub(super) fn step(state: &mut State, out: &mut Outputs, claim: &Claim) -> Optio
             // Only the previous agent's last heartbeat interfered, so try again.
             return Some(Role::Starting);
         }
-        if let Some(record) = state.store.lease_record().filter(|_| overtaken) {
-            let (holder, replaced) = (record.holder.clone(), record.epoch >= claim.epoch);
+        if let Some(record) = state.store.lease_record()
+            && overtaken
+        {
+            let holder = record.holder.clone();
+            let replaced = record.epoch >= claim.epoch;
             out.emit(if replaced {
                 Event::LostElection { to: holder }
             } else {

@@ -32,7 +32,8 @@ fn report_rollback(state: &mut State, out: &mut Outputs) {
         return;
     }
     let followed = state.local.persistent().lineage.iter().find(|(epoch, _)| *epoch == seen);
-    let (holder, nonce) = (Name::from(""), followed.map_or(MANUAL_PROMOTION, |(_, nonce)| *nonce));
+    let holder = Name::from("");
+    let nonce = followed.map_or(MANUAL_PROMOTION, |(_, nonce)| *nonce);
     let nonce = if is_within_epoch { rebuild::WITHIN_EPOCH } else { nonce };
     let mut put =
         vec![Record::Epoch(EpochRecord { epoch: seen, holder, nonce, fork: None, checkpointed: false })];

@@ -63,7 +63,10 @@ fn keeps_lease_on_exit(state: &State) -> bool {
 /// Performs a switchover to a named member while the primary is down in maintenance mode. A crashed server recovers first.
 fn switch_over_while_stopped(state: &mut State, out: &mut Outputs) {
     let target = query::switchover::request(state).and_then(|request| request.to);
-    let Some(target) = target.filter(|_| maintenance::is_primary_stopped(state)) else { return };
+    let Some(target) = target else { return };
+    if !maintenance::is_primary_stopped(state) {
+        return;
+    }
     if query::crash::recovers_before_release(state) {
         state.maintenance.require_recovery();
         fencing::update_mode(state, out);
@@ -86,7 +89,8 @@ fn restart_in_place(state: &mut State, out: &mut Outputs) {
     if !state.operations.is_idle() {
         return;
     }
-    let (crashed, restarts) = (!state.requests.is_down_for_restart(), state.role.crash_restarts());
+    let crashed = !state.requests.is_down_for_restart();
+    let restarts = state.role.crash_restarts();
     if crashed && restarts >= state.config().restarts_max {
         return give_up_restarts(state, out);
     }
@@ -122,7 +126,7 @@ fn gives_up_for_lost_wal(state: &mut State, out: &mut Outputs) -> bool {
 
 /// In maintenance mode no election follows, so the lease goes to the member that the operator has named.
 fn give_up_restarts(state: &mut State, out: &mut Outputs) {
-    let request = query::switchover::request(state).filter(|_| state.maintenance.is_requested());
+    let request = if state.maintenance.is_requested() { query::switchover::request(state) } else { None };
     let Some(target) = request.and_then(|request| request.to) else { return demote::give_up(state, out) };
     out.emit(Event::PrimaryGivenUp);
     switchover::hand_over(state, out, target);
@@ -136,7 +140,9 @@ fn serve(state: &mut State, out: &mut Outputs) {
     if switchover::wait_for_successor(state, out) {
         // The exit may have interrupted a change to strict synchronous mode. No member is electable until that is complete.
         let has_no_successor = state.store.quorum().is_some_and(|quorum| quorum.members.is_empty());
-        if let Some(standbys) = replication::due_sync_standbys(state, out.now).filter(|_| has_no_successor) {
+        if let Some(standbys) = replication::due_sync_standbys(state, out.now)
+            && has_no_successor
+        {
             operation::start(state, out, Op::Require(standbys));
         }
         return;
@@ -151,8 +157,8 @@ fn serve(state: &mut State, out: &mut Outputs) {
         operation::start(state, out, Op::Require(standbys));
     }
     // An exiting agent does not wait for an unreachable store to complete a switchover.
-    if let Some(request) =
-        query::switchover::request(state).filter(|_| !exiting || replication::may_hand_over(state))
+    if let Some(request) = query::switchover::request(state)
+        && (!exiting || replication::may_hand_over(state))
     {
         switchover::advance(state, out, &request);
     } else if exiting || procedure::is_held(state) && !state.requests.is_restart_committed() {
@@ -226,9 +232,12 @@ pub(super) fn switch_over_if_disk_full(state: &mut State, out: &mut Outputs) -> 
     let target = if state.lease.is_standby() {
         query::standby_cluster::switchover_target(state, None).ok()
     } else {
-        query::switchover::target_for_full_disk(state).filter(|_| replication::may_hand_over(state))
+        if replication::may_hand_over(state) { query::switchover::target_for_full_disk(state) } else { None }
     };
-    let Some(target) = target.filter(|_| !state.maintenance.is_requested()) else { return false };
+    let Some(target) = target else { return false };
+    if state.maintenance.is_requested() {
+        return false;
+    }
     state.health.note_disk_full_switchover(out.now, state.settings.config());
     out.emit(Event::DiskFull { to: target.clone() });
     demote::begin(state, out, DemotionReason::HandOver(Some(target)));
@@ -239,16 +248,24 @@ pub(super) fn timers(state: &State, timers: &mut Timers) {
     if replication::is_synchronous(state) {
         timers.add(replication::grace_period_end(state), Timer::Retry);
     }
-    state.health.next_disk_full_switchover().into_iter().for_each(|next| timers.add(next, Timer::Retry));
-    query::failsafe::retry_deadline(state)
-        .into_iter()
-        .for_each(|deadline| timers.add(deadline, Timer::Fence));
-    query::failsafe::entry_without_grants(state).into_iter().for_each(|due| timers.add(due, Timer::Retry));
+    if let Some(next) = state.health.next_disk_full_switchover() {
+        timers.add(next, Timer::Retry);
+    }
+    if let Some(deadline) = query::failsafe::retry_deadline(state) {
+        timers.add(deadline, Timer::Fence);
+    }
+    if let Some(due) = query::failsafe::entry_without_grants(state) {
+        timers.add(due, Timer::Retry);
+    }
     if let Some(deadline) = state.role.exit_wait() {
         timers.add(deadline, Timer::Retry);
     }
-    state.role.catch_up().into_iter().for_each(|(_, until)| timers.add(until, Timer::Retry));
-    if let Some(deadline) = health::hang_deadline(state).filter(|_| health::has_listed_successor(state)) {
+    if let Some((_, until)) = state.role.catch_up() {
+        timers.add(until, Timer::Retry);
+    }
+    if let Some(deadline) = health::hang_deadline(state)
+        && health::has_listed_successor(state)
+    {
         timers.add(deadline, Timer::Health);
         if state.options().suspend_timeout.is_some() {
             // A pause of the host that ends near the deadline makes this timer late, and so is noticed.

@@ -12,7 +12,8 @@ use crate::types::{Epoch, Position};
 
 pub(super) fn step(state: &mut State, out: &mut Outputs) -> Option<Role> {
     let epoch = state.lease.epoch()?;
-    let (first, manual) = (startup::is_bootstrapping(state), state.local.is_manually_promoted());
+    let first = startup::is_bootstrapping(state);
+    let manual = state.local.is_manually_promoted();
     // No standby can connect to an unreachable server, so the activation may never come.
     if health::is_unreachable(state) && demote::if_hung(state, out) {
         return None;

@@ -168,8 +168,8 @@ fn in_recovery(
         return None;
     }
 
-    let (can_follow, may_repair) =
-        (rejoin::can_follow(state, data) == Some(true), !maintenance::is_passive(state));
+    let can_follow = rejoin::can_follow(state, data) == Some(true);
+    let may_repair = !maintenance::is_passive(state);
     if can_follow && may_repair {
         detect_missing_wal(state, out, data, source);
     }
@@ -185,9 +185,11 @@ fn in_recovery(
 
 /// Rewinds a diverged data directory once the primary is ready for that, or else quarantines it for a re-clone.
 fn repair(state: &mut State, out: &mut Outputs, data: &Data) {
-    let (epoch, divergence, position) = (state.store.epoch(), rejoin::divergence(state), data.position);
-    match (rejoin::upstream(state), divergence.filter(|_| rejoin::may_rewind(state, data))) {
-        (Some(to), Some(left)) => {
+    let epoch = state.store.epoch();
+    let divergence = rejoin::divergence(state);
+    let position = data.position;
+    match (rejoin::upstream(state), divergence) {
+        (Some(to), Some(left)) if rejoin::may_rewind(state, data) => {
             let op = Op::Rewind(to.clone());
             let ready = state.store.view().epochs.get(&epoch).is_some_and(|record| record.checkpointed);
             if ready && operation::can_start(state, out.now, &op) {
@@ -218,7 +220,8 @@ fn detect_missing_wal(state: &mut State, out: &mut Outputs, data: &Data, source:
 /// Starts streaming from the leader. A WAL seal for the leader's epoch is withdrawn first.
 fn follow(state: &mut State, out: &mut Outputs, source: Option<&(Name, Epoch)>) {
     let Some(leader) = rejoin::upstream(state) else { return };
-    let (epoch, data_dir) = (state.store.epoch(), state.local.data_dir());
+    let epoch = state.store.epoch();
+    let data_dir = state.local.data_dir();
     let stored = state.store.seal(state.me());
     let sealed = stored.is_some_and(|seal| seal.held && seal.epoch >= epoch);
     if sealed || state.local.persistent().sealed >= epoch {
@@ -293,7 +296,8 @@ fn may_resume_standby_lease(state: &State) -> bool {
 
 fn report_election_cause(state: &State, out: &mut Outputs) {
     let Some(record) = state.store.lease_record() else { return };
-    let (holder, changed_at) = (record.holder.clone(), state.store.changed_at());
+    let holder = record.holder.clone();
+    let changed_at = state.store.changed_at();
     out.emit(match record.released {
         Some(_) => Event::SawRelease { holder },
         None if out.now < changed_at + record.ttl => Event::LeaderUnresponsive { holder },

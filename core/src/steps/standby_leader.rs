@@ -45,7 +45,9 @@ pub(super) fn step(state: &mut State, out: &mut Outputs) -> Option<Role> {
             operation::start(state, out, Op::Stop)
         }
         Instance::Standby { source, data, ready, .. } => {
-            let (source, timeline, ready) = (source.clone(), data.position.epoch, *ready);
+            let source = source.clone();
+            let timeline = data.position.epoch;
+            let ready = *ready;
             return lead(state, out, source, timeline, ready);
         }
         _ if maintenance::is_passive(state) => {}

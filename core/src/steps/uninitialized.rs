@@ -83,7 +83,8 @@ fn claim_bootstrap(state: &mut State, out: &mut Outputs) -> Option<Role> {
     let claim = state.store.view().initialize.as_ref();
     let free = claim.is_none_or(|claim| claim.by == *state.me() || out.now >= claim_expiry(state));
     if free && state.config().priority > 0 {
-        let (by, boot) = (state.me().clone(), state.ids.incarnation());
+        let by = state.me().clone();
+        let boot = state.ids.incarnation();
         let claim = Record::Initialize(Initialize { by, boot, system: None, foreign: false });
         store::write(state, out, &[Key::Lease], vec![claim]);
     }

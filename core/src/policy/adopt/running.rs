@@ -299,7 +299,8 @@ pub fn adopted_state(saved: &PersistentState, data: &Data, fresh: DataDirId) -> 
     if super::is_initialized(saved) {
         return saved.clone();
     }
-    let (lineage, timeline) = (derived_lineage(data), data.position.epoch);
+    let lineage = derived_lineage(data);
+    let timeline = data.position.epoch;
     let highest = saved.highest.max(timeline);
     PersistentState { copy: fresh, lineage, highest, led: timeline, ..PersistentState::default() }
 }
@@ -324,9 +325,12 @@ pub fn records(
     let (Role::Primary { checkpointed, .. }, false) = (&server.role, super::cluster_exists(view)) else {
         return Ok(Vec::new());
     };
-    let (me, data, boot) = (&server.name, &server.data, Incarnation(0));
+    let me = &server.name;
+    let data = &server.data;
+    let boot = Incarnation(0);
     let lineage = derived_lineage(data);
-    let (epoch, nonce) = (data.position.epoch, lineage.last().map_or(Nonce(1), |(_, nonce)| *nonce));
+    let epoch = data.position.epoch;
+    let nonce = lineage.last().map_or(Nonce(1), |(_, nonce)| *nonce);
     let history = lineage.iter().zip(data.forks.values()).map(|(&(step, nonce), fork)| {
         // The names of past leaders are unknown.
         let holder = if step == epoch { me.clone() } else { Name::from("") };
@@ -335,7 +339,9 @@ pub fn records(
     });
     let included = cluster.peers.values().filter(|peer| !peer.excluded);
     let members = included.filter_map(|peer| Some(Record::Member(peer.registration.clone()?.member)));
-    let (holder, machine, suspect_after) = (me.clone(), MachineId(0), Span::ZERO);
+    let holder = me.clone();
+    let machine = MachineId(0);
+    let suspect_after = Span::ZERO;
     let leadership = [
         Record::Initialize(Initialize { by: me.clone(), boot, system: Some(data.system), foreign: false }),
         Record::Lease(LeaseRecord {

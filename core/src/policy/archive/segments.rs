@@ -17,7 +17,8 @@ impl Segments {
         self.0.retain(|&(from, to)| {
             let disjoint = to < start || end < from;
             if !disjoint {
-                (start, end) = (start.min(from), end.max(to));
+                start = start.min(from);
+                end = end.max(to);
             }
             disjoint
         });
@@ -48,7 +49,9 @@ impl Segments {
 impl FromIterator<u64> for Segments {
     fn from_iter<I: IntoIterator<Item = u64>>(numbers: I) -> Segments {
         let mut segments = Segments::default();
-        numbers.into_iter().for_each(|number| segments.insert(number..number + 1));
+        for number in numbers {
+            segments.insert(number..number + 1);
+        }
         segments
     }
 }

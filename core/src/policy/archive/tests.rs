@@ -12,7 +12,9 @@ fn at(epoch: u32, lsn: u64) -> Position {
 fn cluster() -> (View, History) {
     let mut view = View::default();
     for (epoch, fork) in [(1, at(0, 0)), (2, at(1, 35)), (4, at(1, 55)), (60, at(4, 80))] {
-        let (epoch, holder, nonce) = (Epoch(epoch), "a".into(), Nonce(epoch.into()));
+        let nonce = Nonce(epoch.into());
+        let epoch = Epoch(epoch);
+        let holder = "a".into();
         let record = EpochRecord { epoch, holder, nonce, fork: Some(fork), checkpointed: true };
         view.put(Record::Epoch(record), Revision(1));
     }
@@ -31,7 +33,8 @@ fn only_an_election_after_a_rebuild_can_step_over_another_site() {
     let history = |forks: &[(u32, u32)]| {
         let mut view = View::default();
         for (epoch, parent) in forks {
-            let (epoch, fork) = (Epoch(*epoch), Some(at(*parent, (*parent).into())));
+            let epoch = Epoch(*epoch);
+            let fork = Some(at(*parent, (*parent).into()));
             let record = EpochRecord { epoch, holder: "a".into(), nonce: Nonce(1), fork, checkpointed: true };
             view.put(Record::Epoch(record), Revision(1));
         }
@@ -48,7 +51,8 @@ fn only_an_election_after_a_rebuild_can_step_over_another_site() {
 fn a_placeholder_is_never_the_highest_reachable_history_file() {
     let (view, history) = cluster();
     let mut missing = Ledger::merged(&view, &history, SIZE, []).missing_histories();
-    let (mut archive, mut batches) = (BTreeSet::from([2, 4]), 0);
+    let mut archive = BTreeSet::from([2, 4]);
+    let mut batches = 0;
     while !missing.is_empty() {
         // Ascending is the worst order within a batch.
         for number in history.next_files(&view, &missing).into_iter().rev() {
@@ -76,7 +80,9 @@ fn an_abandoned_timeline_keeps_its_true_history_file() {
 fn archived_wal_of_another_history_does_not_count() {
     let (view, history) = cluster();
     let last = |timeline, nonce| {
-        let (timeline, nonce, segments) = (Epoch(timeline), Nonce(nonce), (0..20).collect());
+        let timeline = Epoch(timeline);
+        let nonce = Nonce(nonce);
+        let segments = (0..20).collect();
         let ledger = Ledger { timeline, nonce, segments, ..Ledger::default() };
         Ledger::merged(&view, &history, SIZE, [&ledger]).segments.last()
     };
@@ -89,12 +95,16 @@ fn a_timeline_that_another_branch_has_not_read_stays_unconfirmed() {
     for fork in [at(1, 45), at(2, 38)] {
         let mut view = View::default();
         for (epoch, fork) in [(1, at(0, 0)), (2, at(1, 35)), (3, fork), (4, at(2, 55))] {
-            let (epoch, holder, nonce) = (Epoch(epoch), "a".into(), Nonce(1));
+            let epoch = Epoch(epoch);
+            let holder = "a".into();
+            let nonce = Nonce(1);
             let record = EpochRecord { epoch, holder, nonce, fork: Some(fork), checkpointed: true };
             view.put(Record::Epoch(record), Revision(1));
         }
-        let (timeline, history) = (Epoch(3), History::of(&view, Epoch(4)).unwrap());
-        let (nonce, accepted) = (Nonce(1), Some(timeline));
+        let timeline = Epoch(3);
+        let history = History::of(&view, Epoch(4)).unwrap();
+        let nonce = Nonce(1);
+        let accepted = Some(timeline);
         let other = Ledger { timeline, nonce, histories: timeline, accepted, ..Ledger::default() };
         let merged = Ledger::merged(&view, &history, SIZE, [&other]);
         assert_eq!(merged.unconfirmed(&history, SIZE), [Epoch(2), Epoch(4)], "{fork:?}");
@@ -117,7 +127,8 @@ fn segments_that_an_upgrade_has_skipped_are_no_gap() {
     let before = History::of(&view, Epoch(1)).unwrap();
     let mut old = Ledger::merged(&view, &before, SIZE, []);
     old.record(&before, SIZE, Epoch(1), 4, &BTreeSet::new());
-    let (member, position) = (restore::RESTORED.into(), at(4, 80));
+    let member = restore::RESTORED.into();
+    let position = at(4, 80);
     view.put(
         Record::WalSeal(WalSeal { member, epoch: Epoch(4), held: false, position, copy: DataDirId(1) }),
         Revision(2),
@@ -154,7 +165,8 @@ fn a_lost_ledger_ends_no_refusal() {
 
 #[test]
 fn a_timeline_that_an_older_agent_has_archived_is_not_doubted() {
-    let ((_, history), mut ledger) = (cluster(), Ledger { accepted: Some(Epoch(1)), ..Ledger::default() });
+    let (_, history) = cluster();
+    let mut ledger = Ledger { accepted: Some(Epoch(1)), ..Ledger::default() };
     ledger.segments.insert(0..7);
     assert_eq!(ledger.unconfirmed(&history, SIZE), [Epoch(60)]);
 }
@@ -163,7 +175,9 @@ fn a_timeline_that_an_older_agent_has_archived_is_not_doubted() {
 fn promoted_again() -> (View, History) {
     let mut view = View::default();
     for (epoch, fork) in [(1, at(0, 0)), (150, at(1, 50)), (300, at(150, 90))] {
-        let (epoch, holder, nonce) = (Epoch(epoch), "a".into(), Nonce(epoch.into()));
+        let nonce = Nonce(epoch.into());
+        let epoch = Epoch(epoch);
+        let holder = "a".into();
         let record = EpochRecord { epoch, holder, nonce, fork: Some(fork), checkpointed: true };
         view.put(Record::Epoch(record), Revision(1));
     }

@@ -83,8 +83,11 @@ mod tests {
 
     #[test]
     fn data_is_replaced_only_after_a_trial_and_beside_a_quorum() {
-        let (mut exits, view) = (Exits::default(), sketch("VVv"));
-        (0..9).for_each(|_| exits.record());
+        let mut exits = Exits::default();
+        let view = sketch("VVv");
+        for _ in 0..9 {
+            exits.record();
+        }
         assert!(exits.wants_trial(&view, 3) && !exits.should_replace(&view, 3));
         exits.record_trial();
         assert!(!exits.should_replace(&view, 3), "the host may just have been repaired");

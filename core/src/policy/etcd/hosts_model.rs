@@ -24,12 +24,13 @@ fn upgrade(rng: &mut Rng) -> Result<(), String> {
         |new: (u32, u32), old: (u32, u32)| (new.0 >= 6 && old < (5, 26)) || (new.0 >= 7 && old < (6, 11));
     let decide = |hosts: &[(u32, u32); 3], index: usize, new, is_known: bool| {
         let other = |offset: usize| version(hosts[(index + offset) % 3]);
-        let others = [("a", Some(other(1))), ("b", Some(other(2)).filter(|_| is_known))];
+        let others = [("a", Some(other(1))), ("b", if is_known { Some(other(2)) } else { None })];
         version::check(version(new), Some(version(hosts[index])), &others)
     };
     let mut hosts = [RELEASES[rng.between(0, 3) as usize]; 3];
     for _ in 0..8 {
-        let (index, new) = (rng.between(0, 2) as usize, RELEASES[rng.between(0, 6) as usize]);
+        let index = rng.between(0, 2) as usize;
+        let new = RELEASES[rng.between(0, 6) as usize];
         // Versions are unknown only before an agent has seen a member, so also before any upgrade that could be undone.
         if decide(&hosts, index, new, new < hosts[index] || rng.permille(700)).is_ok() {
             if hosts.iter().any(|old| harms(new, *old)) || hosts.iter().all(|old| new.0 < old.0) {
@@ -70,13 +71,17 @@ fn compare(rng: &mut Rng) -> Result<(), String> {
 
 /// Member 0 exits because of its data, or of a fault of its host that is repaired at some time. Member 2 comes and goes.
 fn restart(rng: &mut Rng) -> Result<(), String> {
-    let (is_damaged, repaired_at, mut exits) = (rng.permille(500), rng.between(0, 8), Exits::default());
+    let is_damaged = rng.permille(500);
+    let repaired_at = rng.between(0, 8);
+    let mut exits = Exits::default();
     let status = Some(Status { leader: Some(1), ..Status::default() });
-    let member = |id| Member { id, name: "m".into(), status: status.filter(|_| id > 0), ..Member::default() };
+    let member =
+        |id| Member { id, name: "m".into(), status: if id > 0 { status } else { None }, ..Member::default() };
     let mut view = View { leader: Some(1), members: (0..3).map(member).collect(), ..View::default() };
     for step in 0..12 {
-        let (has_quorum, host_works) = (step > 8 || rng.permille(700), step >= repaired_at);
-        view.members[2].status = status.filter(|_| has_quorum);
+        let has_quorum = step > 8 || rng.permille(700);
+        let host_works = step >= repaired_at;
+        view.members[2].status = if has_quorum { status } else { None };
         if exits.should_replace(&view, 0) {
             return if is_damaged && has_quorum {
                 Ok(())

@@ -171,7 +171,8 @@ impl Maintenance {
                     Some((now, recent.map_or(shortest, |(_, pause)| pause.times(2).min(longest))));
             }
             Task::Compact(_) if succeeded => {
-                (self.checkpoint, self.reclaimed) = (None, Some(BTreeSet::new()))
+                self.checkpoint = None;
+                self.reclaimed = Some(BTreeSet::new());
             }
             // A member that cannot be defragmented must not hold up the others.
             Task::Reclaim(id) => self.reclaimed.iter_mut().for_each(|members| _ = members.insert(id)),
@@ -218,7 +219,11 @@ impl Maintenance {
     /// Every agent compacts, so that the database stays small even if the leader's agent is stopped.
     fn compact(&self, now: Time, settings: &Settings, view: &View) -> Option<Task> {
         let (revision, at) = self.checkpoint?;
-        (view.leader.is_some() && now.since(at) >= settings.retention).then_some(Task::Compact(revision))
+        if view.leader.is_some() && now.since(at) >= settings.retention {
+            Some(Task::Compact(revision))
+        } else {
+            None
+        }
     }
 
     fn restart(&self, now: Time, seen: &Observation<'_>) -> Option<Task> {
@@ -226,7 +231,8 @@ impl Maintenance {
             return None;
         }
         match self.outdated_since {
-            Some(since) => self.hand_over(now, seen).filter(|_| now.since(since) >= FOLLOWERS_FIRST),
+            Some(since) if now.since(since) >= FOLLOWERS_FIRST => self.hand_over(now, seen),
+            Some(_) => None,
             None => Some(Task::Restart(seen.wanted)),
         }
     }
@@ -234,7 +240,11 @@ impl Maintenance {
     fn restart_unstable(&self, now: Time, seen: &Observation<'_>) -> Option<Task> {
         let rank = seen.view.members.iter().filter(|member| member.id < seen.me).count() as u64;
         let is_due = now.since(self.unstable_since?) >= UNSTABLE_AFTER + STAGGER.times(rank);
-        (is_due && seen.wanted.election > seen.running.election).then_some(Task::RestartUnstable(seen.wanted))
+        if is_due && seen.wanted.election > seen.running.election {
+            Some(Task::RestartUnstable(seen.wanted))
+        } else {
+            None
+        }
     }
 
     /// The leader's agent defragments the followers. It then hands over, and the next leader's agent defragments it.
@@ -254,13 +264,13 @@ impl Maintenance {
     fn leave_primary_host(&self, now: Time, seen: &Observation<'_>) -> Option<Task> {
         let is_due =
             now.since(self.colocated_since?) >= STABLE_AFTER && seen.view.has_quorum_without(seen.me);
-        self.hand_over(now, seen).filter(|_| is_due)
+        if is_due { self.hand_over(now, seen) } else { None }
     }
 
     fn hand_over(&self, now: Time, seen: &Observation<'_>) -> Option<Task> {
         let is_paused = self.handover.is_some_and(|(at, pause)| now.since(at) < pause);
         let successor = self.remote_successor(seen).or(seen.view.successor(seen.primary));
-        successor.filter(|_| !is_paused).map(Task::MoveLeader)
+        if is_paused { None } else { successor.map(Task::MoveLeader) }
     }
 
     /// How much the loss of this member's site would depend on etcd. A failover needs it, and so does a primary that must stop
@@ -315,9 +325,10 @@ fn is_fragmented(member: &Member, settings: &Settings) -> bool {
 
 /// Only a healthy member saves one, so that an outdated copy never replaces a newer snapshot. etcd refuses it on a learner.
 fn snapshot(settings: &Settings, seen: &Observation<'_>) -> Option<Task> {
-    let (interval, me) = (settings.snapshot_interval?, seen.view.member(seen.me)?);
+    let interval = settings.snapshot_interval?;
+    let me = seen.view.member(seen.me)?;
     let is_due = seen.snapshot_age.is_none_or(|age| age >= interval);
-    (is_due && !me.is_learner && seen.view.is_healthy(me)).then_some(Task::Snapshot)
+    if is_due && !me.is_learner && seen.view.is_healthy(me) { Some(Task::Snapshot) } else { None }
 }
 
 #[cfg(test)]

@@ -210,7 +210,8 @@ impl Membership {
     pub fn tend(&mut self, now: Time, me: MemberId, view: &View) -> Option<Change> {
         let is_abandoned = self.is_learner_abandoned(now, view);
         if view.member(me).is_some_and(|member| view.is_healthy(member)) {
-            (self.has_promoted, self.attempt) = (false, None);
+            self.has_promoted = false;
+            self.attempt = None;
         }
         let learner = view.learner()?;
         let is_second_member = view.voters().count() == 1 && !learner.name.is_empty();
@@ -219,7 +220,11 @@ impl Membership {
         if is_unwanted && view.leader == Some(me) {
             return Some(Change::Remove(learner.id));
         }
-        (!is_second_member && is_promotable(view, learner)).then_some(Change::Promote(learner.id))
+        if !is_second_member && is_promotable(view, learner) {
+            Some(Change::Promote(learner.id))
+        } else {
+            None
+        }
     }
 
     /// Returns the next step with which the running member `me` gives up a [provisional](is_provisional) vote. Call it with every view.
@@ -233,7 +238,7 @@ impl Membership {
         let is_pair = view.leader.is_some() && view.voters().count() == 2;
         self.provisional_since = (is_provisional && is_pair).then(|| self.provisional_since.unwrap_or(now));
         let is_due = now.since(self.provisional_since?) >= PROVISIONAL_FOR && view.learner().is_none();
-        leave(view, me).ok()?.filter(|_| is_due)
+        if is_due { leave(view, me).ok()? } else { None }
     }
 
     fn join(&mut self, now: Time, local: &Local<'_>, view: &View) -> Start {

@@ -26,7 +26,7 @@ pub fn surplus<'a>(sites: &Sites, voters: &[&'a str]) -> Option<&'a str> {
     let is_crowded = |name: &&str| {
         2 * voters.iter().filter(|other| site_of(other) == site_of(name)).count() >= voters.len()
     };
-    voters.iter().copied().filter(is_crowded).max().filter(|_| distinct.len() >= MEMBERS_MIN)
+    if distinct.len() >= MEMBERS_MIN { voters.iter().copied().filter(is_crowded).max() } else { None }
 }
 
 /// Whether the host `name` should stay out of the cluster in `view`. A host that has an entry there finishes what it has begun.
@@ -41,7 +41,7 @@ pub fn step_down(sites: &Sites, view: &View, me: MemberId) -> Option<Change> {
     let voters: Vec<&str> = view.voters().map(|voter| voter.name.as_str()).collect();
     let is_surplus =
         view.learner().is_none() && surplus(sites, &voters) == Some(view.member(me)?.name.as_str());
-    membership::leave(view, me).ok()?.filter(|_| is_surplus)
+    if is_surplus { membership::leave(view, me).ok()? } else { None }
 }
 
 #[cfg(test)]

@@ -39,11 +39,13 @@ impl Activity {
         let is_first = !core::mem::replace(&mut self.has_observed, true);
         let Some(revision) = heartbeat else { return };
         if self.quorum_seen_at.is_none_or(|at| now.since(at) >= QUORUM_GRACE) {
-            (self.heartbeat, self.has_led) = (None, is_first);
+            self.heartbeat = None;
+            self.has_led = is_first;
         }
         self.is_renewed = self.heartbeat.is_some_and(|before| before != revision);
         self.has_led |= self.is_renewed;
-        (self.quorum_seen_at, self.heartbeat) = (Some(now), heartbeat);
+        self.quorum_seen_at = Some(now);
+        self.heartbeat = heartbeat;
     }
 
     /// Whether a primary has sent a heartbeat between the last two observations.
@@ -53,7 +55,7 @@ impl Activity {
 
     /// The argument for [`meet`]: the time since a quorum that has had a primary was last seen.
     pub fn since_quorum(&self, now: Time) -> Option<Span> {
-        self.quorum_seen_at.filter(|_| self.has_led).map(|at| now.since(at))
+        if self.has_led { Some(now.since(self.quorum_seen_at?)) } else { None }
     }
 }
 

@@ -103,7 +103,8 @@ impl Tuner {
     pub fn decide(&mut self, now: Time) -> Timeouts {
         self.round_trips.expire(now);
         self.fsyncs.expire(now);
-        let (round_trip, fsync) = (self.round_trip(), self.fsync().unwrap_or_default());
+        let round_trip = self.round_trip();
+        let fsync = self.fsync().unwrap_or_default();
         let required = required_election(round_trip.unwrap_or_default(), fsync);
         let suited = Timeouts::suited_to(round_trip.unwrap_or_default(), fsync);
         // A member that reaches no other has no evidence that the network has become faster. Rounding alone can double a timeout.
@@ -154,7 +155,9 @@ impl Samples {
     fn worst_quartile(&self, quartile: usize) -> Option<Span> {
         let of_member = |window: &VecDeque<(Time, Span)>| {
             let mut values = [Span(u64::MAX); WINDOW];
-            values.iter_mut().zip(window).for_each(|(slot, (_, value))| *slot = *value);
+            for (slot, (_, value)) in values.iter_mut().zip(window) {
+                *slot = *value;
+            }
             // The sample of that rank is the largest one with at most that many below it. Counting needs no branches.
             let rank = (window.len() - 1) * quartile / 4;
             let below = |value: Span| values.iter().filter(|other| other.0 < value.0).count();

@@ -60,7 +60,7 @@ impl Member {
     pub fn following_node(&self, node: &Node, now: Time) -> Member {
         let is_stopping = node.is_stopping_postgres() || node.is_restarting() || node.is_exiting();
         // A load balancer needs time after a restart in place too, even if no reading has seen the server down.
-        let since = self.primary_since.filter(|_| is_stopping || !self.is_stopping);
+        let since = if is_stopping || !self.is_stopping { self.primary_since } else { None };
         let is_alone = matches!(node.instance(), crate::instance::Instance::Primary { followers, .. } if followers.is_empty());
         Member {
             primary_since: node.is_primary(now).then(|| since.unwrap_or(now)),

@@ -78,8 +78,8 @@ struct Check {
 impl Check {
     fn new(seed: u64) -> Check {
         let mut rng = Rng::new(seed.rotate_left(40));
-        let mut options = Options::default();
-        (options.pause_timeout, options.resume_delay) = (Span::secs(12), Span::secs(rng.between(0, 2)));
+        let resume_delay = Span::secs(rng.between(0, 2));
+        let options = Options { pause_timeout: Span::secs(12), resume_delay, ..Options::default() };
         let agent = Agent { controller: Controller::new(options), ..Agent::default() };
         Check {
             rng,
@@ -115,7 +115,8 @@ impl Check {
     }
 
     fn enter(&mut self, phase: Phase) {
-        (self.phase, self.phase_since) = (phase, self.now);
+        self.phase = phase;
+        self.phase_since = self.now;
     }
 
     fn begin_election(&mut self) {
@@ -163,8 +164,10 @@ impl Check {
     }
 
     fn fail_agent(&mut self, index: usize) {
-        let (until, observation) = (self.after(30), self.observe(index));
-        let (agent, is_primary) = (&mut self.agents[index], index == self.primary);
+        let until = self.after(30);
+        let observation = self.observe(index);
+        let agent = &mut self.agents[index];
+        let is_primary = index == self.primary;
         agent.works_from = agent.works_from.max(until);
         match self.rng.between(0, 2) {
             0 => drop(agent.observed.get_or_insert(observation)),
@@ -192,9 +195,8 @@ impl Check {
             Some(_) => Target::Other,
         };
         for pause in self.pooler.groups {
-            let mut group = Group::default();
-            (group.is_marked, group.is_paused) = (matches!(pause, Pause::Agent(_)), pause != Pause::None);
-            seen.groups.push(group);
+            let is_marked = matches!(pause, Pause::Agent(_));
+            seen.groups.push(Group { is_marked, is_paused: pause != Pause::None });
         }
         seen
     }

@@ -29,6 +29,6 @@ impl Patience {
     pub fn postpone(&mut self, now: Time) -> Option<Time> {
         self.attempts += 1;
         let until = *self.until.get_or_insert(now + LONGEST_WAIT);
-        (self.attempts < DRAIN_LIMITS.len() && now < until).then_some(until)
+        if self.attempts < DRAIN_LIMITS.len() && now < until { Some(until) } else { None }
     }
 }

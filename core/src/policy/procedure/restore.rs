@@ -118,7 +118,11 @@ fn possible_writer(view: &View, stood_down: impl Fn(&Name) -> bool) -> Option<&N
     let lease = view.lease.as_ref().filter(|lease| lease.released.is_none() && !stood_down(&lease.holder))?;
     let quorum = &view.quorum_record.as_ref().filter(|record| record.epoch == lease.epoch)?.quorum;
     let needed = quorum.members.len() + 1 - quorum.seals_needed();
-    (quorum.members.keys().filter(|name| !stood_down(name)).count() >= needed).then_some(&lease.holder)
+    if quorum.members.keys().filter(|name| !stood_down(name)).count() >= needed {
+        Some(&lease.holder)
+    } else {
+        None
+    }
 }
 
 /// Checks that `copy` can become the data of the cluster that `view` describes.

@@ -166,7 +166,10 @@ fn awaits_source(source: &Name, facts: &Facts<'_>) -> bool {
 fn missing_checksums(goal: &Upgrade, view: &View) -> Option<String> {
     let standbys = goal.checksums.keys().filter(|name| **name != goal.source && may_be_listed(view, name));
     let (lacking, others): (Vec<&Name>, Vec<&Name>) = standbys.partition(|name| goal.lacks_checksums(name));
-    let name = lacking.first().filter(|_| others.len() < required_acks(view))?;
+    let name = lacking.first()?;
+    if others.len() >= required_acks(view) {
+        return None;
+    }
     Some(format!(
         "{name} lacks the primary's data checksums and would have to be cloned, but commits need it as a \
          synchronous standby; run `primacy reinit {name}`, or enable them there with pg_checksums"
@@ -196,7 +199,10 @@ fn obstacle(procedure: &Procedure, goal: &Upgrade, facts: &Facts<'_>) -> Option<
         return Some("the cluster is in maintenance mode; run `primacy resume` first".into());
     }
     // Another member's view may be older than the procedure.
-    let lease = view.lease.as_ref().filter(|_| facts.me() == source && !node.is_store_stale())?;
+    let lease = view.lease.as_ref()?;
+    if facts.me() != source || node.is_store_stale() {
+        return None;
+    }
     let has_changed = match procedure.stage {
         Stage::Convert { lease, .. } | Stage::Link { lease, .. } => lease_revision(view) != lease,
         _ => lease.holder != *source,
@@ -204,7 +210,7 @@ fn obstacle(procedure: &Procedure, goal: &Upgrade, facts: &Facts<'_>) -> Option<
     if has_changed {
         return Some("there has been a switchover or a failover".into());
     }
-    facts.down().next().filter(|_| procedure.stage == Stage::Check).map(not_running)
+    if procedure.stage == Stage::Check { facts.down().next().map(not_running) } else { None }
 }
 
 /// The step of the source once its lease has ended.
@@ -254,7 +260,7 @@ pub(super) fn switch(
     let view = source.view();
     let config = source.config();
     let timeline = copy.position.epoch;
-    let initialize = view.initialize.as_ref().filter(|_| continues(procedure, view, copy));
+    let initialize = if continues(procedure, view, copy) { view.initialize.as_ref() } else { None };
     let initialize = initialize.ok_or("the cluster has changed since its primary was stopped")?;
     let quorum = linked_quorum(procedure, source)?;
     let members = quorum.members.keys().chain([&config.me]).cloned().collect();

@@ -30,7 +30,7 @@ impl Check {
         let mut directory =
             |_| ([rng.between(1, 100), rng.between(0, 1) * rng.between(1, 100)], rng.permille(400));
         let old: Vec<Directory> = (0..count).map(&mut directory).collect();
-        let elsewhere = rng.permille(400).then(|| rng.between(0, 200));
+        let elsewhere = if rng.permille(400) { Some(rng.between(0, 200)) } else { None };
         let level = rng.between(0, 2) as usize;
         let consent = [Consent::Never, Consent::Redundant, Consent::Always][level];
         let is_allowed = |index: &usize| level == 2 || level == 1 && !old[*index].1;
@@ -50,7 +50,7 @@ impl Check {
         let problem = match &decided {
             Plan::Wait { .. } => {
                 let allowed: Vec<_> = (0..old.len()).filter(is_allowed).collect();
-                fits(&allowed, 110).then_some("the member waits although it may make room")
+                if fits(&allowed, 110) { Some("the member waits although it may make room") } else { None }
             }
             Plan::Clone { evacuate, delete } => {
                 let gone = [&evacuate[..], delete].concat();
@@ -61,7 +61,7 @@ impl Check {
                 } else if !gone.is_empty() && fits(&[], 110) {
                     Some("a data directory is removed although the clone fits")
                 } else {
-                    (!fits(&gone, 100)).then_some("the clone starts although it does not fit")
+                    if fits(&gone, 100) { None } else { Some("the clone starts although it does not fit") }
                 }
             }
         };

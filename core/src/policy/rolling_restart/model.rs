@@ -73,7 +73,8 @@ impl Check {
         let limits = self.servers[self.primary].running;
         for index in 0..self.servers.len() {
             let listed = self.servers.iter().filter(|server| server.listed).count();
-            let (server, rng) = (&mut self.servers[index], &mut self.rng);
+            let server = &mut self.servers[index];
+            let rng = &mut self.rng;
             let has_room = self.mode != Mode::Fixed(listed) && index != self.primary;
             server.up = if server.up { !rng.permille(10) } else { rng.permille(600) };
             server.listed =
@@ -105,7 +106,8 @@ impl Check {
     fn step(&mut self) -> Result<bool, String> {
         let others = (0..self.servers.len()).filter(|index| *index != self.primary);
         let standbys: Vec<_> = others.map(|index| self.member(index)).collect();
-        let (primary, on_hold) = (Some(self.member(self.primary)), self.rng.permille(100));
+        let primary = Some(self.member(self.primary));
+        let on_hold = self.rng.permille(100);
         let switchover_helps = self.switchovers == 0;
         let index = |name| NAMES.iter().position(|known| *known == name).expect("a member's name");
         match next(&Cluster { primary, standbys: &standbys, mode: self.mode, switchover_helps, on_hold }) {
@@ -145,10 +147,14 @@ impl Check {
         self.primary = primary;
         self.servers[primary].listed = false;
         let server = &mut self.servers[index];
-        (server.restarted_with, server.up, server.listed) = (Some(server.running), false, false);
+        server.restarted_with = Some(server.running);
+        server.up = false;
+        server.listed = false;
         server.running = self.wanted;
         if index != primary {
-            (0..2).for_each(|limit| server.running[limit] = self.wanted[limit].max(server.replayed[limit]));
+            for limit in 0..2 {
+                server.running[limit] = self.wanted[limit].max(server.replayed[limit]);
+            }
         }
         server.restarts += 1;
         if server.restarts > 3 || self.switchovers > 1 {

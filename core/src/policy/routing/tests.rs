@@ -28,7 +28,8 @@ fn leader(epoch: u32, until_ms: u64) -> Offer {
 }
 
 fn standby(follows: Option<u32>, replayed_mb: u64) -> Offer {
-    let (follows, replayed) = (follows.map(Epoch), Lsn(replayed_mb << 20));
+    let follows = follows.map(Epoch);
+    let replayed = Lsn(replayed_mb << 20);
     Offer::Standby { follows, replayed, wal_end: replayed, noloadbalance: false }
 }
 
@@ -107,7 +108,8 @@ fn an_overtaken_answer_is_ignored() {
 
 #[test]
 fn a_recreated_cluster_replaces_a_higher_epoch_after_a_silence() {
-    let (mut with_store, mut without) = (Router::default(), Router::default());
+    let mut with_store = Router::default();
+    let mut without = Router::default();
     with_store.observe_lease(&lease("a", 7), at(0), at(0));
     answer(&mut without, "a", leader(7, 900), 0);
     for (ms, expected) in [(4_999, "/a"), (5_000, "b/b")] {
@@ -122,7 +124,8 @@ fn a_recreated_cluster_replaces_a_higher_epoch_after_a_silence() {
 #[test]
 fn maintenance_mode_needs_no_agent_until_it_ends() {
     let paused = LeaseRecord { ttl: FOREVER, ..lease("a", 1) };
-    let (mut running, mut started) = (Router::default(), Router::default());
+    let mut running = Router::default();
+    let mut started = Router::default();
     let unfenced = Offer::Leader { epoch: Epoch(1), admits_until: Some(NEVER), wal_end: Lsn(0) };
     answer(&mut running, "a", unfenced, 0);
     answer(&mut running, "a", Offer::Unknown, 10);

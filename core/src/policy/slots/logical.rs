@@ -213,7 +213,7 @@ pub fn survives_promotion(copy: &LogicalSlot, fork: Lsn) -> bool {
 /// of them, so only those that stream are listed. `None` keeps the list as it is, because too few are streaming.
 pub fn consumers_wait_for(required: &SyncStandbys, streaming: &BTreeSet<Name>) -> Option<BTreeSet<Name>> {
     let listed = if required.needed == 0 { BTreeSet::new() } else { &required.members & streaming };
-    (listed.len() >= required.needed).then_some(listed)
+    if listed.len() >= required.needed { Some(listed) } else { None }
 }
 
 #[cfg(test)]
@@ -260,7 +260,8 @@ mod tests {
 
     #[test]
     fn copy_must_have_the_options_of_the_original() {
-        let (plain, failover) = (slot(10, 20, 5), LogicalSlot { failover: true, ..slot(10, 20, 5) });
+        let plain = slot(10, 20, 5);
+        let failover = LogicalSlot { failover: true, ..slot(10, 20, 5) };
         let synced = LogicalSlot { synced: true, ..failover.clone() };
         let step = |original, from: Option<u64>, copy, own: Option<u64>| {
             update_options((original, from.map(Lsn)), (copy, own.map(Lsn)))

@@ -85,7 +85,8 @@ impl Check {
     }
 
     fn slot_at(&self, position: u64) -> LogicalSlot {
-        let (restart, confirmed) = (Lsn(position), Lsn(position));
+        let restart = Lsn(position);
+        let confirmed = Lsn(position);
         LogicalSlot { restart, confirmed, catalog_xmin: self.xid(position), ..LogicalSlot::default() }
     }
 
@@ -125,7 +126,8 @@ impl Check {
         }
         if self.rng.permille(50) {
             // The stream is interrupted, and the primary clears the idle slot's xmin.
-            (standby.feedback, standby.check) = (None, CopyCheck::default());
+            standby.feedback = None;
+            standby.check = CopyCheck::default();
         } else if self.rng.permille(300) {
             standby.feedback = standby.copy.as_ref().map(|copy| copy.restart.0);
         }
@@ -144,7 +146,9 @@ impl Check {
             .copy
             .as_ref()
             .and_then(|copy| update_options((original, self.two_phase), (copy, standby.two_phase)));
-        if let Some(copy) = standby.copy.as_ref().filter(|_| update.is_none()) {
+        if let Some(copy) = standby.copy.as_ref()
+            && update.is_none()
+        {
             let feedback = standby.feedback.map(|position| self.xid(position));
             let health = standby.check.observe(original, copy, feedback, replayed);
             if health == SlotHealth::Ready && copy.confirmed.0 < self.vacuumed {
@@ -163,7 +167,8 @@ impl Check {
         }
         match update.unwrap_or_else(|| on_standby(original, standby.copy.as_ref(), replayed, false)) {
             CopyStep::Copy => {
-                (standby.copy, standby.two_phase) = (Some(original.clone()), self.two_phase);
+                standby.copy = Some(original.clone());
+                standby.two_phase = self.two_phase;
                 standby.check = CopyCheck::default();
             }
             CopyStep::Advance(target) => standby.copy = Some(self.slot_at(target.0)),
@@ -195,7 +200,9 @@ impl Check {
             );
         }
         for standby in &mut self.standbys {
-            (standby.replayed, standby.feedback, standby.check) = (self.end, None, CopyCheck::default());
+            standby.replayed = self.end;
+            standby.feedback = None;
+            standby.check = CopyCheck::default();
         }
         Ok(())
     }
@@ -223,9 +230,11 @@ struct Restarts {
 
 impl Restarts {
     fn new(seed: u64) -> Restarts {
-        let (mut rng, mut view) = (Rng::new(seed.rotate_left(12)), View::default());
+        let mut rng = Rng::new(seed.rotate_left(12));
+        let mut view = View::default();
         let standbys = ["b", "c", "d"].map(|name| {
-            let (name, confirms_commits) = (Name::from(name), name != "d" || rng.permille(500));
+            let confirms_commits = name != "d" || rng.permille(500);
+            let name = Name::from(name);
             let member = Member {
                 name: name.clone(),
                 copy: DataDirId(1),
@@ -256,7 +265,8 @@ impl Restarts {
                 streaming: other.down_until <= now,
                 wants_restart: other.needs_copy,
             };
-            let (others, own) = (others().map(describe).collect::<Vec<_>>(), &mut self.standbys[index]);
+            let others = others().map(describe).collect::<Vec<_>>();
+            let own = &mut self.standbys[index];
             own.needs_copy |= self.rng.permille(50);
             if self.rng.permille(10) {
                 own.down_until = now + Span::secs(self.rng.between(1, 120));
@@ -267,7 +277,8 @@ impl Restarts {
                 if own.confirms_commits && confirming < self.acks {
                     return Err(format!("{} restarts to load a copy while commits depend on it", own.name));
                 }
-                (own.needs_copy, own.down_until) = (false, now + Span::secs(2));
+                own.needs_copy = false;
+                own.down_until = now + Span::secs(2);
                 own.restarts = CopyRestarts::default();
             }
         }

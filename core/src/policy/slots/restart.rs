@@ -88,7 +88,8 @@ mod tests {
 
     #[test]
     fn useless_restarts_become_rare() {
-        let (mut restarts, mut times) = (CopyRestarts::default(), alloc::vec::Vec::new());
+        let mut restarts = CopyRestarts::default();
+        let mut times = alloc::vec::Vec::new();
         for second in 0..200 {
             if restarts.is_due(at(second), true, &"b".into(), &[]) {
                 restarts.restarted(at(second));

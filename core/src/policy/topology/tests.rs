@@ -133,10 +133,12 @@ fn synchronous_standby_is_kept_until_its_replacement_has_caught_up() {
 
 #[test]
 fn standby_drains_an_upstream_that_has_lost_the_leader() {
-    let (mut topology, view) = (cluster(&[("b", ""), ("c", "b")]), View::default());
+    let mut topology = cluster(&[("b", ""), ("c", "b")]);
+    let view = View::default();
     assert_eq!(topology.route(&"c".into(), &view, Some(&"b".into())), Upstream::Leader);
     report(&mut topology, "c").upstream = member("b");
-    (report(&mut topology, "b").receiving, report(&mut topology, "b").end) = (false, Lsn(5));
+    report(&mut topology, "b").receiving = false;
+    report(&mut topology, "b").end = Lsn(5);
     assert_eq!(topology.route(&"c".into(), &view, None), member("b"));
     let endings: [fn(&mut Topology); 3] = [
         |it| report(it, "c").end = Lsn(5),
@@ -157,14 +159,17 @@ fn only_a_member_that_depends_on_the_archive_is_waited_for() {
         [("c", "b"), ("e", "d")].map(|(me, named)| it.is_ahead_of_archive(&me.into(), &named.into()))
     };
     assert_eq!(waits(&topology), [false, false]);
-    (report(&mut topology, "c").end, report(&mut topology, "e").end) = (Lsn(1), Lsn(1));
+    report(&mut topology, "c").end = Lsn(1);
+    report(&mut topology, "e").end = Lsn(1);
     assert_eq!(waits(&topology), [false, true]);
 }
 
 #[test]
 fn cascaded_standbys_are_followers_only_in_asynchronous_mode() {
-    let (mut topology, view) = (cluster(&[("b", "c"), ("c", "d"), ("d", "")]), view("d", &[], 0));
-    (report(&mut topology, "b").upstream, report(&mut topology, "c").upstream) = (member("c"), member("d"));
+    let mut topology = cluster(&[("b", "c"), ("c", "d"), ("d", "")]);
+    let view = view("d", &[], 0);
+    report(&mut topology, "b").upstream = member("c");
+    report(&mut topology, "c").upstream = member("d");
     assert_eq!(followers(&topology, &["d"], &view, ASYNCHRONOUS), "bcd");
     assert_eq!(followers(&topology, &["d"], &view, SYNCHRONOUS), "d");
     assert_eq!(followers(&topology, &[], &view, ASYNCHRONOUS), "", "the chain does not reach the leader");
@@ -179,7 +184,8 @@ fn cascaded_standbys_are_followers_only_in_asynchronous_mode() {
 
 #[test]
 fn delayed_standby_is_the_last_resort() {
-    let (mut topology, view) = (cluster(&[("b", ""), ("c", ""), ("d", "")]), view("d", &[], 0));
+    let mut topology = cluster(&[("b", ""), ("c", ""), ("d", "")]);
+    let view = view("d", &[], 0);
     report(&mut topology, "c").delayed = true;
     for commits in [ASYNCHRONOUS, SYNCHRONOUS] {
         assert_eq!(followers(&topology, &["b", "c", "d"], &view, commits), "bd");
@@ -193,7 +199,8 @@ fn delayed_standby_is_the_last_resort() {
 
 #[test]
 fn attempts_to_return_back_off() {
-    let (mut fallback, b) = (Fallback::default(), Name::from("b"));
+    let mut fallback = Fallback::default();
+    let b = Name::from("b");
     let at = |second| Time(0) + Span::secs(second);
     assert_eq!(fallback.failed(&b, at(0)), Span::secs(10));
     assert_eq!([9, 10].map(|second| fallback.avoided(at(second))), [Some(&b), None]);
@@ -210,7 +217,8 @@ fn a_cascaded_standby_streams_from_a_strict_leader_that_has_too_few() {
             let member = Member { name: name.into(), copy: DataDirId(1), priority: 1, sync_priority: 1 };
             view.put(Record::Member(member), Revision(1));
         }
-        let (leader_copy, quorum) = (DataDirId(1), Quorum::default());
+        let leader_copy = DataDirId(1);
+        let quorum = Quorum::default();
         view.put(
             Record::Quorum(QuorumRecord { epoch: Epoch(epoch), leader: "a".into(), leader_copy, quorum }),
             Revision(1),

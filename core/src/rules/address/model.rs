@@ -13,7 +13,8 @@ const PARTITION_AT: u64 = 150;
 fn check(rng: &mut Rng) -> Result<(), String> {
     let [has_nat, nat_follows, is_brief, is_alone] = [500, 500, 300, 200].map(|odds| rng.permille(odds));
     let mut missing_until = if is_brief { rng.between(0, 4) } else { u64::MAX };
-    let (is_cut_off, noticed) = (!(is_brief || has_nat && nat_follows), rng.between(1, 60));
+    let is_cut_off = !(is_brief || has_nat && nat_follows);
+    let noticed = rng.between(1, 60);
     let mut policy = Reachability::default();
     let handover = (0..PARTITION_AT + 20).find(|&second| {
         let missing = if has_nat { LocalAddress::Changed } else { LocalAddress::Lost };
@@ -31,7 +32,7 @@ fn check(rng: &mut Rng) -> Result<(), String> {
         }
         verdict == Verdict::HandOver
     });
-    let deadline = (is_cut_off && !is_alone).then_some(if has_nat { noticed + 10 } else { 10 });
+    let deadline = if is_cut_off && !is_alone { Some(if has_nat { noticed + 10 } else { 10 }) } else { None };
     if handover.is_some() != deadline.is_some() || handover > deadline {
         return Err(format!(
             "the handover is in second {handover:?}, but its deadline is {deadline:?}; NAT: {has_nat}"

@@ -42,11 +42,14 @@ impl History {
 
 fn check(rng: &mut Rng) -> Result<(), String> {
     let mut first = History { timelines: Vec::new(), end: 0 };
-    (0..rng.between(1, 3)).for_each(|_| first.promote(rng));
+    for _ in 0..rng.between(1, 3) {
+        first.promote(rng);
+    }
     let (other, was_standby) = other_member(&first, rng);
     let view = start_cluster(&first.data(), rng).ok_or("the first data directory was refused")?;
 
-    let (data, fresh) = (other.data(), fresh_ids(rng));
+    let data = other.data();
+    let fresh = fresh_ids(rng);
     let saved = adopt::adopted_state(&view, &PersistentState::default(), &data, was_standby, fresh);
     let reported = adopt::loss_start(&view, &saved, &data).map(|start| start.lsn.0);
     match ((0..other.end).find(|lsn| other.writer_at(*lsn) != first.writer_at(*lsn)), reported) {
@@ -82,11 +85,14 @@ fn start_cluster(data: &Data, rng: &mut Rng) -> Option<View> {
     let saved = adopt::adopted_state(&view, &PersistentState::default(), data, false, fresh_ids(rng));
     let used = Epoch(data.position.epoch.0 + u32::from(rng.permille(300)));
     let records = rebuild::adopted(used, &"first".into(), &saved, data, Span::secs(5), fresh_ids(rng).nonce)?;
-    records.into_iter().for_each(|record| view.put(record, Revision(1)));
+    for record in records {
+        view.put(record, Revision(1));
+    }
     if rng.permille(500) {
-        let (epoch, nonce) = (Epoch(used.0 + 1), fresh_ids(rng).nonce);
+        let epoch = Epoch(used.0 + 1);
+        let nonce = fresh_ids(rng).nonce;
         let lease = LeaseRecord { epoch, nonce, released: None, ..LeaseRecord::clone(view.lease.as_ref()?) };
-        let fork = rng.permille(700).then_some(data.position);
+        let fork = if rng.permille(700) { Some(data.position) } else { None };
         let record = EpochRecord { epoch, holder: lease.holder.clone(), nonce, fork, checkpointed: false };
         view.put(Record::Lease(lease), Revision(2));
         view.put(Record::Epoch(record), Revision(2));

@@ -16,12 +16,16 @@ const DROP_AT: u64 = STEPS - 5;
 fn check(rng: &mut Rng) -> Result<(), String> {
     let space = [(); 3].map(|()| rng.between(400, 900) * MB);
     let evades_locks = rng.permille(500);
-    let (mut gauges, mut full) = (<[Gauge; 3]>::default(), FullDisk::default());
-    let (mut allocated, mut levels, mut table) = ([0; 3], [Level::Tight; 3], 0);
+    let mut gauges = <[Gauge; 3]>::default();
+    let mut full = FullDisk::default();
+    let mut allocated = [0; 3];
+    let mut levels = [Level::Tight; 3];
+    let mut table = 0;
     let mut standby = FullDisk::default();
     let mut on_primary = Restriction::None;
     for step in 0..STEPS {
-        let (now, published) = (Time(0) + Span::millis(100 * step), levels);
+        let now = Time(0) + Span::millis(100 * step);
+        let published = levels;
         let is_admitted =
             on_primary == Restriction::None || evades_locks && on_primary == Restriction::ReadOnly;
         if step >= DROP_AT {
@@ -64,7 +68,9 @@ fn check(rng: &mut Rng) -> Result<(), String> {
 fn tablespace(rng: &mut Rng) -> Result<(), String> {
     let on_primary = rng.between(600, 900) * MB;
     let space = [on_primary, on_primary - rng.between(0, 200) * MB];
-    let (mut gauges, mut allocated, mut table) = (<[Gauge; 2]>::default(), [0; 2], 0);
+    let mut gauges = <[Gauge; 2]>::default();
+    let mut allocated = [0; 2];
+    let mut table = 0;
     for step in 0..STEPS {
         for (member, gauge) in gauges.iter_mut().enumerate() {
             gauge.observe(Time(0) + Span::millis(100 * step), space[member] - table, 100 << 30, 256 * MB);
@@ -82,10 +88,13 @@ fn tablespace(rng: &mut Rng) -> Result<(), String> {
 
 /// The slot of an absent standby retains the WAL of a job, which fits on the volume or does not.
 fn absent_standby(rng: &mut Rng) -> Result<(), String> {
-    let (space, rate, job) = (20_000 * MB, rng.between(50, 100) * MB, rng.between(10_000, 25_000) * MB);
+    let space = 20_000 * MB;
+    let rate = rng.between(50, 100) * MB;
+    let job = rng.between(10_000, 25_000) * MB;
     let mut gauge = Gauge::default();
     for second in (0..500).step_by(5) {
-        let (now, retained) = (Time(0) + Span::secs(second), job.min(rate * second));
+        let now = Time(0) + Span::secs(second);
+        let retained = job.min(rate * second);
         if gauge.observe(now, space - retained, space, 256 * MB) >= Level::Filling {
             return Err(format!(
                 "{retained} bytes of WAL for an absent standby are about to stop the writers"
@@ -105,7 +114,9 @@ fn absent_standby(rng: &mut Rng) -> Result<(), String> {
 
 #[test]
 fn full_volumes_keep_the_cluster_running() {
-    (0..500).for_each(|seed| assert_eq!(check(&mut Rng::new(seed)), Ok(()), "seed {seed}"));
+    for seed in 0..500 {
+        assert_eq!(check(&mut Rng::new(seed)), Ok(()), "seed {seed}");
+    }
 }
 
 #[test]

@@ -190,7 +190,8 @@ fn settings_are_safe_exactly_if_all_sets_intersect() {
     for ((asked, needed), (listed, held)) in
         rules(3).flat_map(|acks| rules(3).map(move |quorum| (acks, quorum)))
     {
-        let (acks, quorum) = (acks(asked, needed), quorum(listed, held));
+        let acks = acks(asked, needed);
+        let quorum = quorum(listed, held);
         let of = |set: usize, size: usize| {
             (0..8_usize).filter(move |part| part & set == *part && members(*part).count() == size)
         };
@@ -206,7 +207,8 @@ fn reaches_the_wanted_quorum_from_any_state() {
     for (from, listed, wanted) in
         rules(3).flat_map(|a| rules(3).flat_map(move |b| rules(3).map(move |c| (a, b, c))))
     {
-        let (mut acks, mut rule) = (acks(from.0, from.1), quorum(listed.0, listed.1));
+        let mut acks = acks(from.0, from.1);
+        let mut rule = quorum(listed.0, listed.1);
         let wanted = quorum(wanted.0, wanted.1);
         let mut steps = 0;
         while let Some(step) = next(&acks, &rule, &wanted, &|_| true) {

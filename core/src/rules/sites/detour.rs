@@ -31,7 +31,8 @@ impl Home<'_> {
         let mixed = current.during_change_to(&target);
         let mut both = Quorum { acks: mixed.needed, ..stored.clone() };
         both.members.extend(wanted.members.clone());
-        let with_both = (self.survives_loss(&both) && is_safe(&mixed, &both)).then_some(Step::Store(both));
+        let with_both =
+            if self.survives_loss(&both) && is_safe(&mixed, &both) { Some(Step::Store(both)) } else { None };
         match raise(current, stored, target.needed)
             .or(with_both)
             .or_else(|| self.lower(current, stored, wanted))
@@ -70,7 +71,11 @@ impl Home<'_> {
             with_local.members.extend(local.take(current.needed - goal.acks).cloned());
             with_local
         };
-        (next != *current && is_safe(&current.during_change_to(&next), stored)).then_some(Step::Server(next))
+        if next != *current && is_safe(&current.during_change_to(&next), stored) {
+            Some(Step::Server(next))
+        } else {
+            None
+        }
     }
 }
 
@@ -78,5 +83,9 @@ impl Home<'_> {
 fn raise(current: &SyncStandbys, stored: &Quorum, needed: usize) -> Option<Step> {
     let raised = SyncStandbys { needed, ..stored.sync_standbys() };
     let is_possible = (current.needed + 1..=stored.members.len()).contains(&needed);
-    (is_possible && is_safe(&current.during_change_to(&raised), stored)).then_some(Step::Server(raised))
+    if is_possible && is_safe(&current.during_change_to(&raised), stored) {
+        Some(Step::Server(raised))
+    } else {
+        None
+    }
 }

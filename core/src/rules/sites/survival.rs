@@ -111,7 +111,10 @@ impl<'a> Cluster<'a> {
             return Some(Weakness::Asynchronous);
         }
         let down: Vec<Name> = remote().filter(|name| !self.running.contains(*name)).cloned().collect();
-        (remote().count() - down.len() < quorum.seals_needed())
-            .then_some(Weakness::MissingSeals { standbys: down })
+        if remote().count() - down.len() < quorum.seals_needed() {
+            Some(Weakness::MissingSeals { standbys: down })
+        } else {
+            None
+        }
     }
 }

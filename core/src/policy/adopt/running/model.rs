@@ -112,7 +112,9 @@ impl Truth<'_> {
         if self.view.lease.is_some() {
             return Err("the cluster was taken over twice".to_owned());
         }
-        records.into_iter().for_each(|record| self.view.put(record, Revision(1)));
+        for record in records {
+            self.view.put(record, Revision(1));
+        }
         self.check_takeover(me)
     }
 

@@ -27,7 +27,8 @@ fn ready() -> (Cluster, Server) {
         let registration = Some(Registration { member, lineage: state(&server).lineage });
         (Name::from(name), Peer { registration, streaming: true, ..Peer::default() })
     };
-    let (leader, system) = (Some("a".into()), Some(SystemId(7)));
+    let leader = Some("a".into());
+    let system = Some(SystemId(7));
     (Cluster { paused: true, leader, system, timeline: Epoch(2), peers: ["b", "c"].map(peer).into() }, server)
 }
 
@@ -42,15 +43,19 @@ fn blockers_after(change: impl FnOnce(&mut Cluster, &mut Server)) -> Vec<Blocker
 }
 
 fn taken_over() -> View {
-    let ((cluster, server), mut view) = (ready(), View::default());
+    let (cluster, server) = ready();
+    let mut view = View::default();
     let records = records(&view, &cluster, &server, &state(&server)).expect("no blockers");
-    records.into_iter().for_each(|record| view.put(record, Revision(1)));
+    for record in records {
+        view.put(record, Revision(1));
+    }
     view
 }
 
 #[test]
 fn records_describe_a_paused_leader_on_the_current_timeline() {
-    let (view, (_, server)) = (taken_over(), ready());
+    let view = taken_over();
+    let (_, server) = ready();
     let lease = view.lease.as_ref().expect("a lease");
     assert_eq!((lease.epoch, lease.ttl, &lease.released), (Epoch(2), FOREVER, &None));
     assert_eq!(state(&server).lineage.last(), Some(&(lease.epoch, lease.nonce)));
@@ -62,7 +67,9 @@ fn records_describe_a_paused_leader_on_the_current_timeline() {
 #[test]
 fn each_unsafe_condition_is_a_blocker() {
     type Change = fn(&mut Cluster, &mut Server);
-    let (a, b, c) = (Name::from("a"), Name::from("b"), Name::from("c"));
+    let a = Name::from("a");
+    let b = Name::from("b");
+    let c = Name::from("c");
     let cases: [(Change, Blocker); 13] = [
         (|cluster, _| cluster.paused = false, Blocker::NotPaused),
         (|_, server| server.managed = true, Blocker::ManagerRunning(a)),
@@ -111,7 +118,8 @@ fn commits_must_keep_enough_synchronous_standbys() {
 
 #[test]
 fn repetition_writes_nothing_and_admits_no_second_primary() {
-    let (view, (cluster, primary)) = (taken_over(), ready());
+    let view = taken_over();
+    let (cluster, primary) = ready();
     let again = |server: &Server| records(&view, &cluster, server, &state(server));
     let standby = Server { name: "b".into(), role: Role::Standby { streaming: true }, ..primary.clone() };
     assert_eq!([again(&primary), again(&standby)], [Ok(Vec::new()), Ok(Vec::new())]);

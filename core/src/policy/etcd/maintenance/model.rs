@@ -68,7 +68,8 @@ impl Check {
             policy: Maintenance::default(),
         };
         let hosts = vec![host; [1, 2, 3, 3, 3, 5][rng.between(0, 5) as usize]];
-        let (now, locked_until) = (Time(0), Time(0));
+        let now = Time(0);
+        let locked_until = Time(0);
         let member =
             |index: usize| Member { id: index as u64, name: NAMES[index].into(), ..Member::default() };
         let view = View { cluster_id: 1, members: (0..hosts.len()).map(member).collect(), ..View::default() };
@@ -167,8 +168,12 @@ impl Check {
 
     fn maintain(&mut self, me: usize) -> Result<(), String> {
         self.update_view();
-        let (now, view, host) = (self.now, &self.view, &mut self.hosts[me]);
-        let (primary, running, wanted) = (Some(NAMES[self.primary]), host.running, host.wanted);
+        let now = self.now;
+        let view = &self.view;
+        let host = &mut self.hosts[me];
+        let primary = Some(NAMES[self.primary]);
+        let running = host.running;
+        let wanted = host.wanted;
         let seen = Observation { view, me: me as u64, primary, running, wanted, snapshot_age: None };
         let Some(task) = host.policy.next(now, &SETTINGS, &seen) else { return Ok(()) };
         if task.needs_lock() && (now < self.locked_until || self.no_space || self.leader.is_none()) {
@@ -248,7 +253,8 @@ impl Check {
     }
 
     fn elect(&mut self, leader: usize) {
-        (self.leader, self.term) = (Some((leader, self.now)), self.term + 1);
+        self.leader = Some((leader, self.now));
+        self.term += 1;
     }
 
     fn revision(&self) -> u64 {
@@ -268,13 +274,15 @@ impl Check {
     }
 
     fn update_view(&mut self) {
-        let (leader, db_size_in_use) =
-            (self.leader.map(|(leader, _)| leader as u64), LIVE_BYTES + self.history);
+        let leader = self.leader.map(|(leader, _)| leader as u64);
+        let db_size_in_use = LIVE_BYTES + self.history;
         self.view.revision = self.revision();
-        (self.view.leader, self.view.term, self.view.no_space) = (leader, self.term, self.no_space);
+        self.view.leader = leader;
+        self.view.term = self.term;
+        self.view.no_space = self.no_space;
         for (member, host) in self.view.members.iter_mut().zip(&self.hosts) {
-            member.status = Some(Status { leader, applied_index: 0, db_size: host.db_size, db_size_in_use })
-                .filter(|_| self.now >= host.unavailable_until);
+            let status = Status { leader, applied_index: 0, db_size: host.db_size, db_size_in_use };
+            member.status = if self.now >= host.unavailable_until { Some(status) } else { None };
         }
     }
 }

@@ -18,7 +18,9 @@ struct Agent {
 
 impl Agent {
     fn new(letters: &str, me: MemberId) -> Agent {
-        let (maintenance, view, wanted) = (Maintenance::default(), sketch(letters), Timeouts::DEFAULT);
+        let maintenance = Maintenance::default();
+        let view = sketch(letters);
+        let wanted = Timeouts::DEFAULT;
         Agent { maintenance, now: Time(0), view, me, primary: None, wanted, snapshot_age: Some(Span::ZERO) }
     }
 
@@ -36,7 +38,9 @@ impl Agent {
 
     fn resize(&mut self, ids: &[MemberId], db_size: u64) {
         let members = self.view.members.iter_mut().filter(|member| ids.contains(&member.id));
-        members.filter_map(|member| member.status.as_mut()).for_each(|status| status.db_size = db_size);
+        for status in members.filter_map(|member| member.status.as_mut()) {
+            status.db_size = db_size;
+        }
     }
 }
 

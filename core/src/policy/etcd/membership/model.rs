@@ -115,7 +115,10 @@ impl Check {
         if self.hosts[host].is_down {
             self.hosts[host].is_down = !self.rng.permille(200);
         } else if self.rng.permille(40) {
-            let data = self.hosts[host].data.filter(|_| !self.rng.permille(150));
+            let data = match self.hosts[host].data {
+                Some(_) if self.rng.permille(150) => None,
+                data => data,
+            };
             let Host { is_provisional, address, .. } = self.hosts[host];
             let address = address ^ usize::from(self.rng.permille(200));
             self.hosts[host] = Host { is_down: true, data, is_provisional, address, ..Host::default() };
@@ -139,10 +142,12 @@ impl Check {
     }
 
     fn tend(&mut self, index: usize) -> Result<(), String> {
-        let (now, view) = (Time(STEP.0 * u64::from(self.step)), &self.view);
+        let now = Time(STEP.0 * u64::from(self.step));
+        let view = &self.view;
         let host = &mut self.hosts[index];
         let Some(identity) = &mut host.data else { return Ok(()) };
-        let (me, own) = (identity.member_id, view.member(identity.member_id));
+        let me = identity.member_id;
+        let own = view.member(identity.member_id);
         // etcd exits when it has been removed.
         host.is_etcd_running = own.is_some();
         host.is_provisional = membership::is_provisional(host.is_provisional, view, me);
@@ -158,7 +163,9 @@ impl Check {
             Some(_) => change = Some(Change::Remove(me)),
             None => {}
         }
-        change.into_iter().for_each(|change| self.send(index, change));
+        if let Some(change) = change {
+            self.send(index, change);
+        }
         Ok(())
     }
 
@@ -171,11 +178,14 @@ impl Check {
                 self.view.members[own].name.clear();
             }
         }
-        let (now, view) = (Time(STEP.0 * u64::from(self.step)), &self.view);
-        let (name, peer_url, identity) = (NAMES[index], URLS[host.address][index], host.data);
+        let now = Time(STEP.0 * u64::from(self.step));
+        let view = &self.view;
+        let name = NAMES[index];
+        let peer_url = URLS[host.address][index];
+        let identity = host.data;
         let local = Local { name, peer_url, has_data: identity.is_some(), identity, ..Local::default() };
         let is_reachable = is_calm || !self.rng.permille(200);
-        match host.policy.start(now, &local, Some(view).filter(|_| is_reachable)) {
+        match host.policy.start(now, &local, if is_reachable { Some(view) } else { None }) {
             Start::Bootstrap => return Err(format!("host {index} creates a second cluster")),
             Start::Existing => host.is_etcd_running = true,
             Start::Join(_) if self.third_fails && index == 2 => {}
@@ -201,7 +211,9 @@ impl Check {
         }
         if !self.requests.is_empty() {
             let running = self.running();
-            self.requests.iter_mut().for_each(|request| request.seen_running.extend(&running));
+            for request in &mut self.requests {
+                request.seen_running.extend(&running);
+            }
         }
         Ok(())
     }
@@ -220,7 +232,8 @@ impl Check {
             Change::AddLearner if self.members.iter().any(|it| it.is_learner || it.host == request.host) => {}
             Change::AddLearner => {
                 self.last_id += 1;
-                let (id, host) = (self.last_id, request.host);
+                let id = self.last_id;
+                let host = request.host;
                 let address = self.hosts[host].address;
                 self.members.push(Entry { id, host, address, is_learner: true, has_started: false });
             }
@@ -230,7 +243,9 @@ impl Check {
             Change::MoveLeader(id) => self.leader = id,
         }
         if self.voters().count() != voters {
-            self.requests.iter_mut().for_each(|other| other.overtaken += 1);
+            for other in &mut self.requests {
+                other.overtaken += 1;
+            }
         }
         if !self.is_majority(&request.seen_running) {
             return Err(format!("{:?} leaves {:?} without a quorum", request.change, self.members));
@@ -244,7 +259,8 @@ impl Check {
 
     /// Lost disks can cost the quorum for good, which needs `primacy etcd recover`.
     fn check_complete(&self) -> Result<(), String> {
-        let (running, names) = (self.running(), BTreeSet::from_iter(&NAMES[..self.hosts.len()]).len());
+        let running = self.running();
+        let names = BTreeSet::from_iter(&NAMES[..self.hosts.len()]).len();
         let is_complete =
             match self.third_fails {
                 true => running.len() == 2 && self.voters().count() == 1,
@@ -277,8 +293,9 @@ impl Check {
     fn update_view(&mut self) {
         let candidates = || self.voters().filter(|voter| self.is_running(voter)).map(|voter| voter.id);
         let has_quorum = candidates().count() * 2 > self.voters().count();
-        let leader = candidates().min_by_key(|id| *id != self.leader).filter(|_| has_quorum);
-        (self.leader, self.view.leader) = (leader.unwrap_or_default(), leader);
+        let leader = if has_quorum { candidates().min_by_key(|id| *id != self.leader) } else { None };
+        self.leader = leader.unwrap_or_default();
+        self.view.leader = leader;
         let mut members = std::mem::take(&mut self.view.members);
         members.resize_with(self.members.len(), Member::default);
         for (member, entry) in members.iter_mut().zip(&self.members) {

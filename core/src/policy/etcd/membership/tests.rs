@@ -67,7 +67,8 @@ fn abandoned_learner_is_removed_by_the_leader_or_by_the_node_that_it_blocks() {
     };
     assert_eq!((tend(1, "VVl"), tend(1, "Vu")), (Some(Change::Remove(3)), Some(Change::Remove(2))));
     assert_eq!((tend(2, "VVl"), tend(1, "Vl")), (None, None));
-    let (mut membership, view) = (Membership::default(), sketch("Vl"));
+    let mut membership = Membership::default();
+    let view = sketch("Vl");
     let mut join = |now| membership.start(now, &node("new", "new"), Some(&view));
     assert_eq!(join(Time(0)), Start::Wait(Obstacle::OtherLearner("db2".into())));
     assert_eq!(join(LATER), Start::Change(Change::Remove(2)));
@@ -114,7 +115,9 @@ fn voter_without_a_name_never_starts_without_its_log() {
 #[test]
 fn second_member_gives_up_its_vote_if_no_third_gets_one() {
     let after = |history: &[&str]| {
-        let (mut membership, mut provisional, mut step) = (Membership::default(), false, None);
+        let mut membership = Membership::default();
+        let mut provisional = false;
+        let mut step = None;
         for (view, round) in history.iter().map(|letters| sketch(letters)).zip(0..) {
             provisional = is_provisional(provisional, &view, 2);
             step = membership.step_down(Time(PROVISIONAL_FOR.0 * round), 2, provisional, &view);
@@ -155,7 +158,9 @@ fn has_quorum(view: &View) -> bool {
 fn possible_changes(view: &View) -> Vec<Change> {
     let mut changes = Vec::new();
     for id in 1..=view.members.len() as u64 + 1 {
-        let (mut membership, name, url) = (Membership::default(), format!("db{id}"), format!("url{id}"));
+        let mut membership = Membership::default();
+        let name = format!("db{id}");
+        let url = format!("url{id}");
         for now in [Time(0), LATER] {
             changes.extend(membership.tend(now, id, view));
             if let Start::Change(change) = membership.start(now, &node(&name, &url), Some(view)) {
@@ -183,8 +188,10 @@ proptest! {
         view in cluster(),
         order in prop::collection::vec(any::<prop::sample::Index>(), 1..12),
     ) {
-        let (changes, mut view) = (possible_changes(&view), view);
-        for index in order.iter().filter(|_| !changes.is_empty()) {
+let changes = possible_changes(&view);
+let mut view = view;
+        for index in &order {
+if changes.is_empty() { break; }
             match *index.get(&changes) {
                 Change::Remove(id) => view.members.retain(|member| member.id != id),
                 Change::Promote(id) => view.members.iter_mut().for_each(|it| it.is_learner &= it.id != id),

@@ -51,9 +51,11 @@ fn check(rng: &mut Rng) -> Result<(), String> {
     let mut hosts = [Host::default(); HOSTS];
     for (index, host) in hosts.iter_mut().enumerate() {
         if index == 0 || (index == 1 && rng.permille(200)) {
-            (host.recovered_by, host.is_unused) = (Some(index), true);
+            host.recovered_by = Some(index);
+            host.is_unused = true;
         }
-        (host.is_down, host.side) = (rng.permille(500), rng.permille(500));
+        host.is_down = rng.permille(500);
+        host.side = rng.permille(500);
     }
     let mut databases = Databases::default();
     for step in 0..PHASES.0 + PHASES.1 {
@@ -62,7 +64,9 @@ fn check(rng: &mut Rng) -> Result<(), String> {
             host.is_down = step < PHASES.0 && host.is_down != rng.permille(100);
             host.side = step < PHASES.0 && host.side != rng.permille(100);
             if host.is_down {
-                (host.activity, host.quorum_seen_at, host.rival) = Default::default();
+                host.activity = Default::default();
+                host.quorum_seen_at = None;
+                host.rival = Default::default();
                 host.is_fresh = false;
             }
         }
@@ -94,12 +98,15 @@ fn run_agent(
     step: u64,
     is_electing: bool,
 ) -> Result<(), String> {
-    let (works, own) = (has_quorum(hosts, index), databases[database(&hosts[index])]);
-    let (now, host) = (Time::default() + STEP.times(step), &mut hosts[index]);
+    let works = has_quorum(hosts, index);
+    let own = databases[database(&hosts[index])];
+    let now = Time::default() + STEP.times(step);
+    let host = &mut hosts[index];
     // A host that saw the quorum a step ago cannot take an election for its loss.
     let before = host.quorum_seen_at.filter(|(at, _)| at + 1 == step);
     let has_led = before.is_some_and(|(_, has_led)| has_led || !is_electing && own.quorum_steps > 1);
-    let (knows_primary, is_fresh) = (works && has_led, host.is_fresh && own.quorum_steps < 2);
+    let knows_primary = works && has_led;
+    let is_fresh = host.is_fresh && own.quorum_steps < 2;
     host.is_fresh = !works && host.quorum_seen_at.is_none();
     host.activity.observe(now, (works && !is_electing).then_some(own.heartbeat));
     if works && !is_electing {
@@ -119,7 +126,8 @@ fn run_agent(
     hosts[index].is_unused = false;
     let watched = hosts[index].rival.take();
     let Some((relation, other)) = met else { return Ok(()) };
-    let (cluster, theirs) = (hosts[other].recovered_by, databases[database(&hosts[other])]);
+    let cluster = hosts[other].recovered_by;
+    let theirs = databases[database(&hosts[other])];
     if relation == Relation::Rival && !me.is_unused {
         let (_, mut heartbeats) = watched.filter(|(known, _)| *known == cluster).unwrap_or_default();
         if !heartbeats.observe(now, theirs.heartbeat) {

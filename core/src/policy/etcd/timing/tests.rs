@@ -63,7 +63,8 @@ proptest! {
 
     #[test]
     fn etcd_accepts_the_timeouts_for_any_delay(round_trip: u64, fsync: u64, shifts in (0..64u32, 0..64u32)) {
-        let (round_trip, fsync) = (Span(round_trip >> shifts.0), Span(fsync >> shifts.1));
+let round_trip = Span(round_trip >> shifts.0);
+let fsync = Span(fsync >> shifts.1);
         let Timeouts { heartbeat, election } = Timeouts::suited_to(round_trip, fsync);
         prop_assert!(heartbeat.times(5) <= election && election <= Span::secs(50));
         prop_assert!(heartbeat >= Span::millis(100) && election.0 >= round_trip.0.saturating_mul(10).min(50_000_000));
@@ -74,7 +75,9 @@ proptest! {
         base in 10..3_000u64,
         percents in prop::collection::vec(90..=110u64, 150),
     ) {
-        let (mut bench, mut changes, mut last) = (Bench::new(), 0, (100, 1_000));
+let mut bench = Bench::new();
+let mut changes = 0;
+let mut last = (100, 1_000);
         for percent in percents {
             let next = bench.run(5, Some(base * percent / 100), 0);
             changes += u32::from(core::mem::replace(&mut last, next) != next);
